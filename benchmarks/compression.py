@@ -26,12 +26,12 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from learner.exchange.top_k import TopK
+from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Model
 from learner.lab import Experiment, outcomes, specs, table
 from learner.model import networks
-from learner.model.top_k import TopK
 from learner.model.vector import Layout
-from learner.model.wire_format import WireFormat
 
 LINE_BITS_PER_S = 20e6
 ROUNDS, PEERS = 200, 16

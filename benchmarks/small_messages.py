@@ -22,13 +22,13 @@ import statistics
 import sys
 from typing import Any
 
+from learner.exchange.top_k import TopK
+from learner.exchange.wire_format import WireFormat
 from learner.job.merging import merging_job
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.lab import Liars, run
 from learner.lab.run import Outcome
-from learner.model.top_k import TopK
-from learner.model.wire_format import WireFormat
 
 # What is compared: the wire format and the local steps in a round.
 DIGITS = [("sparse", 20), ("fp32", 20), ("fp32", 5)]

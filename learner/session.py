@@ -23,21 +23,19 @@ from torch import Tensor
 from gossipd.private import Secret
 from learner import algorithms
 from learner.aggregation.guard import guard
-from learner.aggregation.mean import (
-    inbox_view,
-)
+from learner.aggregation.mean import inbox_view
 from learner.aggregation.rules import average_of
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
-from learner.exchange import Exchange
-from learner.influence import Influence
+from learner.exchange.influence import Influence
+from learner.exchange.merging import Merging
+from learner.exchange.peer import Exchange
 from learner.job.data_sources import check_source
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.job.tables.columns import Own
-from learner.merging import Merging
 from learner.model import checkpoint, fragments, model_file
 from learner.model.disk_copy import DiskCopy
 from learner.model.origin import origin
@@ -178,12 +176,13 @@ class Session:
     def mix(self, command: messages.Mix, payload: Received) -> Answer:
         started = self._begin_work()
         with self._undone_on_error(mixes=True):
-            mixture = self._exchange.mix(command, payload)
+            outcome = self._exchange.mix(command, payload)
+            mixture = outcome.mixture
             sent = self._exchange.send_mixed(mixture) if self._exchange.is_async else NO_PAYLOAD
             self._algorithm.receive(mixture.vector)
             self._trainer.check()
         self._exchange.forget()
-        self._influence.keep(command.judged, mixture.judged)
+        self._influence.keep(command.judged, outcome.judged)
         if command.counts:
             self.round = command.round
         else:
@@ -191,7 +190,7 @@ class Session:
         _, loss = self._take_progress()
         reply = messages.Mixed(
             command.round, loss, self._relative_change(), self._seconds_worked(started),
-            mixture.distance, mixture.weights, mixture.rejected,
+            outcome.distance, mixture.weights, mixture.rejected,
         )  # fmt: skip
         return reply, sent
 
@@ -208,9 +207,7 @@ class Session:
         return messages.MergeOffered(sketch), message
 
     def merge(self, command: messages.Merge, payload: Received) -> Answer:
-        if (mixture := self._merging.merge(command, payload)) is None:
-            return messages.Merged(None, ()), NO_PAYLOAD
-        return messages.Merged(mixture.distance, mixture.rejected), NO_PAYLOAD
+        return self._merging.merge(command, payload), NO_PAYLOAD
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
         count, ranges = len(command.weights), self._ranges(command.fragment)

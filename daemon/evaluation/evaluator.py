@@ -2,8 +2,8 @@
 
 Rules kept here:
 - at each evaluation one neighbour is judged, in turn, on this peer's own held-out samples
-  (`learner.influence`). This takes a small share of the time, also if the job wants an evaluation
-  after every round;
+  (`learner.exchange.influence`). This takes a small share of the time, also if the job wants an
+  evaluation after every round;
 - what is found about neighbours is for this peer's owner, and is never sent.
 """
 

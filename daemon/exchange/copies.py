@@ -1,5 +1,5 @@
 """The public copies of messages, for `gossip.wire = "topk"` and `"sparse"`: what the neighbours
-fetch from this peer, and which of their copies its learner holds (`learner.copies`).
+fetch from this peer, and which of their copies its learner holds (`learner.exchange.copies`).
 
 Theory of operation. A round's message is the changes since the last round. A neighbour that holds
 this peer's copy of an earlier round fetches all changes since then. Others fetch the whole copy: on

@@ -39,10 +39,9 @@ def weighted_mean(
     return mixed
 
 
-def weighted_sum(size: int, terms: Sequence[tuple[float, Vector]]) -> Tensor | None:
-    """Σ weight · vector, float32 [size], in one pass over all vectors. None if it is not finite,
-    because one of them has NaN or infinity."""
-    mixed, total = torch.empty(size), 0.0
+def weighted_sum(size: int, terms: Sequence[tuple[float, Vector]]) -> Tensor:
+    """Σ weight · vector, float32 [size], in one pass over all vectors."""
+    mixed = torch.empty(size)
     (first, own), others = terms[0], terms[1:]
     for start in range(0, size, PIECE_VALUES):
         part = slice(start, min(size, start + PIECE_VALUES))
@@ -50,25 +49,27 @@ def weighted_sum(size: int, terms: Sequence[tuple[float, Vector]]) -> Tensor | N
         torch.mul(own[part], first, out=piece)
         for weight, vector in others:
             piece.add_(vector[part], alpha=weight)
-        total += float(piece.sum())
-    return mixed if math.isfinite(total) else None
+    return mixed
 
 
-def consensus_distance(
-    own: Tensor, received: Sequence[Vector] | Tensor, rows: Sequence[int] | None = None
-) -> float | None:
-    """sqrt(mean over own and received of ‖x_j − x̄‖²) / ‖x̄‖, in float64. `rows` selects rows of
-    received [n, d]; None is all. Of large models only SAMPLED_VALUES are compared, in blocks at
-    equal distances: all of them would take longer than to mix the models.
+def stacked(vectors: Sequence[Vector], size: int) -> Tensor:
+    """A copy of the vectors, float32 [n, size]."""
+    rows = torch.empty(len(vectors), size)
+    for row, vector in zip(rows, vectors, strict=True):
+        row.copy_(vector[slice(0, size)])
+    return rows
 
-    None if nothing was received, or if x̄ is zero and the ratio is undefined.
+
+def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
+    """sqrt(mean ‖x_j − x̄‖²) / ‖x̄‖ of the first `size` values, in float64. Of large models only
+    SAMPLED_VALUES are compared, in blocks at equal distances: all of them would take longer than to
+    mix the models.
+
+    None for a single vector, or if x̄ is zero and the ratio is undefined.
     """
-    chosen = range(len(received)) if rows is None else rows
-    if not chosen:
+    if len(vectors) < 2:
         return None
-    size = own.numel()
-    parts = [_sample(vector, size) for vector in (own, *(received[row] for row in chosen))]
-    models = torch.stack(parts).double()
+    models = torch.stack([_sample(vector, size) for vector in vectors]).double()
     mean = models.mean(0)
     mean_square = float(mean.square().sum())
     spread = float((models - mean).square().sum()) / len(models)
@@ -92,8 +93,8 @@ def _sample(x: Vector, size: int) -> Tensor:
 
 def finite_rows(received: Tensor) -> list[bool]:
     """For each row of [n, m] whether all of its values are finite."""
-    # Fast path: the sum of a row with NaN or infinity is not finite.
-    if bool(torch.isfinite(received.sum(1)).all()):
+    # Fast path: a sum with NaN or infinity is not finite.
+    if math.isfinite(received.sum().item()):
         return [True] * len(received)
     return [bool(torch.isfinite(row).all()) for row in received]
 

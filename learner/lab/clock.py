@@ -21,13 +21,12 @@ import torch
 from torch import Tensor
 
 from learner import algorithms
-from learner.aggregation.guard import guard
-from learner.aggregation.rules import rule_of
 from learner.data.dataset import Dataset
+from learner.exchange.law import Late, Law, offered
+from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
 from learner.lab.weights import Mixing
 from learner.model.fragments import take
-from learner.model.wire_format import WireFormat
 from learner.training.assembly import many_peers
 from learner.training.evaluation import Evaluation
 
@@ -58,9 +57,9 @@ class Asynchronous:
         """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
         local work; default 1."""
         self._dataset, self._weights = dataset, weights
-        self._robust, self._rule = job.robust.active, rule_of(job)
         trainers = many_peers(job, dataset, parts, singly=True)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
+        self._laws = [Law(algorithm) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
         part = self.peers[0].part(1)
         self._momentary = part.momentary
@@ -126,12 +125,8 @@ class Asynchronous:
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
         own = algorithm.message(number)
         mixed = self._mixed(peer, number, own)
-        offered = mixed.clone()
-        for part in self._momentary:
-            offered[:, part] = own[:, part]
-        if not self._wire.is_exact:
-            offered = self._wire.decode(self._wire.encode(offered, part=peer, round=number), 1)
-        self._offered[peer] = offered[0]
+        sent = self._wire.encode(offered(own, mixed, self._momentary), part=peer, round=number)
+        self._offered[peer] = self._wire.decode(sent, 1)[0]
         algorithm.receive(mixed)
         algorithm.trainer.check()
         self.completed[peer] = number
@@ -163,16 +158,9 @@ class Asynchronous:
         if not steps:
             return own
         self.staleness[peer] = sum(number - 1 - step.sent for step in steps) / len(steps)
-        moved = own - torch.stack([step.mine for step in steps])
-        for part in self._momentary:
-            moved[:, part] = 0
-        good = guard(
-            moved + torch.stack([step.theirs for step in steps]), [s.weight for s in steps]
+        received = [Late(step.theirs, step.mine, own[0], self._momentary) for step in steps]
+        law, weights = self._laws[peer], [step.weight for step in steps]
+        mixture = law.mix(
+            own[0], received, own_weight=1 - sum(weights), weights=weights, round=number
         )
-        if self._robust:
-            return self._rule(own[0], good.received, good.weights, number).vector[None]
-        algorithm, messages = self.peers[peer], torch.cat([own, good.received])
-        weights = torch.tensor([[1 - sum(good.weights), *good.weights]], dtype=torch.float64)
-        if algorithm.reweighs:
-            weights = algorithm.weigh(weights, messages[:, -len(algorithm.scalars) :])
-        return weights.to(messages.dtype) @ messages
+        return mixture.vector

@@ -21,6 +21,8 @@ from learner.aggregation.rules import average_of, rule_of
 from learner.algorithms.averaging import Consensus
 from learner.algorithms.base import Algorithm
 from learner.data.dataset import Dataset
+from learner.exchange.top_k import NO_PLACES, Copy, TopK
+from learner.exchange.wire_format import WireFormat
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.lab.conditions import Conditions, Faults
@@ -28,8 +30,6 @@ from learner.lab.liars import Inboxes, Liars, with_flipped_labels
 from learner.lab.slow_lines import SlowLines
 from learner.lab.weights import Mixing, Round
 from learner.model.fragments import take
-from learner.model.top_k import NO_PLACES, Copy, TopK
-from learner.model.wire_format import WireFormat
 from learner.training.assembly import many_peers
 from learner.training.evaluation import Evaluation
 

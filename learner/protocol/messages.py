@@ -212,7 +212,7 @@ class OfferMerge:
 
 @dataclass(frozen=True, slots=True)
 class MergeOffered:
-    """`sketch`: numbers that differ as much as two models do (`learner.merging`)."""
+    """`sketch`: numbers that differ as much as two models do (`learner.exchange.merging`)."""
 
     sketch: tuple[float, ...]
 

@@ -37,12 +37,12 @@ class Lease:
     segment: Segment
 
 
-def shared_memory(size_bytes: int) -> memoryview:
-    """New memory that `share` passes on without a copy, if it is large. Raises OSError without
-    enough memory."""
-    if size_bytes < SHARED_BYTES:
-        return memoryview(bytearray(size_bytes))
-    return _lease(map_segment(new_segment(size_bytes), size_bytes), _close)
+def shared(data: memoryview) -> memoryview:
+    """A copy of `data` that `share` passes on without another one, if it is large. Raises OSError
+    without enough memory."""
+    if data.nbytes < SHARED_BYTES:
+        return memoryview(bytearray(data))
+    return _lease(map_segment(_copy(data), data.nbytes), _close)
 
 
 def map_segment(descriptor: int, size_bytes: int) -> Segment:
@@ -131,7 +131,8 @@ def share(parts: Sequence[Payload]) -> list[int]:
 
 
 def _copy(view: memoryview) -> int:
-    """New shared memory. Writing to the descriptor does not hold the interpreter's lock."""
+    """New shared memory. Writing to the descriptor does not hold the interpreter's lock, and
+    takes less than half as long as writing to a new mapping, which faults on every page."""
     descriptor, at = new_segment(view.nbytes), 0
     try:
         while view:

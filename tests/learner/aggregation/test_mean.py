@@ -27,28 +27,28 @@ def test_the_consensus_distance_equals_its_formula():
     rows = torch.randn(3, 10, generator=torch.Generator().manual_seed(1))
     mean = rows.mean(0)
     expected = math.sqrt(float((rows - mean).square().sum(1).mean())) / float(mean.norm())
-    assert mixing.consensus_distance(rows[0], rows[1:]) == pytest.approx(expected)
+    assert mixing.consensus_distance(rows, rows.shape[1]) == pytest.approx(expected)
 
 
 def test_the_consensus_distance_of_large_models_is_estimated_from_all_their_parts(monkeypatch):
     rows = torch.randn(3, 100_003, generator=torch.Generator().manual_seed(1))
     rows *= torch.linspace(0.1, 9, 100_003)  # layers differ in size
-    exact = mixing.consensus_distance(rows[0], rows[1:])
+    exact = mixing.consensus_distance(rows, rows.shape[1])
     monkeypatch.setattr(mixing, "SAMPLED_VALUES", 1 << 15)
-    estimate = mixing.consensus_distance(rows[0], rows[1:])
+    estimate = mixing.consensus_distance(rows, rows.shape[1])
     assert estimate != exact
     assert estimate == pytest.approx(exact, rel=0.03)
 
 
 def test_the_consensus_distance_of_equal_large_models_is_zero():
     own = torch.full((6,), 1e20)
-    assert mixing.consensus_distance(own, own.expand(3, 6)) == 0
+    assert mixing.consensus_distance([own] * 4, 6) == 0
 
 
 def test_the_consensus_distance_is_none_where_it_is_undefined():
     own = torch.ones(3)
-    assert mixing.consensus_distance(own, torch.empty(0, 3)) is None
-    assert mixing.consensus_distance(own, -own[None]) is None
+    assert mixing.consensus_distance([own], 3) is None
+    assert mixing.consensus_distance([own, -own], 3) is None
 
 
 def test_finite_rows_finds_nan_and_infinity():

@@ -8,7 +8,7 @@ from learner.protocol.shared_memory import (
     close_all,
     map_segment,
     share,
-    shared_memory,
+    shared,
 )
 
 
@@ -49,8 +49,8 @@ def test_a_pool_keeps_what_was_in_use_at_the_same_time_and_nothing_after_its_end
 
 
 def test_a_segment_is_shared_without_a_copy():
-    memory = shared_memory(SHARED_BYTES)
-    descriptors = share([memory, memory[8:], shared_memory(5), b"bytes"])
+    memory = shared(memoryview(bytes(SHARED_BYTES)))
+    descriptors = share([memory, memory[8:], shared(memoryview(bytes(5))), b"bytes"])
     memory[:3] = b"new"
     assert content_of(descriptors[0])[:3] == b"new"
     assert [len(content_of(descriptor)) for descriptor in descriptors] == [

@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from learner.model.changes import GROUP, Signs
+from learner.exchange.changes import GROUP, Signs
 
 
 def some(values, count, seed=1):

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from learner.model.changes import Form, Pairs, Signs
+from learner.exchange.changes import Form, Pairs, Signs
 
 # How much two neighbours mix a value, in total, while neither sends it. Without this, a difference
 # between values that no longer change would remain. Measured on the digits: for topk, 1 is less

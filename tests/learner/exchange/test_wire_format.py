@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from learner.errors import LearnerError
-from learner.model.wire_format import WireFormat
+from learner.exchange.wire_format import WireFormat
 
 VALUES = 1000
 
@@ -28,8 +28,8 @@ def test_messages_have_their_size_and_arrive_within_an_error(messages, kind, siz
 
 def test_fp32_is_not_copied(messages):
     wire = WireFormat("fp32", VALUES, exact=0, seed=1)
-    arrived = wire.decode(wire.encode(messages, part=0, round=1), 3)
-    assert arrived.data_ptr() == messages.data_ptr()
+    arrived = wire.messages(wire.encode(messages, part=0, round=1), 3)
+    assert arrived[0].data_ptr() == messages.data_ptr()
 
 
 def test_int8_rounds_without_bias_and_the_same_at_every_repetition(messages):

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from learner import algorithms
-from learner.exchange import Exchange
+from learner.exchange.peer import Exchange
 from learner.job.settings import Algorithm, Gossip, Job, Robust, Training
 from learner.protocol.messages import Mix
 
@@ -21,7 +21,7 @@ def mixed(job, trainer, message, theirs, mine, steps=()):
     command = Mix(1, 1 - sum(WEIGHTS), WEIGHTS, len(steps), senders=("a", "b"))
     payload = torch.cat([theirs, mine, *(step[None] for step in steps)])
     exchange.keep(message, 1, ())
-    mixture = exchange.mix(command, bytearray(payload.numpy().tobytes()))
+    mixture = exchange.mix(command, bytearray(payload.numpy().tobytes())).mixture
     sent = torch.frombuffer(exchange.send_mixed(mixture), dtype=torch.float32)
     return mixture.vector[0], sent, algorithm.part(1)
 
@@ -76,12 +76,12 @@ def test_shortened_messages_lose_nothing_of_the_own_model(make_trainer):
     exchange = Exchange(job, algorithm, part=0)
     own = algorithm.part(1).take(random(1, trainer.layout.dimension))
     exchange.keep(own, 1, ())
-    alone = exchange.mix(Mix(1, 1.0, ()), bytearray())
+    alone = exchange.mix(Mix(1, 1.0, ()), bytearray()).mixture
     assert torch.equal(alone.vector, own)
     message = bytearray(exchange.send_mixed(alone))
     assert len(message) == exchange.message_bytes < own.nbytes
     exchange.keep(own, 2, ())
-    same = exchange.mix(Mix(2, 0.5, (0.5,), senders=("a",)), bytearray(message + message))
+    same = exchange.mix(Mix(2, 0.5, (0.5,), senders=("a",)), bytearray(message + message)).mixture
     torch.testing.assert_close(
         same.vector[:, : algorithm.part(1).lead], own[:, : algorithm.part(1).lead]
     )

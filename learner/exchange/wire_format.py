@@ -15,7 +15,7 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 from learner import seeds
-from learner.aggregation.mean import Vector, inbox_view, split
+from learner.aggregation.mean import Vector, split, stacked
 from learner.protocol.channel import Received
 
 BLOCK = 256  # values that share a scale in int8
@@ -58,16 +58,15 @@ class WireFormat:
                 short = rounded.to(torch.bfloat16).contiguous().view(torch.uint8)
             else:
                 short = _to_int8(rounded, seeds.generator(self._seed, part, f"wire {round}"))
-            encoded = torch.cat([short, exact.contiguous().view(torch.uint8)], 1)
+            encoded = short
+            if exact.numel():
+                encoded = torch.cat([short, exact.contiguous().view(torch.uint8)], 1)
         return encoded.numpy().data.cast("B")
 
     def decode(self, payload: Received, count: int) -> Tensor:
-        """The `count` messages in a payload, float32 [count, m]; fp32 without a copy if they are in
-        one part. Raises LearnerError (layout) if its length is wrong."""
-        if self.is_exact or not count:
-            return inbox_view(payload, count, self._values)
-        whole = slice(0, self._values)
-        return torch.stack([message[whole] for message in self.messages(payload, count)])
+        """A copy of the `count` messages in a payload, float32 [count, m]. Raises LearnerError
+        (layout) if its length is wrong."""
+        return stacked(self.messages(payload, count), self._values)
 
     def messages(self, payload: Received, count: int) -> list[Vector]:
         """The same, each to be read in pieces: a whole model in float32 would take more memory and

@@ -1,4 +1,4 @@
-"""How the largest changes of a message are written (`learner.model.top_k`): their places, which are
+"""How the largest changes of a message are written (`top_k`): their places, which are
 in order, and the differences there.
 
 With `topk`, a change takes 32 bits: the number of changes in each block of 65,536 values, and then

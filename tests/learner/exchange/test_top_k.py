@@ -3,8 +3,8 @@
 import pytest
 import torch
 
-from learner.model.changes import BLOCK
-from learner.model.top_k import OLD_STEP, Copy, TopK
+from learner.exchange.changes import BLOCK
+from learner.exchange.top_k import OLD_STEP, Copy, TopK
 
 VALUES, EXACT, SENT = 3 * BLOCK + 100, 10, 1000
 

@@ -16,13 +16,15 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 import torch
 from torch import Tensor
 
 from learner.aggregation.mean import split
 from learner.errors import LearnerError
-from learner.model.top_k import NO_PLACES, Copy, TopK
+from learner.exchange.law import Mixture
+from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.protocol.channel import Buffer, Received
 from learner.protocol.messages import Meet, Mix
 
@@ -73,8 +75,8 @@ class Copies:
             raise LearnerError("job", "no message of this model has been sent yet")
         return self._sent_round, self._top_k.encode(self._own, self._sent)
 
-    def receive(self, command: Mix, payload: Received) -> Tensor:
-        """The senders' messages, float32 [n, m], after what arrived from them."""
+    def receive(self, command: Mix, payload: Received) -> list[Tensor]:
+        """The senders' messages, float32 [m] each, after what arrived from them."""
         if len(command.sizes) != len(command.senders):
             raise LearnerError("job", f"{command.sizes} are not the sizes of {command.senders}")
         parts = split(payload, command.sizes)
@@ -88,15 +90,18 @@ class Copies:
                 self._theirs[peer] = command.round, invalid
         wanted = {*command.copies, *command.senders}
         self._theirs = {peer: held for peer, held in self._theirs.items() if peer in wanted}
-        copies = [self._theirs[peer][1].values for peer in command.senders]
-        return torch.stack(copies) if copies else torch.empty(0, self._values)
+        return [self._theirs[peer][1].values for peer in command.senders]
 
-    def mix(self, mean: Tensor, senders: Sequence[str], weights: Sequence[float]) -> Tensor:
-        """This peer's mixed copy, float32 [1, m], from the weighted mean of the copies, float32 [1,
-        m]."""
+    def mix(self, mean: Mixture, senders: Sequence[str]) -> Mixture:
+        """This peer's mixed copy, from the weighted mean of the copies. Those that the mean has
+        rejected are deleted."""
         assert self._own is not None
-        theirs = [self._theirs[peer][1] for peer in senders]
-        return self._top_k.mix(mean[0], self._own, zip(weights, theirs, strict=True))[None]
+        assert mean.weights is not None  # see job.combinations
+        for row in mean.rejected:
+            del self._theirs[senders[row]]
+        weights = zip(senders, mean.weights, strict=True)
+        theirs = [(weight, self._theirs[peer][1]) for peer, weight in weights if weight]
+        return replace(mean, vector=self._top_k.mix(mean.vector[0], self._own, theirs)[None])
 
     def meet(self, command: Meet, payload: Received) -> Tensor:
         """The values of two whole copies, float32 [2, m]: this peer's, and a neighbour's, which is
@@ -106,10 +111,6 @@ class Copies:
         if not self._hold(command.peer, command.round, theirs):
             values[1] = math.nan
         return values
-
-    def drop(self, peer: str) -> None:
-        """Delete a neighbour's copy."""
-        self._theirs.pop(peer, None)
 
     def _hold(self, peer: str, round: int, whole: Tensor) -> bool:
         """Keep a neighbour's whole copy, int32 [words]. Returns False if it is invalid."""

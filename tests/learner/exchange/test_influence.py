@@ -5,8 +5,8 @@ import torch
 
 from learner import algorithms
 from learner.data.dataset import Dataset
-from learner.exchange import Exchange
-from learner.influence import Influence
+from learner.exchange.influence import Influence
+from learner.exchange.peer import Exchange
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Optimizer, Training
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Mix
 from learner.training import assembly
@@ -59,9 +59,9 @@ def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=6, samples=200):
             (one, other), reversed(sent), strict=True
         ):
             mix = Mix(number, 0.5, (0.5,), senders=("other",), judged="other")
-            mixture = exchange.mix(mix, memoryview(theirs))
-            algorithm.receive(mixture.vector)
-            influence.keep("other", mixture.judged)
+            outcome = exchange.mix(mix, memoryview(theirs))
+            algorithm.receive(outcome.mixture.vector)
+            influence.keep("other", outcome.judged)
         before = one[0].x.clone()
         found = one[3].judge()
         assert one[0].x.equal(before)

@@ -17,11 +17,11 @@ from learner.aggregation.mean import finite_rows
 from learner.algorithms.averaging import DPSGD
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError
-from learner.exchange import Exchange, Mixture
+from learner.exchange.peer import Exchange
 from learner.job.merging import merging_job
 from learner.job.settings import Job
 from learner.protocol.channel import Received
-from learner.protocol.messages import Merge, Mix, OfferMerge
+from learner.protocol.messages import Merge, Merged, Mix, OfferMerge
 from learner.training.local_training import LocalTraining
 
 # The angles between two successive values of a sketch's waves. None is a fraction of a turn, so no
@@ -58,19 +58,20 @@ class Merging:
         message = self._algorithm.message(command.step)
         return sketch(message[0]), self._exchange.send(message, command.step, command.lie_to)
 
-    def merge(self, command: Merge, payload: Received) -> Mixture | None:
-        """Average the model with those in `payload`, and forget the message. Returns None without
-        any. Raises LearnerError, and then has changed nothing."""
+    def merge(self, command: Merge, payload: Received) -> Merged:
+        """Average the model with those in `payload`, and forget the message. Raises LearnerError,
+        and then has changed nothing."""
         if not command.senders:
             self._exchange.forget()
-            return None
+            return Merged(None, ())
         mix = Mix(command.step, command.own_weight, command.weights, senders=command.senders)
-        mixture = self._exchange.mix(mix, payload)
+        outcome = self._exchange.mix(mix, payload)
+        mixture = outcome.mixture
         self._exchange.forget()
         if not all(finite_rows(mixture.vector)):
             raise LearnerError("model", "the average of the models is not finite")
         self._algorithm.receive(mixture.vector)
-        return mixture
+        return Merged(outcome.distance, mixture.rejected)
 
 
 def sketch(model: Tensor) -> tuple[float, ...]:

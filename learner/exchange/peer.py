@@ -1,0 +1,195 @@
+"""What a peer sends in a round, and how it mixes the messages that arrive.
+
+An attacker (for tests) sends forged messages, but mixes like an honest peer.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+import torch
+from torch import Tensor
+
+from learner.aggregation.mean import Vector, check_weights, consensus_distance, finite_rows, stacked
+from learner.algorithms.base import Algorithm
+from learner.attacks.live_attacker import Attacker
+from learner.errors import LearnerError
+from learner.exchange.copies import Copies
+from learner.exchange.law import Late, Law, Mixture, offered
+from learner.exchange.wire_format import WireFormat
+from learner.job.settings import Job
+from learner.protocol.channel import Received
+from learner.protocol.messages import Meet, Mix
+from learner.protocol.shared_memory import shared
+
+logger = logging.getLogger("learner")
+
+
+@dataclass(frozen=True, slots=True)
+class Sent:
+    """A round's message, float32 [1, m], and the same as its receivers see it: None if they see the
+    values themselves."""
+
+    round: int
+    message: Tensor
+    shortened: Vector | None = None
+    lie_to: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    """A neighbour's message in a mixture, float32 [1, m], and its weight there."""
+
+    message: Tensor
+    weight: float
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """A round's mixture. `distance`: see `messages.Mixed`. `judged`: the share of the sender that
+    the command names."""
+
+    mixture: Mixture
+    distance: float | None
+    judged: Share | None
+
+
+class Exchange:
+    """The messages of one peer."""
+
+    def __init__(self, job: Job, algorithm: Algorithm, *, part: int) -> None:
+        self.attacker: Attacker | None = None
+        self._job, self._algorithm, self._part = job, algorithm, part
+        self.is_async = job.training.mode == "async"
+        exchanged = algorithm.part(1)  # parts have the same size in all rounds
+        values, exact, self._momentary = exchanged.values, exchanged.exact, exchanged.momentary
+        wire = job.gossip.wire
+        self.copies: Copies | None = None
+        if job.gossip.sends_changes:
+            start = algorithm.as_message()[0] if wire == "sparse" else None
+            fraction = job.gossip.sent_fraction
+            self.copies = Copies(values, exact=exact, fraction=fraction, wire=wire, start=start)
+            wire = "fp32"
+        self._wire = WireFormat(wire, values, exact=exact, seed=job.seed)
+        self._law = Law(algorithm)
+        self._sent: Sent | None = None
+
+    @property
+    def message_bytes(self) -> int:
+        """The size of a message as it is sent."""
+        return self._wire.size_bytes if self.copies is None else self.copies.changes_bytes
+
+    def forget(self) -> None:
+        """The round is complete, or begins anew."""
+        self._sent = None
+
+    def on_model_replaced(self) -> None:
+        """Earlier messages do not belong to the new model."""
+        self._sent = None
+        if self.copies is not None:
+            self.copies.on_model_replaced()
+
+    def keep(self, message: Tensor, round: int, lie_to: tuple[str, ...]) -> None:
+        """In async jobs, a round's message, float32 [1, m], is sent after the mixing."""
+        self._sent = Sent(round, message, lie_to=lie_to)
+
+    def send_mixed(self, mixture: Mixture) -> memoryview:
+        """As `send`, with the models that result from the mixing."""
+        assert self._sent is not None
+        message = offered(self._sent.message, mixture.vector, self._momentary)
+        return self.send(message, self._sent.round, self._sent.lie_to)
+
+    def send(self, message: Tensor, round: int, lie_to: tuple[str, ...]) -> memoryview:
+        """The payload of a round's message, float32 [1, m], and of the forged ones for `lie_to`."""
+        if self.copies is not None:
+            payload, copy = self.copies.send(message, round)
+            self._sent = Sent(round, message, copy[0])
+            return payload
+        rows = message
+        if self.attacker is not None:
+            rows = torch.cat([message, self.attacker.forge(message, lie_to, round)])
+        payload = shared(self._wire.encode(rows, part=self._part, round=round))
+        seen = self._wire.messages(payload, len(rows))[0]
+        if isinstance(seen, Tensor):  # exact: keep only the copy that the neighbours read
+            self._sent = Sent(round, seen[None])
+        else:
+            self._sent = Sent(round, message, seen)
+        return payload
+
+    def pair(self, command: Meet, payload: Received) -> tuple[Tensor, Tensor] | None:
+        """Both messages of an exchange over several rounds, float32 [1, m] each; None if one is not
+        finite."""
+        if self.copies is None:
+            messages = self._wire.decode(payload, 2)
+        else:
+            messages = self.copies.meet(command, payload)
+        return (messages[:1], messages[1:]) if all(finite_rows(messages)) else None
+
+    def mix(self, command: Mix, payload: Received) -> Outcome:
+        """Mix the messages in `payload` with the one that was sent. Raises LearnerError."""
+        sent = self._sent
+        if sent is None or command.round != sent.round:
+            raise LearnerError(
+                "job", f"round {command.round} cannot be mixed: its local work has not been done"
+            )
+        check_weights(command.own_weight, command.weights, push=self._algorithm.traits.pushes)
+        own, seen, whole = sent.message[0], sent.shortened, slice(0, sent.message.shape[1])
+        received, steps = self._decode(command, payload, own)
+        mix = partial(
+            self._law.mix, own_weight=command.own_weight, weights=command.weights, round=sent.round
+        )
+        if self.copies is None:
+            mixture = mix(own, received, seen=seen)
+        else:
+            assert isinstance(seen, Tensor)
+            mixture = self.copies.mix(mix(seen, received), command.senders)
+            mixture.vector.add_(own - seen)
+        for step in (step[whole][None] for step in steps):
+            if all(finite_rows(step)):
+                mixture = replace(mixture, vector=mixture.vector + step)
+        if mixture.rejected:
+            logger.warning(
+                "round %d: %d of %d vectors hold NaN or infinity and are left out",
+                command.round, len(mixture.rejected), len(received),
+            )  # fmt: skip
+
+        if self.attacker is not None:
+            senders = zip(command.senders, received, strict=True)
+            self.attacker.observe({peer: message[whole] for peer, message in senders})
+        weights, judged = mixture.weights or command.weights, None
+        rows = [row for row in range(len(received)) if row not in mixture.rejected]
+        if (
+            command.judged in command.senders
+            and (row := command.senders.index(command.judged)) in rows
+        ):
+            judged = Share(stacked([received[row]], len(own)), weights[row])
+        if self._job.robust.active:  # a model that the rule has left out may be made up
+            rows = [row for row in rows if weights[row] > 0]
+        compared = [own if seen is None else seen, *(received[row] for row in rows)]
+        return Outcome(mixture, self._distance(compared), judged)
+
+    def _decode(
+        self, command: Mix, payload: Received, own: Tensor
+    ) -> tuple[Sequence[Vector], Sequence[Vector]]:
+        """The neighbours' messages, and the steps that are added without a weight (see `Mix`)."""
+        if self.copies is not None:
+            return self.copies.receive(command, payload), ()
+        count = len(command.weights)
+        end = 2 * count if self.is_async else count
+        vectors = self._wire.messages(payload, end + command.added)
+        received = vectors[:count]
+        if self.is_async:
+            pairs = zip(received, vectors[count:end], strict=True)
+            received = [Late(theirs, mine, own, self._momentary) for theirs, mine in pairs]
+        return received, vectors[end:]
+
+    def _distance(self, messages: Sequence[Vector]) -> float | None:
+        """The consensus distance of the models in these messages."""
+        algorithm, part = self._algorithm, self._algorithm.part(1)
+        if algorithm.only_averages or not part.is_whole:  # they begin with their models
+            return consensus_distance(messages, part.lead)
+        models = [algorithm.models(one[slice(0, part.size)][None])[0] for one in messages]
+        return consensus_distance(models, len(models[0]))
