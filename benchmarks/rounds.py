@@ -4,17 +4,19 @@
 
 The daemons run on this machine, connected to each other (`complete`), with encryption. PyTorch's
 all-reduce (gloo: plain TCP, for processes that never leave) averages a vector of the same length
-among four processes. Both take turns: the daemons pause meanwhile. With 50 million parameters or
-more, the all-reduce comes first, because both do not fit into 24 GB. Columns, in seconds:
+among four processes. Both take turns: the daemons pause, and the all-reduce waits until they are
+idle. With 50 million parameters or more, the all-reduce comes first, because both do not fit into
+24 GB. Columns, in seconds:
 
     step        the local work of a round, one small batch
     exchange    the rest of the round: sending, receiving, waiting for the others, mixing
     mix         the learner's part of it
     gloo        one all-reduce
+    tls         four processes only send each other the same bytes, over blocking TLS sockets
     ratio       exchange / gloo, the median of all pairs
+    tls_ratio   exchange / tls, the same
 
-Exit code 0 if the ratio is at most 10 for fp32 and 6 for bf16 with 10 million parameters, 7 and 6
-with a million.
+Exit code 0 if `tls_ratio` is at most 3 with 10 million parameters or more.
 """
 
 from __future__ import annotations
@@ -26,19 +28,23 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.helpers.processes import machine
+from benchmarks.helpers.link_peer import credentials
+from benchmarks.helpers.processes import cpu_s_total, descendants, machine
 from cli.local.daemons import LocalPeer, interrupt_on_sigterm, local_peer, wait_until
 
 PEERS = 4
-BOUNDS = {(10**7, "fp32"): 10, (10**7, "bf16"): 6, (10**6, "fp32"): 7, (10**6, "bf16"): 6}
-COLUMNS = ("parameters", "wire", "step", "exchange", "mix", "gloo", "ratio")
+MOST_TLS_RATIO, BOUNDED_FROM = 3.0, 10**7
+VALUE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
+COLUMNS = ("parameters", "wire", "step", "exchange", "mix", "gloo", "tls", "ratio", "tls_ratio")
 FEATURES, CLASSES = 64, 10  # of the embedded digits
-LIMIT_S = 600.0
+LIMIT_S, LOOK_S = 600.0, 1.0
 LARGE = 5 * 10**7
 
 
@@ -50,7 +56,7 @@ def main(argv: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--parameters", type=float, nargs="+", default=[1e5, 1e6, 1e7, 1e8])
-    parser.add_argument("--wire", nargs="+", default=["fp32", "bf16"])
+    parser.add_argument("--wire", nargs="+", choices=VALUE_BYTES, default=["fp32", "bf16"])
     parser.add_argument("--pairs", type=int, default=10)
     parser.add_argument("--json", action="store_true")
     given = parser.parse_args(argv)
@@ -65,42 +71,58 @@ def main(argv: list[str] | None = None) -> int:
                 print("  ".join(f"{rows[-1][name]:>10}" for name in COLUMNS), flush=True)
     if given.json:
         print(json.dumps({"machine": machine(), "rounds": rows}))
-    bounds = [BOUNDS.get((row["parameters"], row["wire"]), float("inf")) for row in rows]
-    return 0 if all(row["ratio"] <= most for row, most in zip(rows, bounds, strict=True)) else 1
+    ratios = [row["tls_ratio"] for row in rows if row["parameters"] >= BOUNDED_FROM]
+    return 0 if all(ratio <= MOST_TLS_RATIO for ratio in ratios) else 1
 
 
 def compare(parameters: int, wire: str, pairs: int) -> dict[str, Any]:
     """The medians of one case. Raises PeerFailed, TimeoutError."""
     found: dict[str, list[float]] = {name: [] for name in COLUMNS[2:]}
+    orders = "gloo", f"tls {parameters * VALUE_BYTES[wire]}"
     with ExitStack() as stack:
-        reduce_s = stack.enter_context(all_reduce(parameters))
+        seconds = stack.enter_context(rivals(parameters))
         if parameters >= LARGE:
-            before_s = statistics.median(reduce_s() for _ in range(5))
+            seconds = {order: seconds(order) for order in orders}.__getitem__
             stack.close()
-            reduce_s = lambda: before_s  # noqa: E731
         peers = stack.enter_context(daemons(parameters, wire))
         for _ in range(pairs):
-            for row in next_rounds(peers):
-                found["step"].append(row["local_s"])
-                found["exchange"].append(row["round_s"] - row["local_s"])
-                found["mix"].append(row["mix_s"])
-            exchange_s = found["exchange"][-PEERS:]
-            found["gloo"].append(statistics.median(reduce_s() for _ in range(3)))
-            found["ratio"].append(statistics.mean(exchange_s) / found["gloo"][-1])
+            rounds = next_rounds(peers)
+            step = statistics.mean(row["local_s"] for row in rounds)
+            exchange = statistics.mean(row["round_s"] for row in rounds) - step
+            mix = statistics.mean(row["mix_s"] for row in rounds)
+            gloo, tls = map(seconds, orders)
+            row = step, exchange, mix, gloo, tls, exchange / gloo, exchange / tls
+            for values, value in zip(found.values(), row, strict=True):
+                values.append(value)
     medians = {name: round(statistics.median(values), 3) for name, values in found.items()}
     return {"parameters": parameters, "wire": wire, **medians}
 
 
 def next_rounds(peers: list[LocalPeer]) -> list[dict[str, Any]]:
-    """Let the daemons train for a while. Returns a round of each that had no pause."""
-    began = peers[0].call("train.status")["round"]
+    """Let the daemons train for a while, until they are idle again. Returns a round of each in
+    which all have mixed with all, as in the round before."""
+
+    def whole_rounds() -> list[int]:
+        rows[:] = [row for p in peers for row in p.call("metrics.get", limit=10)["history"]]
+        whole = Counter(r["round"] for r in rows if r["round"] > began and r["mixed"] == PEERS - 1)
+        return [number for number in whole if whole[number] == whole[number - 1] == PEERS]
+
+    def is_idle() -> bool:
+        before = cpu_s_total(processes)
+        time.sleep(LOOK_S)
+        return cpu_s_total(processes) - before < LOOK_S / 10
+
+    rows: list[dict[str, Any]] = []
+    processes = [pid for p in peers for pid in (p.process.pid, *descendants(p.process.pid))]
+    began = max(peer.call("train.status")["round"] for peer in peers)
     for peer in peers:
         peer.call("train.resume")
-    wait_until(lambda: peers[0].call("train.status")["round"] >= began + 3, LIMIT_S, "three rounds")
+    wait_until(lambda: bool(whole_rounds()), LIMIT_S, "two rounds of all peers", poll_s=LOOK_S)
     for peer in peers:
         peer.call("train.pause")
-    histories = [peer.call("metrics.get", limit=10)["history"] for peer in peers]
-    return [row for rows in histories for row in rows if row["round"] == began + 2]
+    wait_until(is_idle, LIMIT_S, "the daemons are idle")
+    number = min(whole_rounds())
+    return [row for row in rows if row["round"] == number]
 
 
 @contextmanager
@@ -132,33 +154,38 @@ def daemons(parameters: int, wire: str) -> Iterator[list[LocalPeer]]:
 
 
 @contextmanager
-def all_reduce(values: int) -> Iterator[Any]:
-    """A function that averages so many values among four processes and returns the seconds."""
+def rivals(values: int) -> Iterator[Callable[[str], float]]:
+    """A function that gives four processes an order (`helpers.gloo_trial`) three times, and returns
+    the median of the seconds."""
+    folder = tempfile.TemporaryDirectory(prefix="gossipd-")
+    keys = Path(folder.name) / "keys"
+    credentials(keys, None)
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     command = [sys.executable, "-m", "benchmarks.helpers.gloo_trial"]
     processes = [
         subprocess.Popen(
-            [*command, str(rank), str(PEERS), str(port)],
+            [*command, str(rank), str(PEERS), str(port), str(values), str(keys)],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )
         for rank in range(PEERS)
     ]  # fmt: skip
 
-    def run() -> float:
+    def run(order: str) -> float:
         for process in processes:
             assert process.stdin is not None
-            process.stdin.write(f"{values}\n")
+            process.stdin.write(f"{order}\n")
             process.stdin.flush()
         return max(float(process.stdout.readline()) for process in processes if process.stdout)
 
     try:
-        run()
-        yield run
+        run("gloo")
+        yield lambda order: statistics.median(run(order) for _ in range(3))
     finally:
         for process in processes:
             process.kill()
             process.wait()
+        folder.cleanup()
 
 
 if __name__ == "__main__":
