@@ -12,6 +12,8 @@ Rules kept here:
 - changes only fit the copy that they continue. Each series of changes has a random name, which
   requests and offers contain. It ends if the learner restarts, if the model is replaced, and if a
   round is repeated;
+- the learner has only the copy of its newest round. For a neighbour that has fetched nothing of
+  this series, it is taken before the round goes on;
 - the receiver knows the size of what it requests, and refuses everything else before it allocates
   memory.
 """
@@ -20,6 +22,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 
 import trio
 
@@ -57,6 +60,7 @@ class Copies:
         self._changes: dict[int, Buffer] = {}  # by round, without gaps
         self._copy: Blob | None = None
         self._is_from_start = False
+        self._holders: set[str] = set()  # neighbours that have fetched from this series
 
     def put(self, round: int, message: Buffer) -> None:
         """Make a round's changes available, or the whole copy that the learner sends first if there
@@ -72,15 +76,29 @@ class Copies:
         while len(self._changes) * self._changes_bytes >= self._copy_bytes:
             del self._changes[min(self._changes)]
 
-    async def find(self, want: Want) -> Blob:
+    async def prepare(self, receivers: Collection[str]) -> None:
+        """Take the whole copy if one of this round's `receivers` may request it."""
+        if not self._holders.issuperset(receivers):
+            with suppress(FetchFailed):  # a request fails then, too
+                await self.take()
+
+    async def find(self, peer: str, want: Want) -> Blob:
         """What a neighbour needs for a round's message. Raises FetchFailed."""
-        held = self._round_held(want.stream)
+        held, blob = self._round_held(want.stream), None
         missing = () if held is None else range(held + 1, want.version + 1)
         if missing and all(round in self._changes for round in missing):
-            return self._blob(b"".join(self._changes[round] for round in missing), want.version)
-        if want.version != self._newest:
+            blob = self._blob(b"".join(self._changes[round] for round in missing), want.version)
+        elif want.version == self._newest:
+            blob = await self.take()  # the next round may end meanwhile
+        if blob is None or blob.version != want.version:
+            self._holders.discard(peer)
             raise FetchFailed(f"the copy of round {want.version} is not served")
-        return await self.take()
+        self._holders.add(peer)
+        return blob
+
+    def on_restarted(self, peer: str) -> None:
+        """A neighbour's learner has lost this peer's copy."""
+        self._holders.discard(peer)
 
     async def take(self) -> Blob:
         """The whole copy after the newest round. Raises FetchFailed."""
@@ -150,6 +168,7 @@ class Copies:
     def forget(self, peer: str) -> None:
         """A neighbour has left or is no longer one, or its message was refused."""
         self._held.pop(peer, None)
+        self._holders.discard(peer)
 
 
 def _series(offered: Offer | Received) -> str:

@@ -156,6 +156,8 @@ class RoundExchange:
         one. It has lost an open exchange."""
         self._inbox.forget(peer)
         self._edges.forget(peer)
+        if self._copies is not None:
+            self._copies.on_restarted(peer)
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
@@ -166,7 +168,7 @@ class RoundExchange:
                 await self._copies.take()
             return self._edges.provide(peer, want.stream)
         if want.stream.startswith(CHANGES) and self._copies is not None:
-            return await self._copies.find(want)
+            return await self._copies.find(peer, want)
         return await self._outbox.find(peer, want, completed=self._local.progress.round)
 
     # The steps of a round.
@@ -235,6 +237,8 @@ class RoundExchange:
         self._announce(number, receivers)
         began, view = trio.current_time(), self._local.view
         early_s = view.early_s(partners, number, began)
+        if self._copies is not None:
+            await self._copies.prepare([peer for peer in receivers if not self._is_slow(peer)])
         if self._job.exchanges_over_rounds:
             slow_ones = [peer for peer in partners if self._is_slow(peer)]
             if slow_ones and self._copies is not None and not self._edges.is_busy:

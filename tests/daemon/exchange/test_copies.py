@@ -35,7 +35,7 @@ class Peers:
     async def fetch(self, version):
         """The bytes of the message, which the receiver then mixes."""
         want = Want(1, "run", self.receiver.stream(A), version)
-        blob = await self.sender.find(want)
+        blob = await self.sender.find(A, want)
         offer = Offer(1, blob.version, blob.layout, len(blob.data), blob.weight, bytes(16))
         self.receiver.check(A, offer)
         received = Received(blob.version, blob.data, blob.layout)
@@ -116,11 +116,11 @@ async def test_one_copy_serves_all_neighbours_and_only_that_of_the_newest_round(
     assert peers.taken == 1
     for version in (0, 2, -1):
         with pytest.raises(FetchFailed, match="is not served"):
-            await peers.sender.find(Want(1, "run", "changes", version))
+            await peers.sender.find(A, Want(1, "run", "changes", version))
     peers.round = 2  # the learner is already in the next round
     peers.sender.put(3, bytes(4))
     with pytest.raises(FetchFailed, match="next round"):
-        await peers.sender.find(Want(1, "run", "changes", 3))
+        await peers.sender.find(A, Want(1, "run", "changes", 3))
 
 
 @pytest.mark.parametrize(
@@ -136,4 +136,30 @@ def test_other_offers_are_refused_before_memory_is_allocated(peers, layout, size
 @pytest.mark.parametrize("stream", ["changes", "changes x", "changes x ²", "changes  1 2 3"])
 async def test_requests_may_be_any_text(peers, stream):
     peers.send(1)
-    assert (await peers.sender.find(Want(1, "run", stream, 1))).version == 1
+    assert (await peers.sender.find(A, Want(1, "run", stream, 1))).version == 1
+
+
+async def test_a_new_neighbour_gets_the_copy_although_the_learner_has_gone_on(peers):
+    peers.send(1)
+    await peers.sender.prepare([A])
+    peers.round = 2
+    assert await peers.fetch(1) == WHOLE
+    peers.send(2)
+    await peers.sender.prepare([A])
+    assert peers.taken == 1
+    peers.sender.on_restarted(A)
+    await peers.sender.prepare([A])
+    assert peers.taken == 2
+
+
+async def test_the_copy_of_a_round_that_ended_during_the_request_is_not_offered():
+    """The neighbour would record a wrong round against this peer."""
+
+    async def take_after_the_next_round(*, sent):
+        sender.put(2, bytes(4))
+        return 2, bytearray(WHOLE)
+
+    sender = Copies(READY, take_after_the_next_round)
+    sender.put(1, bytes(4))
+    with pytest.raises(FetchFailed):
+        await sender.find(A, Want(1, "run", sender.stream(A), 1))
