@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 
 from daemon.exchange.progress import leads
 from daemon.exchange.waiting import SILENT_S
-from daemon.messages import MIX, SLOW, Announce, MergeStep, Passed, Shared, TrainState
+from daemon.messages import MIX, NOTHING, SLOW, Announce, MergeStep, Passed, Shared, TrainState
 from overlay.runtime import Overlay
 from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
 
@@ -54,6 +54,7 @@ class Neighbour:
     work_s: float = 0.0  # between its last two announcements
     announced: dict[int, Announce] = field(default_factory=dict)
     passed: set[int] = field(default_factory=set)  # rounds that it continued without this peer
+    left_out: int = -1  # the last round in which this peer chose it, and was not chosen by it
     slow: bool = False  # it finds the connection to this peer too slow for a round
     valid_until: float = math.inf
     shared: Shared | None = None
@@ -136,6 +137,12 @@ class View:
             neighbour.passed.add(note.round)
             neighbour.passed = set(sorted(neighbour.passed)[-KEPT_ANNOUNCEMENTS:])
             neighbour.slow = neighbour.slow or note.slow
+
+    def on_missing(self, peer: str, number: int) -> None:
+        """This peer completes round `number` without the message of a partner."""
+        note, neighbour = self.announced(peer, number), self._of(peer)
+        if neighbour is not None and (note is None or note.pair == NOTHING):
+            neighbour.left_out = number
 
     def on_merging(self, peer: str, note: MergeStep) -> None:
         """A neighbour offers its model in the merge."""
@@ -337,9 +344,12 @@ class View:
                 continue  # its link was lost, or it has no model
             if not state.company and state.state == "finished alone":
                 continue  # version 12 runs ahead alone
+            # One that does not wait for this peer completes the round that it has announced. If
+            # this did not count, an equally fast peer would stay just out of its reach for ever.
+            goes_on = neighbour.left_out == mine.round < round
             if leads(
-                round, state.company, my_round=mine.round, my_size=mine.company, lead=lead,
-                rounds=rounds,
+                round + goes_on, state.company, my_round=mine.round, my_size=mine.company,
+                lead=lead, rounds=rounds,
             ):  # fmt: skip
                 found[peer] = round
         return found

@@ -362,6 +362,7 @@ class RoundExchange:
         for peer, partner in self._partners.items():
             partner.late_rounds = partner.late_rounds + 1 if peer in missing else 0
         for peer in missing:
+            self._local.view.on_missing(peer, number)
             self._continue_without(peer, number, durations_s)
 
     def _may_arrive(

@@ -4,6 +4,7 @@ memory, virtual time."""
 import dataclasses
 
 import pytest
+import trio
 
 from learner.job.settings import Partition
 from learner.protocol.messages import Bootstrap, RunLocal
@@ -130,3 +131,19 @@ async def test_in_async_mode_a_lone_peer_does_not_run_ahead_either(peers, long_j
         await lone.until(lambda: lone.progress.round >= others[0].progress.round - 1)
         await lone.until(lambda: lone.progress.figures["mixed"])
         assert fetched([lone]) == before
+
+
+@pytest.mark.parametrize(("paused", "behind"), [(1, 1), (1, 2), (2, 2)])
+async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, paused, behind):
+    """Two rounds behind, they are not waited for, and see the others only one round ahead."""
+    async with peers() as start:
+        four = await start_all(start, 4, long_job, together=False)
+        await four[0].until(lambda: all(p.progress.figures.get("mixed") == 3 for p in four))
+        await trio.sleep(0.03)
+        for peer in four[:paused]:
+            peer.session.pause(True)
+        await trio.sleep(0.1 * (behind + 1))  # a round takes 0.1 s, and this one is completed
+        for peer in four[:paused]:
+            peer.session.pause(False)
+        await trio.sleep(0.6)
+        assert [peer.progress.figures["mixed"] for peer in four] == [3] * 4

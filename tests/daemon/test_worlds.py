@@ -1,0 +1,137 @@
+"""Seeded worlds: peers in memory train while some join, crash, return, pause and are cut off. The
+same invariants hold after each event, whatever the job.
+
+WORLD_SEEDS=100 python -m pytest -m long tests/daemon/test_worlds.py    # tries more of them
+"""
+
+import os
+import random
+
+import pytest
+import torch
+import trio
+
+from learner.job.merging import EQUAL, merging_job
+from learner.job.reading import job_from_table
+
+JOBS = {
+    "sync": {},
+    "async": {"training": {"mode": "async"}},
+    "async int8": {"training": {"mode": "async"}, "gossip": {"wire": "int8"}},
+    "topk": {"gossip": {"wire": "topk", "fraction": 0.25}},
+    "sparse": {"gossip": {"wire": "sparse"}},
+    "fragments": {"algorithm": "dpsgd", "gossip": {"fragments": 2}},
+    "trackers": {"algorithm": "gt-atc", "optimizer": {"lr": 0.5}},
+    "ring": {"gossip": {"topology": "ring"}},
+    "changing partners": {"gossip": {"topology": "base-k"}},
+    "push-sum": {"algorithm": "sgp"},
+}
+NAMES, ROUNDS, WORK_S = "abcde", 60, 0.5
+HEALED_S = 8.0
+LOST_ACCURACY = 0.15  # a peer that begins anew loses 0.7
+
+
+def job_of(kind):
+    table = {"model": {"name": "linear"}, "partition": {"kind": "iid", "parts": 5}, **JOBS[kind]}
+    training = {"rounds": ROUNDS, "local_steps": 2, "evaluate_every": 4, "checkpoint_every": 4}
+    training |= table.get("training", {"merge": "end"})
+    gossip = {"topology": "complete", **table.get("gossip", {})}
+    return job_from_table({**table, "training": training, "gossip": gossip}, source=kind)
+
+
+class World:
+    """Peers by name. `a` never crashes, because the others join through it."""
+
+    def __init__(self, start, seed):
+        self._start, self._random = start, random.Random(seed)
+        self.peers, self._accuracy = {}, 0.0
+
+    async def start(self, name, job=None):
+        work_s = WORK_S * self._random.uniform(0.8, 1.2)
+        self.peers[name] = await self._start(name, job=job, work_s=work_s)
+
+    async def happen(self):
+        """One event, at any moment of a round."""
+        draw = self._random
+        await trio.sleep(draw.uniform(0, WORK_S))
+        names = sorted(self.peers)
+        absent = sorted({*NAMES} - {*names})
+        events = ["restart", "learner dies", "cut", "pause"]
+        events += ["join"] * bool(absent) + ["crash"] * (len(names) > 3)
+        event, name = draw.choice(events), draw.choice(names[1:])
+        lasts_s = draw.choice([0.05, 1.0, 5.0])
+        print(f"{trio.current_time():.2f} s: {event}, {name}, {lasts_s} s")
+        match event:
+            case "join":
+                await self.start(absent[0])
+            case "crash":
+                self.peers.pop(name).vanish()
+            case "restart":
+                self.peers.pop(name).vanish()
+                await trio.sleep(lasts_s)
+                await self.start(name)
+            case "learner dies":
+                self.peers[name].learner.die()
+            case "cut":
+                self._start.cut_off(name, draw.choice(names))
+                await trio.sleep(lasts_s)
+                self._start.cut_off()
+            case "pause":
+                self.peers[name].session.pause(True)
+                await trio.sleep(lasts_s)
+                self.peers[name].session.pause(False)
+
+    async def check(self):
+        """Each peer mixes with all its partners again, blames none, and no training is lost."""
+        peers = list(self.peers.values())
+        before = {peer.id: len(peer.saw("train.round")) for peer in peers}
+
+        def mixes_with_all(peer):
+            rows = peer.saw("train.round")[before[peer.id] :]
+            graph = peer.overlay.graph.topology
+            wanted = {other for n in range(graph.period) for other in graph.row(peer.id, n)}
+            is_known = {record.peer_id for record in peer.overlay.members.live()} >= before.keys()
+            mixed = {other for row in rows for other in row["weights"]}
+            return is_known and mixed >= wanted & before.keys()
+
+        for peer in peers:
+            await peer.until(lambda peer=peer: mixes_with_all(peer), HEALED_S)
+            assert not peer.saw("train.failed")
+            assert not peer.saw("peer.refused")
+        self.check_accuracy()
+
+    def check_accuracy(self):
+        accuracy = self.peers["a"].progress.figures.get("accuracy_after") or 0.0
+        assert accuracy > self._accuracy - LOST_ACCURACY
+        self._accuracy = max(accuracy, self._accuracy)
+
+
+async def live_through(peers, kind, seed):
+    job = job_of(kind)
+    async with peers() as start:
+        world = World(start, f"{kind} {seed}")
+        for name in NAMES[:3]:
+            await world.start(name, job if name == "a" else None)
+        await world.check()
+        while max(peer.progress.round for peer in world.peers.values()) < ROUNDS / 2:
+            await world.happen()
+            await world.check()
+        for peer in world.peers.values():
+            await peer.until(lambda peer=peer: peer.progress.state == "finished")
+            assert peer.progress.figures["accuracy_after"] > 0.8
+        world.check_accuracy()
+        models = torch.stack([peer.model() for peer in world.peers.values()])
+        apart = float((models - models.mean(0)).norm(dim=1).max() / models.mean(0).norm())
+        assert apart < (3 * EQUAL[merging_job(job).gossip.wire] if job.merges else 0.2)
+
+
+@pytest.mark.parametrize("kind", ["sync", "async"])
+async def test_training_heals_after_each_event(peers, kind):
+    await live_through(peers, kind, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("WORLD_SEEDS", "2"))))
+@pytest.mark.parametrize("kind", JOBS)
+async def test_every_kind_of_job_heals_after_each_event(peers, kind, seed):
+    await live_through(peers, kind, seed)
