@@ -25,15 +25,15 @@ import trio
 from daemon.address_watch import own_addresses, watch_addresses
 from daemon.advice.absences import watch_absences
 from daemon.advice.calling import call_owner
+from daemon.advice.clock_watch import watch_clock
+from daemon.advice.identity_watch import watch_identity
 from daemon.api.service import ControlApi
-from daemon.clock_watch import watch_clock
 from daemon.config.settings import DEFAULT_PORT, Config
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.joining import CannotJoin, given_addresses, join_network, seeds
 from daemon.identity.renewal import keep_certificate
-from daemon.identity_watch import watch_identity
 from daemon.jobs.authors import NotAnAuthor
 from daemon.jobs.board import JobRejected
 from daemon.migration import DirectoryTooNew, open_store

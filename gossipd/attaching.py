@@ -15,6 +15,7 @@ from typing import Any
 from gossipd.client import UNREACHABLE, ControlError, Target, call, locate
 from gossipd.line import VERSION, Line, LineClosed, Message, NotRunning, Refused
 from gossipd.peer import Attachment, Figures, Peer, Privately
+from gossipd.ranks import Ranks, current_ranks
 from gossipd.segments import BYTES_PER_VALUE, Segments
 from gossipd.tensors import Weights, dimension
 from gossipd.training.agreement import facts_of
@@ -22,7 +23,6 @@ from gossipd.training.attached import remember, take_place
 from gossipd.training.momentum import has_nesterov_momentum
 from gossipd.training.optimizers import Optimizers
 from gossipd.training.plan import plan_run
-from gossipd.training.ranks import Ranks, current_ranks
 from gossipd.training.speaking import say
 from gossipd.training.unfreezing import Trained
 from gossipd.weights import modules_of

@@ -11,7 +11,7 @@ Rules kept here:
 - an exchange follows a turn's last step at once. But if the script calls `step` after its steps,
   the exchange waits for this call, which has the loss;
 - between exchanges, a step only counts and looks for messages;
-- several processes (`gossipd.training.ranks`) look for messages at the same steps only;
+- several processes (`gossipd.ranks`) look for messages at the same steps only;
 - a script that has lost its learner trains on, and attaches again after each turn.
 """
 
@@ -25,13 +25,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from gossipd.line import Line, LineClosed, Message, NotRunning, Refused
+from gossipd.ranks import Ranks
 from gossipd.segments import Segments
 from gossipd.tensors import Ranges, Weights
 from gossipd.training.attached import forget
 from gossipd.training.losses import Losses
 from gossipd.training.momentum import QuasiGlobalMomentum
 from gossipd.training.optimizers import Optimizers
-from gossipd.training.ranks import Ranks
 from gossipd.training.speaking import say
 from gossipd.training.unfreezing import Trained
 

@@ -73,7 +73,7 @@ def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
     with tempfile.TemporaryDirectory(prefix="gossipctl-") as folder:
         gathered = call(patient, "model.gather", {"folder": folder, "moments": moments})
         drawn = Path(folder, f"picture{picture.suffix}")
-        done = study("live", Path(folder), str(drawn))
+        done = study("learner.study.live", Path(folder), str(drawn))
         if done.returncode != 0:
             raise ControlError(REFUSED, done.stderr.strip() or "the picture could not be drawn")
         try:

@@ -1,4 +1,4 @@
-"""Start a program of the laboratory on the models that the daemon has written into a folder."""
+"""Start a program of the learner on the models that the daemon has written into a folder."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import subprocess
 from pathlib import Path
 
 
-def study(name: str, folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run `learner.study.NAME FOLDER ARGUMENTS`, in a process of its own, because it loads the
+def study(module: str, folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run `python -m MODULE FOLDER ARGUMENTS`, in a process of its own, because it loads the
     library torch. The code that a job brings along is kept from the machine there."""
     from learner.protocol.confinement import Reach, environment, program
 
     found = json.loads((folder / "about.json").read_text()).get("reach")
     reach = None if found is None else Reach(**{key: tuple(value) for key, value in found.items()})
-    command = [*program(f"learner.study.{name}", reach), str(folder), *arguments]
+    command = [*program(module, reach), str(folder), *arguments]
     return subprocess.run(command, env=environment(reach), capture_output=True, text=True)

@@ -90,7 +90,7 @@ def _models(target: Target, limit_s: float) -> dict[str, Any]:
         with contextlib.suppress(ControlError):  # nothing was evaluated yet
             best = str(Path(folder) / "best.safetensors")
             call(patient, "model.export", {"path": best, "best": True})
-        done = study("comparison", Path(folder), str(limit_s))
+        done = study("learner.results.comparison", Path(folder), str(limit_s))
     if done.returncode != 0:
         raise ControlError(REFUSED, done.stderr.strip() or "the models could not be compared")
     answer: dict[str, Any] = json.loads(done.stdout)

@@ -66,7 +66,7 @@ def _answers(arguments: Arguments) -> dict[str, Any]:
         "keep": arguments.keep, "network": arguments.network,
     }  # fmt: skip
     # The library torch is not loaded in this process.
-    program = [sys.executable, "-P", "-m", "learner.study.prediction"]
+    program = [sys.executable, "-P", "-m", "learner.results.prediction"]
     done = subprocess.run(program, input=json.dumps(asked), capture_output=True, text=True)
     if done.returncode != 0:
         raise ControlError(REFUSED, done.stderr.strip() or "the model gave no answer")

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from importlib import metadata
 from typing import Literal
 
-from daemon.clock_watch import look_at_clock
+from daemon.advice.clock_watch import look_at_clock
 from daemon.identity.joining import NEW_TICKET
 from daemon.node import Node
 from daemon.storage.kept import kept_copies

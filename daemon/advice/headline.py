@@ -9,8 +9,8 @@ from typing import Literal
 
 from daemon.advice.absences import Absence, absences
 from daemon.advice.doctor import examine, exclusion, left_out
+from daemon.advice.identity_watch import other_daemon
 from daemon.evaluation.evaluator import harmful
-from daemon.identity_watch import other_daemon
 from daemon.node import Node
 
 Tone = Literal["good", "quiet", "attention"]

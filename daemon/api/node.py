@@ -11,11 +11,11 @@ from typing import Any
 
 import trio
 
+from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.doctor import examine, reach
 from daemon.advice.headline import headline
-from daemon.clock_watch import look_at_clock
+from daemon.advice.identity_watch import other_daemon
 from daemon.control.errors import Code, RpcError
-from daemon.identity_watch import other_daemon
 from daemon.node import Node
 from daemon.subject import Subject
 from daemon.training.checkpoint_folders import disk_usage

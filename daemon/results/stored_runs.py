@@ -1,6 +1,6 @@
 """The runs that this peer has stored: their jobs, and their models without a learner.
 
-A checkpoint is read by `learner.study.saved_model`, one process at a time: it needs the library
+A checkpoint is read by `learner.results.saved_model`, one process at a time: it needs the library
 torch, and the learner may be training another job, or there is none.
 """
 
@@ -95,7 +95,7 @@ class StoredRuns:
         reach = reach_of(config, job, saved.folder)
         async with self._lock:
             done = await trio.run_process(
-                program("learner.study.saved_model", reach), env=environment(reach),
+                program("learner.results.saved_model", reach), env=environment(reach),
                 stdin=json.dumps(question).encode(), capture_stdout=True, capture_stderr=True,
                 check=False,
             )  # fmt: skip

@@ -17,7 +17,7 @@ from gossipd.weights import modules_of
 if TYPE_CHECKING:
     import torch
 
-    from gossipd.training.ranks import Ranks
+    from gossipd.ranks import Ranks
 
 Facts = dict[str, list[str]]
 FROZEN = "frozen weights"

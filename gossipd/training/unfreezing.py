@@ -13,8 +13,8 @@ from gossipd.weights import modules_of, weights_of
 if TYPE_CHECKING:
     import torch
 
+    from gossipd.ranks import Ranks
     from gossipd.tensors import Weights
-    from gossipd.training.ranks import Ranks
 
 
 class Trained:

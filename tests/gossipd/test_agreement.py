@@ -5,8 +5,8 @@ import torch
 from torch import nn
 
 import gossipd
+from gossipd.ranks import Ranks
 from gossipd.training.agreement import facts_of
-from gossipd.training.ranks import Ranks
 from learner.protocol.messages import SaveCheckpoint
 from tests.gossipd.conftest import LearnerThread
 

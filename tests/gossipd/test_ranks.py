@@ -8,7 +8,7 @@ from torch import distributed, nn
 from torch.distributed.fsdp import FullyShardedDataParallel
 
 from gossipd.line import Refused
-from gossipd.training.ranks import DistributedRanks
+from gossipd.ranks import DistributedRanks
 from gossipd.weights import weights_of
 
 

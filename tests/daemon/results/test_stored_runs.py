@@ -13,7 +13,7 @@ import trio
 from daemon.control.errors import Code, RpcError
 from learner.errors import LearnerError
 from learner.job.settings import Model, Training
-from learner.study.saved_model import Question, answer
+from learner.results.saved_model import Question, answer
 from tests.daemon.method_table import method_table
 
 
@@ -22,7 +22,7 @@ def inline(monkeypatch):
     """The program that reads checkpoints, without a process."""
 
     async def run(command, *, stdin, **_):
-        assert command[-1] == "learner.study.saved_model"
+        assert command[-1] == "learner.results.saved_model"
         await trio.lowlevel.checkpoint()
         try:
             found, code = answer(Question(**json.loads(stdin))), 0

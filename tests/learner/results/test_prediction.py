@@ -7,8 +7,8 @@ import gossipd
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
+from learner.results.prediction import answered
 from learner.session import Session
-from learner.study.prediction import answered
 
 COLUMNS = {
     "age": {"kind": "number", "typical": 60, "spread": 20, "unit": "years"},

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from daemon.clock_watch import SETTLED_S, look_at_clock, watch_clock
+from daemon.advice.clock_watch import SETTLED_S, look_at_clock, watch_clock
 
 DAY_S = 86400.0
 

@@ -9,7 +9,7 @@ from cli.results.comparison import comparison
 from learner.data import dataset as data
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Partition, Training
-from learner.study.comparison import compared
+from learner.results.comparison import compared
 from learner.training.assembly import one_peer
 
 JOB = Job(

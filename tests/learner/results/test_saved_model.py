@@ -12,8 +12,8 @@ from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
 from learner.protocol import messages
 from learner.protocol.checkpoint_facts import Facts
+from learner.results.saved_model import Question, answer
 from learner.script.shared_model import SharedModel, layout_of
-from learner.study.saved_model import Question, answer
 
 COLUMNS = {
     "age": {"kind": "number", "typical": 50.0, "spread": 20.0},
@@ -49,7 +49,7 @@ def exported(learner, path):
 @pytest.mark.parametrize(
     "model",
     [Model("mlp"), Model("mlp", trained="adapters"), Model("mlp", personal=("head",)),
-     Model("tests.learner.study.test_saved_model:normed", buffers="keep")],
+     Model("tests.learner.results.test_saved_model:normed", buffers="keep")],
 )  # fmt: skip
 def test_a_checkpoint_becomes_the_file_that_its_learner_would_have_written(
     trained, small_job, tmp_path, model

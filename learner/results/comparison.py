@@ -1,6 +1,6 @@
 """Compare the joint model with one that this owner trains alone: `gossipctl compare` starts this.
 
-    python -m learner.study.comparison FOLDER SECONDS
+    python -m learner.results.comparison FOLDER SECONDS
 
 FOLDER has the joint model, as the daemon wrote it, and the best one that was kept. Two others are
 trained on this peer's own data: one from the beginning, with as many steps as the joint model had

@@ -23,8 +23,8 @@ from learner.errors import LearnerError
 from learner.job import references
 from learner.job.files.brought_code import is_brought
 from learner.job.tables.columns import Own
+from learner.results.new_records import portions
 from learner.schema import SchemaError
-from learner.study.new_records import portions
 
 
 def main() -> int:
