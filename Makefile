@@ -39,15 +39,15 @@ demo: $(PROGRAM)
 test: $(INSTALLED)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(MAKE) --jobs 2 --keep-going units types
+	$(MAKE) --jobs 3 --keep-going units types
 	$(MAKE) daemons  # by themselves: they notice within a second that a daemon does not answer
 
 types: $(INSTALLED)
 	$(BIN)/mypy
 
-# With `make --jobs 2`, two of these at a time: processes that share all tests would each import
-# all of them. What takes longest begins first, so that both cores are busy until the end. Their
-# dots are mixed, so they print no percentages.
+# Three of these at a time, because some wait for the disk: processes that share all tests would
+# each import all of them. What takes longest begins first, so that both cores are busy until the
+# end. Their dots are mixed, so they print no percentages.
 units: units-daemon units-learner units-overlay units-others
 
 units-daemon units-learner units-overlay: units-%: $(INSTALLED)

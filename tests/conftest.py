@@ -2,9 +2,13 @@
 takes, and the garbage collector leaves alone what importing all tests has made."""
 
 import gc
+import os
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+# Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
+os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 settings.register_profile(
     "tests",
@@ -26,4 +30,5 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # most objects of a test are gone before a pass
         gc.enable()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import os
 import sys
@@ -109,6 +110,7 @@ def add_command(commands: Any) -> None:
 def _start(arguments: argparse.Namespace) -> int:
     config, job = _read_settings(arguments)
 
+    gc.disable()  # what the imports create stays: no collection has to look at it, now or later
     import trio
 
     from cli.logs import log_to_stderr
@@ -116,6 +118,8 @@ def _start(arguments: argparse.Namespace) -> int:
     from daemon.main import StartFailed, run_node
     from daemon.storage.lock import AlreadyRunning
 
+    gc.freeze()
+    gc.enable()
     log_to_stderr(config.node.log_level, config.node.log_format)
     try:
         trio.run(run_node, config, job, _announcer(arguments), lambda: _read_config(arguments))

@@ -11,6 +11,7 @@ from __future__ import annotations
 import functools
 import importlib.util
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -136,6 +137,7 @@ def _two_moons(options: dict[str, Any]) -> Raw:
 
 
 @functools.cache
+@cache
 def _digits_table() -> Any:
     """float64 [1797, 65]: 64 pixels and the label, as `sklearn.datasets.load_digits` reads it.
 

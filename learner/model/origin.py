@@ -11,6 +11,7 @@ import json
 import platform
 import re
 from collections.abc import Mapping
+from functools import cache
 from importlib import metadata
 from typing import Any
 
@@ -42,6 +43,7 @@ def origin(
     }
 
 
+@cache
 def _version() -> str:
     try:
         return metadata.version("gossipd")

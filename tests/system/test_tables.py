@@ -44,8 +44,10 @@ def test_tables_of_other_forms_train_together_and_others_say_why_not(network):
         network.folder / "south.csv", rows[150:], separator=";", decimal=",", is_reversed=True,
         words=("ja", "nein"), change=str.upper, dates="%d.%m.%Y",
     ))  # fmt: skip
-    wait_until(lambda: mixed(north) and mixed(south), START_S, "the two train together")
     lake = network.start("lake", "--data", str(network.folder / "north.csv"))
+    grams = [{**row, "weight": row["weight"] * 1000} for row in rows[150:]]
+    east = join(network, "east", save(network.folder / "east.csv", grams))
+    wait_until(lambda: mixed(north) and mixed(south), START_S, "the two train together")
 
     def says(text):
         found = north.call("node.doctor")["findings"]
@@ -55,8 +57,6 @@ def test_tables_of_other_forms_train_together_and_others_say_why_not(network):
                "north knows that lake waits")  # fmt: skip
     lake.call("job.approve", run=lake.call("job.show")["run"])
     wait_until(lambda: mixed(lake) and not says("lake does not train"), START_S, "lake trains")
-    grams = [{**row, "weight": row["weight"] * 1000} for row in rows[150:]]
-    east = join(network, "east", save(network.folder / "east.csv", grams))
     wait_until(lambda: east.call("train.status")["state"] == "failed", START_S, "east is refused")
     status = east.call("train.status")
     assert "weight: 73800 here, 70 in the job (1,100 times)" in status["reason"]
@@ -117,6 +117,7 @@ def test_owners_agree_on_one_scale(network):
     north = founded(network, rows[:250])
     south = join(network, "south", save(network.folder / "south.csv", rows[250:]))
     wait_until(lambda: mixed(north) and mixed(south), START_S, "the two train together")
+    south.call("train.pause")  # rounds would take the processor from the next steps
     before = north.call("job.show")["job"]["data"]["columns"]["age"]
     for peer in (north, south):
         shown = peer.call("data.figures")
@@ -127,6 +128,7 @@ def test_owners_agree_on_one_scale(network):
     north.call("data.agree", run=scales["run"])
     after = south_job(south, scales["run"])
     assert before["typical"] < after["typical"] == 60
+    south.call("train.resume")
     wait_until(lambda: mixed(north) and mixed(south), START_S, "they train again")
 
 
