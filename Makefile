@@ -23,7 +23,7 @@ OTHERS := $(filter-out tests/daemon/ tests/learner/ tests/overlay/ tests/system/
 PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*/*/))
 
 .PHONY: install wheel demo test test-all test-quick types units units-daemon units-learner \
-	units-overlay units-others daemons reference site check-python clean
+	units-networks units-overlay units-others daemons reference site check-python clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -48,9 +48,15 @@ types: $(INSTALLED)
 # Three of these at a time, because some wait for the disk: processes that share all tests would
 # each import all of them. What takes longest begins first, so that both cores are busy until the
 # end. Their dots are mixed, so they print no percentages.
-units: units-daemon units-learner units-overlay units-others
+units: units-networks units-learner units-daemon units-overlay units-others
 
-units-daemon units-learner units-overlay: units-%: $(INSTALLED)
+units-networks: $(INSTALLED)
+	$(BIN)/python -m pytest -o console_output_style=classic tests/daemon/test_*.py
+
+units-daemon: $(INSTALLED)
+	$(BIN)/python -m pytest -o console_output_style=classic tests/daemon --ignore-glob 'tests/daemon/test_*.py'
+
+units-learner units-overlay: units-%: $(INSTALLED)
 	$(BIN)/python -m pytest -o console_output_style=classic tests/$*
 
 units-others: $(INSTALLED)

@@ -1,6 +1,6 @@
 """The accuracy of algorithms with shorter messages and with robust rules, beside plain ones.
 
-    python -m benchmarks.combinations [--seeds N] [--rounds N]
+    python -m benchmarks.combinations [--seeds N] [--rounds N] [--alpha A] [--only ALGORITHM …]
 
 The laboratory trains 12 peers on the digits (Dirichlet 1.0, an expander of degree 6, 5 steps a
 round), with every combination that docs/reference/combinations.md allows. Two of the
@@ -25,7 +25,7 @@ from learner.lab import Liars, run
 from learner.schema import SchemaError
 
 BASE: dict[str, Any] = {
-    "partition": {"kind": "dirichlet", "alpha": 1.0, "parts": 12},
+    "partition": {"kind": "dirichlet", "parts": 12},
     "gossip": {"topology": "expander", "degree": 6},
     "training": {"local_steps": 5},
     "optimizer": {"lr": 0.05},
@@ -44,13 +44,17 @@ def main(arguments: list[str] | None = None) -> int:
     )  # fmt: skip
     parser.add_argument("--seeds", type=int, default=1)
     parser.add_argument("--rounds", type=int, default=100)
+    parser.add_argument("--alpha", type=float, default=1.0, help="of the Dirichlet split")
+    parser.add_argument("--only", nargs="+", choices=ALGORITHMS, default=ALGORITHMS)
     given = parser.parse_args(arguments)
+    split = {"partition": {"alpha": given.alpha}}
     torch.set_num_threads(1)
     print(f"| algorithm | {' | '.join(COLUMNS)} |\n|---|{'---:|' * len(COLUMNS)}")
-    for name in ALGORITHMS:
+    for name in given.only:
         if TRAITS[name].sync:
             cells = [
-                _cell(name, feature, given.seeds, given.rounds) for feature in COLUMNS.values()
+                _cell(name, feature | split, given.seeds, given.rounds)
+                for feature in COLUMNS.values()
             ]
             print(f"| `{name}` | {' | '.join(cells)} |", flush=True)
     return 0

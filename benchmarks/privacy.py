@@ -4,6 +4,7 @@
 
 Checks, each with its bound:
 - head: accuracy at ε = 3 of a head on a frozen body, against the same without privacy;
+- records: the same with 50 to 3,000 records each, at ε = 1, 3 and 8; one seed, no bound;
 - mlp: accuracy at ε = 3 of a whole MLP with 50,890 weights;
 - images: the share of training images that a neighbour reads from the messages of single steps;
 - meter: for how many owners the meter notices unprotected training;
@@ -54,8 +55,15 @@ PRIVATE = {"mechanism": "records", "epsilon": 3.0, "settle": 5}
 READ = 0.95
 
 
-def job(model: dict[str, Any], *, seed: int = 1, rounds: int = 30, **sections: Any) -> Job:
-    """A job for OWNERS with RECORDS each."""
+def job(
+    model: dict[str, Any],
+    *,
+    seed: int = 1,
+    rounds: int = 30,
+    records: int = RECORDS,
+    **sections: Any,
+) -> Job:
+    """A job for OWNERS with so many `records` each."""
     table = {
         "seed": seed,
         "algorithm": "dpsgd",
@@ -63,10 +71,10 @@ def job(model: dict[str, Any], *, seed: int = 1, rounds: int = 30, **sections: A
         "data": {"source": "mnist"},
         "partition": {
             "kind": "ratios", "parts": OWNERS, "ratios": [[1] * 10] * OWNERS,
-            "fractions": [RECORDS / 60_000] * OWNERS,
+            "fractions": [records / 60_000] * OWNERS,
         },
         "optimizer": {"lr": 1.0, "momentum": 0.0},
-        "training": {"rounds": rounds, "local_steps": 5, "batch_size": 80},
+        "training": {"rounds": rounds, "local_steps": 5, "batch_size": records // 5},
         **sections,
     }  # fmt: skip
     table["training"]["evaluate_every"] = rounds
@@ -107,6 +115,23 @@ def head(data_dir: str) -> dict[str, float]:
         plain = [accuracy(job(HEAD, seed=s, data=found, optimizer=optimizer), "") for s in SEEDS]
     cost = statistics.mean(plain) - statistics.mean(private)
     return {**spread("private", private), **spread("plain", plain), "points lost": cost}
+
+
+def by_records(data_dir: str) -> dict[str, float]:
+    """Accuracy of the head by each owner's number of records, and by ε."""
+    ways: dict[str, dict[str, Any]] = {
+        **{
+            f"ε {epsilon:g}": {"privacy": PRIVATE | {"epsilon": epsilon}}
+            for epsilon in (1.0, 3.0, 8.0)
+        },
+        "plain": {"optimizer": {"lr": 0.2, "momentum": 0.9}},
+    }
+    with features(data_dir) as found:
+        return {
+            f"{records} {name}": accuracy(job(HEAD, records=records, data=found, **way), "")
+            for records in (50, 100, 200, 400, 1000, 3000)
+            for name, way in ways.items()
+        }
 
 
 def mlp(data_dir: str) -> dict[str, float]:
@@ -249,6 +274,7 @@ def spread(name: str, values: list[float]) -> dict[str, float]:
 # By check: how to measure it, and the figures with their bounds (at most, if negative: at least).
 CHECKS: dict[str, tuple[Callable[[str], dict[str, float]], dict[str, float]]] = {
     "head": (head, {"points lost": 2.0}),
+    "records": (by_records, {}),
     "mlp": (mlp, {"private": -82.0}),
     "images": (images, {"plain, read": -60.0, "private, read": 0.0}),
     "meter": (meter, {"owners above 55": -90.0}),

@@ -22,8 +22,8 @@ Results:
   their speed relative to `three`, and `slow_peer_exchanges`, how often the slow daemon exchanged
   with each of them.
 
-Two cases run at the same time, because their daemons mostly wait; those with 100 Mbit/s run alone.
-Everything takes up to 40 minutes.
+Two cases run at the same time, because their daemons mostly wait; async ones and those with
+100 Mbit/s run alone. Everything takes an hour.
 
 Exit code 1 if a bound is missed: `mixed_share` of at least 0.95 with equal bandwidth in sync,
 `pace_kept` of at least 0.90, and exchanges of the slow daemon with all others.
@@ -53,12 +53,12 @@ CASES = {
     "one-slow": Case((10, 10, 10, 1), 1, timed=True),
     "three": Case((10, 10, 10), 4),
     "2-sync": Case((2, 2), 3),
-    "2-async": Case((2, 2), 3, "async", timed=True),
     "slower": Case((10, 10), 4, then_mbit=2.5),
     "10-sync": Case((10, 10), 6),
     "10-async": Case((10, 10), 6, "async", timed=True),
+    "2-async": Case((2, 2), 3, "async", timed=True),
 }
-ALONE = ("100-sync", "100-async")
+ALONE = ("100-sync", "100-async", "10-async", "2-async")
 EQUAL_IN_SYNC = ("100-sync", "10-sync", "2-sync", "slower", "three")
 
 
