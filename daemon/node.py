@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import dataclasses
 import logging
 import time
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from typing import Any
 import trio
 
 from daemon.catalogue.catalogue import Added, Catalogue
+from daemon.config.loading import reloaded
 from daemon.config.settings import Config, OverlaySettings
 from daemon.events import EventLog
 from daemon.exchange.local_peer import LocalPeer
@@ -25,7 +25,7 @@ from daemon.storage.store import Store
 from daemon.training.places import Places
 from daemon.training.supervisor import StartLearner
 from learner.protocol.shared_memory import Pool
-from learner.schema import SchemaError, settable
+from learner.schema import SchemaError
 from overlay.membership.signatures import MemberSigner
 from overlay.runtime import Overlay
 from overlay.transport.tls import Tls
@@ -34,21 +34,6 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
 
-# Configuration keys that SIGHUP puts into force.
-RELOADED = (
-    "node.log_level",
-    "node.notify",
-    "node.notify_about",
-    "learner.allow",
-    "learner.jobs_from",
-    "learner.approve",
-    "learner.code",
-    "share.metrics",
-    "overlay.map_port",
-    "overlay.relay",
-    "overlay.upload_limit",
-    "overlay.download_limit",
-)
 LEFT = "left_first_job"  # in the store: whether this peer does not take part in it
 # A daemon that joined with a ticket waits so long for its first link before it answers.
 FIRST_LINK_S = 10.0
@@ -200,8 +185,7 @@ class Node:
             self.events.add("config.rejected", {"reason": reason})
             log.error("the configuration is not reloaded: %s", reason)
             return
-        waits = [key for key in _changed_keys(self.config, config) if key not in RELOADED]
-        self.config = _with_reloaded(self.config, config)
+        self.config, waits = reloaded(self.config, config)
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
         _limit(self.overlay, self.config.overlay)
@@ -219,24 +203,3 @@ def _limit(overlay: Overlay, settings: OverlaySettings) -> None:
     overlay.limit_bandwidth(
         settings.upload_limit * bytes_per_mbit, settings.download_limit * bytes_per_mbit
     )
-
-
-def _with_reloaded(old: Config, new: Config) -> Config:
-    """The old configuration with the new values of the RELOADED keys."""
-    for dotted in RELOADED:
-        part, key = dotted.split(".")
-        value = getattr(getattr(new, part), key)
-        changed = dataclasses.replace(getattr(old, part), **{key: value})
-        old = dataclasses.replace(old, **{part: changed})
-    return old
-
-
-def _changed_keys(old: Config, new: Config) -> list[str]:
-    """The dotted keys in which two configurations differ."""
-    before, after = dataclasses.asdict(old), dataclasses.asdict(new)
-    return [
-        f"{part.name}.{key}"
-        for part in settable(Config)
-        for key, value in before[part.name].items()
-        if after[part.name][key] != value
-    ]

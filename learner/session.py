@@ -23,7 +23,6 @@ from torch import Tensor
 from gossipd.private import Secret
 from learner import algorithms
 from learner.aggregation.guard import guard
-from learner.aggregation.mean import inbox_view
 from learner.aggregation.rules import average_of
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data import dataset as data
@@ -32,6 +31,7 @@ from learner.errors import LearnerError
 from learner.exchange.influence import Influence
 from learner.exchange.merging import Merging
 from learner.exchange.peer import Exchange
+from learner.exchange.wire_format import inbox_view
 from learner.job.data_sources import check_source
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job

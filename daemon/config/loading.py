@@ -22,6 +22,21 @@ from learner.schema import Problem, SchemaError, parse, settable, suggestion
 
 # How people write a yes or no in an environment variable.
 YES, NO = ("true", "yes", "on", "1"), ("false", "no", "off", "0")
+# Configuration keys that SIGHUP puts into force.
+RELOADED = (
+    "node.log_level",
+    "node.notify",
+    "node.notify_about",
+    "learner.allow",
+    "learner.jobs_from",
+    "learner.approve",
+    "learner.code",
+    "share.metrics",
+    "overlay.map_port",
+    "overlay.relay",
+    "overlay.upload_limit",
+    "overlay.download_limit",
+)
 
 
 def load_config(
@@ -132,3 +147,19 @@ def _merge(base: dict[str, Any], layer: Mapping[str, Any]) -> None:
             _merge(base.setdefault(key, {}), value)
         else:
             base[key] = value
+
+
+def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
+    """The old configuration with the new values of the RELOADED keys, and the other keys that have
+    changed, which need a restart."""
+    for dotted in RELOADED:
+        part, key = dotted.split(".")
+        changed = dataclasses.replace(getattr(old, part), **{key: getattr(getattr(new, part), key)})
+        old = dataclasses.replace(old, **{part: changed})
+    before, after = dataclasses.asdict(old), dataclasses.asdict(new)
+    return old, [
+        f"{part.name}.{key}"
+        for part in settable(Config)
+        for key, value in before[part.name].items()
+        if after[part.name][key] != value
+    ]

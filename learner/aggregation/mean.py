@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from itertools import accumulate
 from typing import Protocol
 
 import torch
 from torch import Tensor
 
 from learner.errors import LearnerError
-from learner.protocol.channel import Buffer, Received
 
 SAMPLED_VALUES, BLOCK_VALUES = 1 << 16, 1 << 10
 # Pieces of this size stay in the processor's cache, and PyTorch starts no threads for them, which
@@ -110,32 +108,3 @@ def check_weights(own_weight: float, weights: Sequence[float], *, push: bool = F
     # NaN fails both comparisons. Weights are doubles made by 1 / (1 + degree); 1e-6 is generous.
     if not (min([own_weight, *weights]) >= 0 and abs(total - 1) <= 1e-6):
         raise LearnerError("job", f"mixing weights must be ≥ 0 and sum to 1, not to {total}")
-
-
-def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
-    """The vectors in a payload, which have these sizes in bytes, without a copy. Raises
-    LearnerError (layout) if its length is wrong."""
-    parts = payload if isinstance(payload, tuple) else (payload,)
-    if len(parts) == 1 and len(parts[0]) == sum(sizes):
-        view, ends = memoryview(parts[0]), list(accumulate(sizes))
-        return [view[end - size : end] for end, size in zip(ends, sizes, strict=True)]
-    if [len(part) for part in parts] != list(sizes):
-        raise LearnerError(
-            "layout",
-            f"{sum(map(len, parts))} bytes arrived where {len(sizes)} vectors of"
-            f" {sum(sizes)} bytes belong: the peers' models differ",
-        )
-    return list(parts)
-
-
-def inbox_view(
-    payload: Received, senders: int, values: int, dtype: torch.dtype = torch.float32
-) -> Tensor:
-    """The payload as [senders, values] of type `dtype`, without a copy if it is in one part. Raises
-    LearnerError (layout) if its length is wrong."""
-    parts = split(payload, [dtype.itemsize * values] * senders)
-    if not parts or not values:
-        return torch.empty(senders, values, dtype=dtype)
-    if not isinstance(payload, tuple):
-        return torch.frombuffer(payload, dtype=dtype).view(senders, values)
-    return torch.stack([torch.frombuffer(part, dtype=dtype) for part in parts])

@@ -21,10 +21,10 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
-from learner.aggregation.mean import split
 from learner.errors import LearnerError
 from learner.exchange.law import Mixture
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
+from learner.exchange.wire_format import split
 from learner.protocol.channel import Buffer, Received
 from learner.protocol.messages import Meet, Mix
 

@@ -10,13 +10,17 @@ Rules kept here:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import accumulate
+
 import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
 from learner import seeds
-from learner.aggregation.mean import Vector, split, stacked
-from learner.protocol.channel import Received
+from learner.aggregation.mean import Vector, stacked
+from learner.errors import LearnerError
+from learner.protocol.channel import Buffer, Received
 
 BLOCK = 256  # values that share a scale in int8
 
@@ -107,6 +111,35 @@ class Encoded:
 
     def __getitem__(self, part: slice) -> Tensor:
         return self._wire.read(self._data, part.start, part.stop)
+
+
+def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
+    """The vectors in a payload, which have these sizes in bytes, without a copy. Raises
+    LearnerError (layout) if its length is wrong."""
+    parts = payload if isinstance(payload, tuple) else (payload,)
+    if len(parts) == 1 and len(parts[0]) == sum(sizes):
+        view, ends = memoryview(parts[0]), list(accumulate(sizes))
+        return [view[end - size : end] for end, size in zip(ends, sizes, strict=True)]
+    if [len(part) for part in parts] != list(sizes):
+        raise LearnerError(
+            "layout",
+            f"{sum(map(len, parts))} bytes arrived where {len(sizes)} vectors of"
+            f" {sum(sizes)} bytes belong: the peers' models differ",
+        )
+    return list(parts)
+
+
+def inbox_view(
+    payload: Received, senders: int, values: int, dtype: torch.dtype = torch.float32
+) -> Tensor:
+    """The payload as [senders, values] of type `dtype`, without a copy if it is in one part. Raises
+    LearnerError (layout) if its length is wrong."""
+    parts = split(payload, [dtype.itemsize * values] * senders)
+    if not parts or not values:
+        return torch.empty(senders, values, dtype=dtype)
+    if not isinstance(payload, tuple):
+        return torch.frombuffer(payload, dtype=dtype).view(senders, values)
+    return torch.stack([torch.frombuffer(part, dtype=dtype) for part in parts])
 
 
 def _to_int8(x: Tensor, generator: torch.Generator) -> Tensor:

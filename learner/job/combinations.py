@@ -120,7 +120,7 @@ def weakness(job: Job) -> str:
         return ""
     return (
         f"{form} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the owners'"
-        ' data are very different; gossip.wire = "int8" costs nothing (docs/algorithms.md)'
+        ' data are very different; gossip.wire = "int8" costs nothing (docs/measurements.md)'
     )
 
 

@@ -7,10 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from daemon import main as composition
+from daemon.config.loading import RELOADED
 from daemon.config.settings import Config
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
-from daemon.node import RELOADED, Node
+from daemon.node import Node
 from daemon.storage.store import Store
 from learner.schema import SchemaError
 

@@ -90,18 +90,3 @@ def test_push_sum_weights_outside_0_to_1_are_refused(own, others):
     with pytest.raises(LearnerError, match="shares") as caught:
         mixing.check_weights(own, others, push=True)
     assert caught.value.kind == "job"
-
-
-def test_the_inbox_is_a_view_of_the_payload():
-    payload = bytearray(torch.arange(6.0).numpy().tobytes())
-    view = mixing.inbox_view(payload, 2, 3)
-    payload[:4] = torch.tensor([9.0]).numpy().tobytes()
-    assert view.tolist() == [[9, 1, 2], [3, 4, 5]]
-    assert mixing.inbox_view(bytearray(), 0, 3).shape == (0, 3)
-
-
-@pytest.mark.parametrize("length", [0, 8, 23, 25, 28])
-def test_a_payload_of_the_wrong_length_is_refused(length):
-    with pytest.raises(LearnerError, match="24 bytes") as caught:
-        mixing.inbox_view(bytearray(length), 2, 3)
-    assert caught.value.kind == "layout"

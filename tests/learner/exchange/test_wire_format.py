@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from learner.errors import LearnerError
-from learner.exchange.wire_format import WireFormat
+from learner.exchange.wire_format import WireFormat, inbox_view
 
 VALUES = 1000
 
@@ -67,3 +67,18 @@ def test_averaged_buffers_are_never_rounded(messages, kind, values, exact):
     assert torch.equal(arrived[:, rounded:], messages[:, rounded:])
     assert not torch.equal(arrived[:, :rounded], messages[:, :rounded])
     assert torch.allclose(arrived, messages, atol=0.1)
+
+
+def test_the_inbox_is_a_view_of_the_payload():
+    payload = bytearray(torch.arange(6.0).numpy().tobytes())
+    view = inbox_view(payload, 2, 3)
+    payload[:4] = torch.tensor([9.0]).numpy().tobytes()
+    assert view.tolist() == [[9, 1, 2], [3, 4, 5]]
+    assert inbox_view(bytearray(), 0, 3).shape == (0, 3)
+
+
+@pytest.mark.parametrize("length", [0, 8, 23, 25, 28])
+def test_a_payload_of_the_wrong_length_is_refused(length):
+    with pytest.raises(LearnerError, match="24 bytes") as caught:
+        inbox_view(bytearray(length), 2, 3)
+    assert caught.value.kind == "layout"
