@@ -4,6 +4,7 @@ import dataclasses
 
 import msgspec
 import pytest
+import torch
 import trio
 
 from daemon.exchange import rounds as rounds_module
@@ -409,3 +410,18 @@ async def test_an_attacker_dials_this_machine_normally():
         pass
     with pytest.raises(DialRefused):
         await Tcp(loopback_only=True).connect(address)
+
+
+async def test_without_a_rule_the_owner_is_told_that_the_model_gets_worse(peers, small_job):
+    async def flipped_later(blob):
+        data = bytearray(blob.data)
+        torch.frombuffer(data, dtype=torch.float32).mul_(-5 if blob.version == 7 else 1)
+        return dataclasses.replace(blob, data=data)
+
+    job = dataclasses.replace(robust(small_job, rounds=9, evaluate_every=1), robust=Robust())
+    async with peers() as start:
+        (peer, *_), _ = await three_and_an_attacker(start, job, prepare=answering(flipped_later))
+        await peer.until_state("finished")
+        (told,) = peer.saw("train.warning")
+        assert told["kind"] == "worse"
+        assert told["round"] >= 7

@@ -6,7 +6,9 @@ from collections import Counter
 import pytest
 import trio
 
+from daemon.exchange.edges import ASK
 from learner.job.settings import Algorithm, Gossip, Partition
+from learner.protocol.messages import Export, Exported
 from tests.daemon.test_session import distance, linked, training
 
 PIECES = 20
@@ -225,3 +227,25 @@ async def test_the_metrics_show_the_final_weights(peers, small_job):
         assert [own + weight for own, weight in zip(owns, weights, strict=True)] == [
             pytest.approx(1)
         ] * len(owns)
+
+
+@pytest.mark.parametrize("mode", ["sync", "async"])
+async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
+    peers, small_job, tmp_path, mode
+):
+    """An exchange with the slow peer takes 30 s, and is a third done at the import."""
+    async with peers() as start:
+        three, job = await running(start, "abc", training(small_job, rounds=1000, mode=mode))
+        slow, path = three[2], str(tmp_path / "model.safetensors")
+        for peer in three:
+            peer.work_s = 3.0
+        lines = Lines({**dict.fromkeys(three, 0.1), slow: 30 if mode == "sync" else 15})
+        await three[0].session.jobs.submit(job)
+        await slow.until(lambda: any(slow.id in one and ASK in one for one in lines.fetched))
+        await trio.sleep(10)
+        await slow.session.running().ask(Export(path), Exported)
+        await slow.session.running().import_model(path)
+        before = len(slow.saw("train.round"))
+        await trio.sleep(27)
+        assert {row["mixed"] for row in slow.saw("train.round")[before:]} == {0}
+        await slow.until(lambda: slow.progress.figures["mixed"], 60)

@@ -46,6 +46,7 @@ class Network:
             overlay=SimpleNamespace(fetch=fetch),
             send=lambda peer, note: self.nursery.start_soon(say, peer, note),
             touch=lambda: None,
+            changed=trio.sleep_forever,
         )
         self.peers[me] = Edges(
             local,
@@ -112,3 +113,18 @@ async def test_steps_that_would_overshoot_the_average_wait_for_the_next_round(cl
             edges._completed[peer] = done
         taken = [[done.peer for done in edges.take_completed()] for _ in range(3)]
         assert taken == [OTHERS[:2], OTHERS[2:], []]
+
+
+@pytest.mark.parametrize("confirms", [True, False])
+async def test_the_end_waits_for_a_confirmation_as_long_as_a_transfer_takes(clock, confirms):
+    async with trio.open_nursery() as nursery:
+        network = Network(nursery)
+        for me in (SLOW, "a"):
+            network.add(me)
+        edges = network.peers[SLOW]
+        if not confirms:
+            edges.on_have = lambda peer, note: None
+        edges.begin(["a"])
+        await trio.sleep(1)
+        assert len(await edges.finish()) == confirms
+        assert trio.current_time() == pytest.approx(TAKES_S * (1 if confirms else 2), abs=3)

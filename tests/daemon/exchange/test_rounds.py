@@ -115,6 +115,14 @@ async def test_as_many_partners_as_may_be_byzantine_do_not_extend_a_round(opened
         assert await rounds.play(d=LONG_S) == (pytest.approx(0), "abc")
 
 
+async def test_a_partner_that_never_sends_is_waited_for_in_a_few_rounds_only(opened):
+    """Without any data, its connection is not found slow."""
+    async with opened(1) as rounds:
+        rounds.local.still = {"d": 0}
+        waits_s = [(await rounds.play())[0] for _ in range(LATE_ROUNDS + 2)]
+        assert waits_s == [MIN_WAIT_S] * LATE_ROUNDS + [0, 0]
+
+
 async def test_one_more_late_partner_extends_a_round(opened):
     async with opened(1) as rounds:
         for _ in range(3):

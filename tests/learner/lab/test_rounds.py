@@ -280,3 +280,13 @@ def test_fragments_keep_the_mean_and_reach_every_value(make_job, lockstep, wire)
     assert bool(changed.all())
     if wire == "fp32":
         torch.testing.assert_close(peers.x, start.mean(0).expand_as(start), rtol=1e-5, atol=1e-5)
+
+
+@pytest.mark.parametrize("loss", [0.0, 0.1])
+def test_the_merge_gives_each_peer_the_average_of_all_models(lockstep, make_job, loss):
+    peers = lockstep(make_job(), Conditions(loss=loss))
+    peers.step()
+    before = peers.x.clone()
+    assert rounds.distance(before) > 0.001
+    assert peers.merge() >= 3
+    torch.testing.assert_close(peers.x, before.mean(0).expand_as(before))
