@@ -23,6 +23,7 @@ from torch import Tensor
 from gossipd.private import Secret
 from learner import algorithms
 from learner.aggregation.guard import guard
+from learner.aggregation.mean import exact_sum
 from learner.aggregation.rules import average_of
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data import dataset as data
@@ -432,7 +433,7 @@ class Session:
     @property
     def _mark(self) -> float:
         """Another number for another model."""
-        return float(self._trainer.x[0].sum(dtype=torch.float64))
+        return exact_sum(self._trainer.x[0])
 
     @property
     def _last_figures(self) -> dict[str, float] | None:

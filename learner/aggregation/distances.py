@@ -66,6 +66,16 @@ def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
     return found
 
 
+def exact_norm(vector: Tensor, point: Tensor | None = None) -> float:
+    """‖vector − point‖ in float64. In pieces, because PyTorch would convert all values at once."""
+    parts = (
+        vector[start : start + FLOAT32_COLUMNS].double()
+        - (0 if point is None else point[start : start + FLOAT32_COLUMNS])
+        for start in range(0, len(vector), FLOAT32_COLUMNS)
+    )
+    return math.hypot(*(float(torch.linalg.vector_norm(part)) for part in parts))
+
+
 def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
     """‖x_i − point‖ for every i, float64 [n]; `point` None is the origin.
 
@@ -87,7 +97,7 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
     doubtful = ~((found > 1e-15) & (found < 1e18))
     for index in doubtful.nonzero().flatten().tolist():
         if point is None or not torch.equal(vectors[index], point):
-            found[index] = _exact_norm(vectors[index], point)
+            found[index] = exact_norm(vectors[index], point)
     return found
 
 
@@ -134,15 +144,6 @@ def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:
         for _, chunk in _doubles(vectors, point, reference):
             found.addmm_(chunk, chunk.T)
     return found
-
-
-def _exact_norm(vector: Tensor, point: Tensor | None) -> float:
-    parts = [
-        vector[start : start + FLOAT32_COLUMNS].double()
-        - (0 if point is None else point[start : start + FLOAT32_COLUMNS])
-        for start in range(0, len(vector), FLOAT32_COLUMNS)
-    ]
-    return math.hypot(*(float(torch.linalg.vector_norm(part)) for part in parts))
 
 
 def _squares(products: Tensor) -> Tensor:

@@ -13,7 +13,15 @@ import torch
 from torch import Tensor
 
 from learner.aggregation.aggregator import Aggregator
-from learner.aggregation.distances import Gram, combine, gram, norms, projections, squares_from
+from learner.aggregation.distances import (
+    Gram,
+    combine,
+    exact_norm,
+    gram,
+    norms,
+    projections,
+    squares_from,
+)
 from learner.errors import LearnerError
 
 # The smallest distance to divide by; it matters only with nu = 0.
@@ -146,7 +154,7 @@ def _power_step(
 
     With u = Σ w_i (x_i − μ) ⟨x_i − μ, direction⟩: ‖u‖, and ⟨x_i − μ, u/‖u‖⟩².
     """
-    along = projections(rows, direction, found.reference) / direction.double().norm()
+    along = projections(rows, direction, found.reference) / exact_norm(direction)
     shares = weights * (along - weights @ along)
     towards = found.products @ weights
     centred = found.products - towards[:, None] - towards + weights @ towards

@@ -50,6 +50,11 @@ def weighted_sum(size: int, terms: Sequence[tuple[float, Vector]]) -> Tensor:
     return mixed
 
 
+def exact_sum(vector: Tensor) -> float:
+    """The sum of [m] in float64. In pieces, because PyTorch would convert all values at once."""
+    return float(sum(piece.sum(dtype=torch.float64) for piece in vector.split(PIECE_VALUES)))
+
+
 def stacked(vectors: Sequence[Vector], size: int) -> Tensor:
     """A copy of the vectors, float32 [n, size]."""
     rows = torch.empty(len(vectors), size)

@@ -22,7 +22,7 @@ from learner.aggregation import reweighing
 from learner.aggregation.aggregator import Aggregator, TooFew
 from learner.aggregation.byzfl import RobustAggregator, robust_aggregator
 from learner.aggregation.coordinatewise import Median, TrMean
-from learner.aggregation.distances import gram, squares_from
+from learner.aggregation.distances import exact_norm, gram, squares_from
 from learner.aggregation.mean import weighted_mean
 from learner.aggregation.reweighing import Neighbourhood, Reweighing
 from learner.job.references import call, check_tensor, is_code_reference
@@ -107,9 +107,8 @@ def _from_outside(settings: Robust) -> Rule:
 def _by_distance(reweigh: Reweighing, settings: Robust, rounds: int) -> Rule:
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
         distances = _distances(own, received)
-        norm = float(torch.linalg.vector_norm(own, dtype=torch.float64))
         progress = min(1.0, round / rounds)
-        seen = Neighbourhood(distances, weights, norm, progress, settings)
+        seen = Neighbourhood(distances, weights, exact_norm(own), progress, settings)
         return mean(own, received, reweigh(seen), round)
 
     return rule

@@ -81,14 +81,14 @@ class Influence:
     def _losses(self, share: Share) -> tuple[Tensor, Tensor] | None:
         """The losses without and with a neighbour's share, float64 [n] each."""
         trainer, ranges = self._algorithm.trainer, self._algorithm.exchanged_ranges
-        mixed, now = trainer.x.clone(), take(trainer.x, ranges)
+        now = take(trainer.x, ranges)
         theirs = share.message[:, : now.shape[1]].to(now.device)
         with_it = self._evaluate()
         trainer.put(now + share.weight / (1 - share.weight) * (now - theirs), ranges)
         try:
             without = self._evaluate()
         finally:
-            trainer.put(mixed)
+            trainer.put(now, ranges)
         return None if with_it is None or without is None else (without, with_it)
 
     def _evaluate(self) -> Tensor | None:

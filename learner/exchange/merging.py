@@ -13,6 +13,7 @@ import math
 import torch
 from torch import Tensor
 
+from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import finite_rows
 from learner.algorithms.averaging import DPSGD
 from learner.attacks.live_attacker import Attacker
@@ -77,7 +78,7 @@ class Merging:
 def sketch(model: Tensor) -> tuple[float, ...]:
     """Four numbers for a model [d]. Those of two models differ about as much as the models,
     relative to their length: each is the sum of the values times a wave."""
-    length = float(torch.linalg.vector_norm(model, dtype=torch.float64))
+    length = exact_norm(model)
     if not length:
         return (0.0,) * len(TURNS)
     turns, total = torch.tensor(TURNS, dtype=torch.float64), torch.zeros(len(TURNS)).double()

@@ -12,6 +12,8 @@ import torch
 from torch import Tensor
 
 from learner import seeds
+from learner.aggregation.distances import exact_norm
+from learner.aggregation.mean import exact_sum
 from learner.data import partition
 from learner.data.batches import Batches
 from learner.data.dataset import Dataset
@@ -174,9 +176,9 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
     they are sent, or if there are none."""
     if not layout.fixed:
         return ""
-    fixed = x[layout.trained - layout.fixed : layout.trained].cpu().double()
-    norm = float(fixed.norm())
-    balance = float(fixed[::2].sum() - fixed[1::2].sum()) / (norm or 1.0)
+    fixed = x[layout.trained - layout.fixed : layout.trained].cpu()
+    norm = exact_norm(fixed)
+    balance = (exact_sum(fixed[::2]) - exact_sum(fixed[1::2])) / (norm or 1.0)
     return f"{norm:.3g}/{balance:.1f}"
 
 
