@@ -40,7 +40,8 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
 # If Byzantine partners are possible, a partner that was late in this many successive rounds is not
-# waited for until it is in time again.
+# waited for until it is in time again. In any job, its connection is slow if a transfer then
+# stalls: on a full line, requests wait behind other data, so that no round's transfer ever begins.
 LATE_ROUNDS = 3
 # A slow connection is tried again after this many rounds, then after twice as many each time.
 RETRY_ROUNDS = 10
@@ -389,9 +390,14 @@ class RoundExchange:
         """Do not mix a partner's message in this round, and tell the partner."""
         if self._is_slow(peer) or self._local.view.has_passed(peer, number):
             return
-        transfer, offers = self._inbox.transfer(peer), self._local.view.offers(peer, number)
-        moves = transfer is not None and trio.current_time() < transfer.stalls_at()
-        slow = offers and moves and durations_s.get(peer, 0.0) > self._max_duration_s
+        transfer, slow = self._inbox.transfer(peer), False
+        if transfer is not None and self._local.view.offers(peer, number):
+            is_often_late = self._partners[peer].late_rounds >= LATE_ROUNDS
+            if trio.current_time() < transfer.stalls_at():
+                slow = durations_s.get(peer, 0.0) > self._max_duration_s
+            elif is_often_late and not self._inbox.failed(peer, number):
+                slow = True
+                self._inbox.forget(peer)  # the next try gets as much time as a first transfer
         if slow:
             self._found_slow(peer, number)
         self._inbox.give_up(peer, number)

@@ -157,6 +157,27 @@ async def test_a_slow_connection_is_tried_again_later(opened):
         assert mixed == ["abc"] * (RETRY_ROUNDS - 1) + ["abcd"]
 
 
+async def test_a_slow_connection_stays_slow_if_its_try_stalls(opened):
+    """On a full line, the request itself waits behind other data."""
+    async with opened(0) as rounds:
+        for _ in range(RETRY_ROUNDS):
+            await rounds.play(a=10, b=10, c=10, d=100)
+        rounds.local.still = {"d": 0}
+        await rounds.play(a=10, b=10, c=10)
+        assert ("d", Passed(RUN, RETRY_ROUNDS + 1, slow=True)) in rounds.local.told
+
+
+async def test_a_connection_whose_transfers_begin_late_is_not_given_up_for_good(opened):
+    async with opened(0) as rounds:
+        rounds.local.still = dict.fromkeys("abcd", 0)
+        await rounds.play()
+        rounds.local.still = {}
+        late = dict.fromkeys("abcd", (STALL_S + 1) * PIECES)
+        mixed = [(await rounds.play(**late))[1] for _ in range(LATE_ROUNDS + RETRY_ROUNDS)]
+        assert ("d", Passed(RUN, LATE_ROUNDS, slow=True)) in rounds.local.told
+        assert mixed[-2:] == ["abcd"] * 2
+
+
 async def test_taking_up_a_later_round_is_no_reason_to_try_slow_connections_again(opened):
     async with opened(0) as rounds:
         await rounds.play(a=10, b=10, c=10, d=100)
