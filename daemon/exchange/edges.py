@@ -38,7 +38,7 @@ from learner.protocol.channel import Buffer
 from learner.protocol.messages import Configured
 from learner.protocol.shared_memory import Payload
 from overlay.identity.ids import short
-from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.transfer.data_link import Blob, DataLink, FetchFailed
 from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
@@ -67,6 +67,7 @@ class Edge:
     offer: Offer | None = None
     theirs: Buffer | None = None
     is_requested: bool = False  # whether the neighbour has requested `mine`
+    over: DataLink | None = None  # over which it has
     weight: float | None = None  # known when the neighbour has received `mine`
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
@@ -208,8 +209,12 @@ class Edges:
         """This peer's message, for a neighbour that opens an exchange (ASK) or answers this peer's
         request (ANSWER). Raises FetchFailed."""
         edge, asks = self._open.get(peer), stream == ASK
-        if asks and edge is not None and edge.is_requested:
-            self._end(edge)  # a second request: the neighbour has given up the last exchange
+        link = self._local.overlay.links.get(peer)
+        over = None if link is None else link.data
+        # A second request: the neighbour has given up the last exchange, unless it asks over a new
+        # data link for the rest of the message.
+        if asks and edge is not None and edge.is_requested and edge.over is over:
+            self._end(edge)
             edge = None
         first = self._queue[: max(1, self._at_once() - len(self._open))]
         is_next = peer in first or peer not in self._queue
@@ -219,7 +224,7 @@ class Edges:
                 self._nursery.start_soon(self._fetch, edge, ANSWER)
         if edge is None:
             raise FetchFailed("this peer exchanges with another neighbour now, or has nothing new")
-        edge.is_requested = True
+        edge.is_requested, edge.over = True, over
         return edge.sent
 
     def on_have(self, peer: str, note: Have) -> None:

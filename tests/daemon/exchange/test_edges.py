@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from daemon.exchange.edges import Edges, Exchanged
+from daemon.exchange.edges import ASK, Edges, Exchanged
 from overlay.transfer.data_link import Blob, FetchFailed
 
 SLOW, *OTHERS = "sabc"
@@ -20,6 +20,7 @@ class Network:
     def __init__(self, nursery, seed=0):
         self.rng = random.Random(seed)
         self.nursery, self.peers = nursery, {}
+        self.links = {peer: SimpleNamespace(data=object()) for peer in (SLOW, *OTHERS)}
         self.asked, self.done, self.rounds = Counter(), Counter(), Counter()
 
     def add(self, me):
@@ -43,7 +44,7 @@ class Network:
             return Blob(self.rounds[me], "", 1, bytes(4))
 
         local = SimpleNamespace(
-            overlay=SimpleNamespace(fetch=fetch),
+            overlay=SimpleNamespace(fetch=fetch, links=self.links),
             send=lambda peer, note: self.nursery.start_soon(say, peer, note),
             touch=lambda: None,
             changed=trio.sleep_forever,
@@ -99,6 +100,24 @@ async def test_a_neighbour_is_refused_during_an_exchange_with_another(clock):
         await trio.sleep(1)
         with pytest.raises(FetchFailed):
             network.peers[SLOW].provide(OTHERS[1], "slow")
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("link_is_new", "version"), [(True, 0), (False, 1)])
+async def test_a_second_request_gets_the_same_message_only_over_a_new_data_link(
+    clock, link_is_new, version
+):
+    """Its transfer then goes on where it was interrupted."""
+    async with trio.open_nursery() as nursery:
+        network = Network(nursery)
+        for me in (SLOW, "a"):
+            network.add(me)
+        network.peers["a"].begin([SLOW])
+        await trio.sleep(TAKES_S / 2)
+        network.rounds[SLOW] += 1
+        if link_is_new:
+            network.links["a"].data = object()
+        assert network.peers[SLOW].provide("a", ASK).version == version
         nursery.cancel_scope.cancel()
 
 
