@@ -25,7 +25,8 @@ MLP = {"name": "mlp", "options": {"hidden": [64]}}
 CNN = {"name": "cnn", "options": {"channels": [8, 16], "hidden": 32}}
 SHARDS = {"kind": "shards", "parts": 8}
 RING, PAIRS = {"topology": "ring"}, {"topology": "base-k", "degree": 1}
-DECAY = {"optimizer": {"schedule": "linear"}, "algorithm": {"name": "qg-dsgdm", "mu": 0.3}}
+FALLING = {"optimizer": {"schedule": "linear"}}
+DECAY = {**FALLING, "algorithm": {"name": "qg-dsgdm", "mu": 0.3}}
 HALVES = {
     "kind": "classes", "parts": 10, "classes": ["0,1,2,3,4"] * 5 + ["5,6,7,8,9"] * 5,
 }  # fmt: skip
@@ -65,9 +66,10 @@ CASES = {
         PLAIN | {"gossip": PAIRS} | DECAY, conditions=ONE_WAY_HOME, bound=80
     ),
     "server": Case(PLAIN, kind="federated"),
-    "server, decay": Case(PLAIN | {"optimizer": DECAY["optimizer"]}, kind="federated"),
+    "server, decay": Case(PLAIN | FALLING, kind="federated"),
     "16 peers, Dirichlet 0.1": Case(DIRICHLET | {"gossip": PAIRS} | DECAY, bound=90),
     "16 peers, server": Case(DIRICHLET, kind="federated"),
+    "16 peers, server, decay": Case(DIRICHLET | FALLING, kind="federated"),
     "two groups, one edge": Case(
         TWO_GROUPS | {"gossip": {"topology": "static", "edges": [*GROUPS, "p4 p5"]}}, bound=84
     ),
@@ -78,6 +80,7 @@ ON_MNIST = {
     "MNIST, ring": Case(MNIST | {"gossip": RING}, 12, 25, merge="never", neighbours=2),
     "MNIST, pairs": Case(MNIST | {"gossip": PAIRS} | DECAY, bound=94),
     "MNIST, server": Case(MNIST, kind="federated"),
+    "MNIST, server, decay": Case(MNIST | FALLING, kind="federated"),
 }
 
 
