@@ -187,26 +187,36 @@ def measure_move(folder: Path) -> dict[str, float]:
         def received() -> float:
             return float(fixed.call("node.status")["traffic"]["data_received"]) / (2 * LARGE)
 
-        wait_until(lambda: fixed.call("train.status")["round"] >= 1, LIMIT_S, "a round")
-        before, finished = received(), fixed.call("train.status")["round"]
+        def is_idle() -> bool:
+            earlier = received()
+            time.sleep(1)
+            return received() - earlier < 0.001
+
+        def mixed_in() -> dict[int, int]:
+            return {row["round"]: row["mixed"] for row in fixed.call("metrics.get")["history"]}
+
+        # Count between two pauses: neither a first model nor the next round's belongs to it.
+        wait_until(lambda: any(mixed_in().values()) and is_idle(), LIMIT_S, "a round together")
+        before = received()
         wait_until(lambda: received() > before + 0.3, LIMIT_S, "a third of a transfer")
+        number = fixed.call("train.status")["round"] + 1
         seen = fixed.events("link.up")[-1]["seq"]
         hosts[1].move("10.77.0.99")
         back_s = wait_until(
             lambda: fixed.events("link.up")[-1]["seq"] > seen, LIMIT_S, "a link again"
         )
-        wait_until(
-            lambda: fixed.call("train.status")["round"] > finished, LIMIT_S, "the round's end"
-        )
+        wait_until(lambda: received() > before + 0.9 and is_idle(), LIMIT_S, "the transfer's end")
         part = received() - before
-        mixed = fixed.call("metrics.get", limit=1)["history"][-1]["mixed"]
+        wait_until(lambda: number in mixed_in(), LIMIT_S, "the round's end")
+        mixed = mixed_in()[number]
         assert moved.process.poll() is None
     return {"back_s": round(back_s, 2), "received_parts": round(part, 2), "mixed": mixed}
 
 
 def went_on(found: dict[str, float]) -> bool:
     """Whether the transfer continued where it had stopped."""
-    return found["back_s"] <= BACK_S and found["received_parts"] <= 1 + TWICE
+    is_whole = found["mixed"] == 1 and found["received_parts"] <= 1 + TWICE
+    return is_whole and found["back_s"] <= BACK_S
 
 
 # The costs of passing on.
