@@ -67,7 +67,7 @@ class Edge:
     offer: Offer | None = None
     theirs: Buffer | None = None
     is_requested: bool = False  # whether the neighbour has requested `mine`
-    over: DataLink | None = None  # over which it has
+    data_link: DataLink | None = None  # that carried this request
     weight: float | None = None  # known when the neighbour has received `mine`
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
@@ -210,10 +210,10 @@ class Edges:
         request (ANSWER). Raises FetchFailed."""
         edge, asks = self._open.get(peer), stream == ASK
         link = self._local.overlay.links.get(peer)
-        over = None if link is None else link.data
+        data_link = None if link is None else link.data
         # A second request: the neighbour has given up the last exchange, unless it asks over a new
         # data link for the rest of the message.
-        if asks and edge is not None and edge.is_requested and edge.over is over:
+        if asks and edge is not None and edge.is_requested and edge.data_link is data_link:
             self._end(edge)
             edge = None
         first = self._queue[: max(1, self._at_once() - len(self._open))]
@@ -224,7 +224,7 @@ class Edges:
                 self._nursery.start_soon(self._fetch, edge, ANSWER)
         if edge is None:
             raise FetchFailed("this peer exchanges with another neighbour now, or has nothing new")
-        edge.is_requested, edge.over = True, over
+        edge.is_requested, edge.data_link = True, data_link
         return edge.sent
 
     def on_have(self, peer: str, note: Have) -> None:
