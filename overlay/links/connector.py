@@ -190,7 +190,7 @@ class Connector:
         # Another link may have given this peer a network in the meantime.
         adopting = adopting and links.may_adopt()
         refuse = check_author(answer.record, verified_id, links.signer)
-        refuse = refuse or objection(answer, machine, adopting=adopting)
+        refuse = refuse or objection(answer, machine, adopting=adopting, now=trio.current_time())
         if refuse is not None:
             raise Declined(refuse)
         if adopting:

@@ -88,13 +88,17 @@ def refusal(
     return None
 
 
-def objection(welcome: Welcome, machine: OverlayMachine, *, adopting: bool) -> Refuse | None:
+def objection(
+    welcome: Welcome, machine: OverlayMachine, *, adopting: bool, now: float
+) -> Refuse | None:
     """Why the dialling peer wants no link to the author of `welcome`, or None. `adopting`: it takes
     over the author's network then."""
     if revocation_of(welcome.record, machine.table) is not None:
         return Refuse("revoked", "the peer that answers there was revoked")
     if not adopting and welcome.network != machine.network_id:
         return Refuse("network", _other_network(welcome.network, machine.network_id))
+    if machine.yields_own_dial(welcome.record.peer_id, welcome.instance, now):
+        return Refuse("duplicate", "there is a link already")
     return None
 
 

@@ -134,6 +134,14 @@ class OverlayMachine:
             return self._dialler.has_just_dialled(peer, now)
         return link.dialled and link.instance == instance and now - link.up_since < RACE_S
 
+    def yields_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
+        """Whether a dial that `peer` has welcomed loses against one of `peer`. On a slow line both
+        dials can be welcomed; if each peer then kept its own, each would close the other's."""
+        link = self._links.get(peer)
+        if link is None or link.dialled or link.way == "relayed" or self.table.my_id < peer:
+            return False
+        return link.instance == instance and now - link.up_since < RACE_S
+
     def is_news(self, accusation: Accusation) -> bool:
         """Whether an accusation would change anything here."""
         return accusation.subject == self.table.my_id or self._detector.is_news(accusation)

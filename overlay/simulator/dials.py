@@ -191,7 +191,7 @@ class Dials:
             self._fail(peer, dial, 0.0, "unreachable")
             return
         adopting = not peer.machine.network_id
-        if objection(welcome, peer.machine, adopting=adopting) is not None:
+        if objection(welcome, peer.machine, adopting=adopting, now=network.now) is not None:
             self._fail(peer, dial, 0.0, "declined")
             network.close_other_end(other.id, peer.id, connection, True)
             return

@@ -26,6 +26,7 @@ from overlay.transport.websocket import (
     HandshakeFailed,
     Tcp,
     WatchedStream,
+    WebSocket,
     open_client,
 )
 from overlay.wire import messages as wire
@@ -117,6 +118,37 @@ def test_a_join_returns_the_id_of_the_other_peer(run_cluster):
     async def scenario(cluster):
         one, two = await cluster.start(0), await cluster.start(1)
         assert await two.overlay.join(one.overlay.address) == one.id
+
+    run_cluster(scenario)
+
+
+def test_two_dials_that_are_both_welcomed_leave_one_link(run_cluster, memory, monkeypatch):
+    receive = WebSocket.receive
+
+    async def over_a_full_line(socket):
+        data = await receive(socket)
+        await trio.sleep(0.2)
+        return data
+
+    async def scenario(cluster):
+        one, two = await cluster.start(0), await cluster.start(1)
+        await two.overlay.join(one.overlay.address)
+        await memory.until(cluster.settled)
+        await trio.sleep(5)
+        monkeypatch.setattr(WebSocket, "receive", over_a_full_line)
+        monkeypatch.setattr(type(one.listener), "may_change_network", lambda self: False)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(dial, one, two)
+            nursery.start_soon(dial, two, one)
+        chosen = [link for peer in (one, two) for link in peer.overlay.links.values()]
+        await trio.sleep(5)
+        here, there = chosen
+        assert here.link_id == there.link_id
+        assert not any(link.ended.is_set() for link in chosen)
+
+    async def dial(one, two):
+        with suppress(JoinFailed):
+            await one.overlay.join(two.overlay.address)
 
     run_cluster(scenario)
 
