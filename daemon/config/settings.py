@@ -272,7 +272,8 @@ class Config:
     @property
     def own_table(self) -> dict[str, Any]:
         """What the owner says of the own table, and where (`learner.job.tables.columns.Own`)."""
-        return {**self.data.own, "file": self.file}
+        unless = ", unless this job was given --data: then change the table itself"
+        return {**self.data.own, "file": self.file + unless * bool(self.job)}
 
     @property
     def data_dir(self) -> Path:

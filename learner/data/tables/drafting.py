@@ -31,7 +31,7 @@ SUFFIX = re.compile(r"[\d.]\s?([^\W\d_][^\d]{0,9}|%)$")
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A column, and why it is left out."""
+    """A column, and why it is left out or needs a look."""
 
     column: Column
     why: str = ""
@@ -83,7 +83,8 @@ def _input(name: str, cells: Cells, fewest: int) -> Draft:
     if not are_codes and _is_mostly(numbers, total):
         return _number(name, numbers[~numpy.isnan(numbers)], unit)
     if _is_mostly(dates := cells.converted(days), total):
-        return Draft(_scaled("date", "", dates[~numpy.isnan(dates)]))
+        why = "days from 2000; better left out if new records will have later dates"
+        return Draft(_scaled("date", "", dates[~numpy.isnan(dates)]), why)
     if len(known) > min(MOST_VALUES, total / 2):
         return Draft(Column("left out"), f"{len(known)} different texts")
     frequent = sorted(text for text, count in known.items() if count >= fewest)

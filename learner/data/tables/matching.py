@@ -24,6 +24,7 @@ from learner.data.tables.notation import MOSTLY, named
 from learner.data.tables.reading import NO_NAME, Table, missing
 from learner.job import reasons
 from learner.job.tables.columns import Column, Own
+from learner.schema import toml_value
 
 # An owner's numbers have another unit if their median is so many spreads and a factor of 2 from
 # what is typical, or if both their mean and their spread are so many times those of the job. A ward
@@ -156,14 +157,18 @@ def _category(
     counts = {text: count for text, count in cells.counts.items() if place(text) == -1.0}
     shown = named([f"{text} ({count} rows)" for text, count in counts.items()])
     verb = "is" if len(counts) == 1 else "are"
-    example = next(iter(counts))
-    hint = f'under [data.values] "{name}" = {{"{column.values[0]}" = "{example}"}}'
+    # Which word means which value, only the owner knows: a guess would be pasted.
+    words = {value: "…" for at, value in enumerate(column.values) if not (values == at).any()}
+    pairs = ", ".join(f"{toml_value(a)} = {toml_value(b)}" for a, b in {**words, **own}.items())
+    hint = "; if only the words differ, write under [data.values], with yours for …:"
+    hint = f"{hint} {toml_value(name)} = {{{pairs}}}" if words else ""
     known = int((~numpy.isnan(values)).sum())
     if column.predict or other.sum() > known / 2:
-        text = f"{shown} {verb} not in the job ({named(column.values)}); if only the word differs,"
-        found.problems.append(Problem(name, f"{text} write {hint}", reasons.VALUES))
+        text = f"{shown} {verb} not in the job ({named(column.values)})"
+        hint = hint or "; correct these cells, or ask the job's author to add such values"
+        found.problems.append(Problem(name, text + hint, reasons.VALUES))
     else:
-        found.notes.append(f"{name}: {shown} {verb} not in the job, and count as other values")
+        found.notes.append(f"{name}: {shown} {verb} not in the job, and taken as other{hint}")
     return values
 
 
@@ -179,21 +184,33 @@ def _numbers(
             (value for u in units if (value := rules.number(text, u)) is not None), None
         ))  # fmt: skip
     if factor is not None:
+        _check_factor(found, name, column, values, factor)
         return values * factor
     is_same = len({rules.folded(unit) for unit in units}) == 1
     if differs := bool(unit and column.unit and not is_same):
         assert unit is not None
-        text = f"in {unit[1]} here, in {column.unit} in the job"
+        text = f"in {unit[1]} here, in {column.unit} in the job;"
     elif times := _times(values, column):
         median = number_text(float(f"{numpy.nanmedian(values[:ENOUGH]):.3g}"))
         text = f"{median} here, {number_text(column.typical)} in the job{times}: another unit?"
     else:
         return values
-    hint = (
-        f'write the factor to the job\'s unit under [data.factors]: "{name}" = 1 if it is the same'
-    )
+    hint = f'write under [data.factors] what yours are multiplied by, 1 for none: "{name}" = …'
     found.problems.append(Problem(name, f"{text} {hint}", reasons.UNIT, is_guess=not differs))
     return values
+
+
+def _check_factor(found: Fit, name: str, column: Column, values: Numbers, factor: float) -> None:
+    """Note a factor that does not lead to the job's unit. With 1, the owner says that the numbers
+    are right as they are."""
+    if factor == 1 or not (times := _times(values * factor, column)):
+        return
+    text = f"multiplied by {factor:g}, the numbers are far from those of the job{times.rstrip()}"
+    if _times(values / factor, column):
+        found.notes.append(f"{name}: {text}; check data.factors")
+    else:
+        hint = f'to divide them, write under [data.factors]: "{name}" = {1 / factor:.6g}'
+        found.problems.append(Problem(name, f"{text}; {hint}", reasons.UNIT, is_guess=True))
 
 
 def _times(values: Numbers, column: Column) -> str:

@@ -70,7 +70,9 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     usual = {",": ".", ";": ","}.get(separator, "")
     if usual == "." or (usual and usual in doubtful):
         return usual
-    raise Unclear(f'is {doubtful} a fraction or a thousand? write decimal = "." or decimal = ","')
+    raise Unclear(
+        f'is {doubtful} a fraction or a thousand? write under [data]: decimal = "." or ","'
+    )
 
 
 def plain_numbers(cells: Cells, mark: str) -> Cells:
@@ -108,7 +110,8 @@ def plain_dates(cells: Cells, order: str = "") -> Cells:
         others = {days[text] for days in fitting if text in days} - {day}
         if others:
             raise Unclear(
-                f'is {text} {day} or {others.pop()}? write dates = "{DAY_FIRST}" or "{MONTH_FIRST}"'
+                f"is {text} {day} or {others.pop()}? write under [data]:"
+                f' dates = "{DAY_FIRST}" or "{MONTH_FIRST}"'
             )
     return cells.with_texts(lambda text: fitting[0].get(text, text))
 

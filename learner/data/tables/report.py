@@ -13,6 +13,7 @@ from learner.data.tables.drafting import Draft, draft
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.notation import named
 from learner.data.tables.reading import NO_NAME, Table, missing
+from learner.data.tables.source import OWN_SETTINGS
 from learner.job.tables.columns import Column, Own
 
 SHOWN_VALUES = 6
@@ -90,7 +91,7 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) ->
     lines = ["; ".join([f"{name}: {count} rows", *table.notes])]
     found = fit(table, columns, own)
     lines += [f"  {problem}" for problem in found.problems]
-    if any("write under [data." in str(problem) for problem in found.problems):
+    if any(OWN_SETTINGS in str(problem) for problem in found.problems):
         lines.append(f"  these settings are in {own.file}")
     if not found.problems:
         try:
@@ -103,6 +104,9 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) ->
             counts = numpy.bincount(made.y, minlength=len(predicted[1].classes)).tolist()
             pairs = zip(predicted[1].classes, counts, strict=True)
             lines.append(f"  {predicted[0]}: " + ", ".join(f"{c} ({n})" for c, n in pairs))
+    for column in sorted(own.values.keys() & columns.keys()):
+        words = (f"your {here} is {value}" for value, here in own.values[column].items())
+        lines.append(f"  {column}: {', '.join(words)}")
     lines += [f"  {note}" for note in found.notes]
     if inputs := [f"{c} ({n})" for c, n in found.missing.items() if not columns[c].predict]:
         lines.append(f"  missing cells, typical values for the model: {named(inputs)}")

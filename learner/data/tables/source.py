@@ -22,7 +22,7 @@ from learner.schema import suggestion
 SHOWN_PROBLEMS = 4
 # Whole numbers of which so few occur are amounts, not classes.
 MOST_CLASSES = 20
-OWN_SETTINGS = "write under [data."  # in a problem, if the owner can solve it
+OWN_SETTINGS = "write under [data"  # in a problem, if the owner can solve it
 DRAFT = "gossipd init --data FILE --predict COLUMN writes a job for such a table"
 
 
@@ -58,9 +58,14 @@ def does_not_fit(source: str, problems: Sequence[Problem], own: Own) -> LearnerE
     """The error that says why a table cannot be used."""
     more = len(problems) - SHOWN_PROBLEMS
     shown = "; ".join(map(str, problems[:SHOWN_PROBLEMS])) + f"; and {more} more" * (more > 0)
-    shown += f" (in {own.file})" * (OWN_SETTINGS in shown)
     told = joined(reason(problem.code, problem.column) for problem in problems)
-    return LearnerError("data", f"{source} does not fit the job. {shown}", told)
+    return LearnerError("data", f"{source} does not fit the job. {_with_place(shown, own)}", told)
+
+
+def _with_place(text: str, own: Own) -> str:
+    """A text, and where the settings go that it asks for."""
+    place = f" (in {own.file}; then stop and start a daemon that runs)"
+    return text + place * (OWN_SETTINGS in text)
 
 
 def _notes(table: Table, found: Fit) -> tuple[str, ...]:
@@ -77,7 +82,7 @@ def opened(source: str, own: Own) -> Table:
     except OSError as error:
         raise LearnerError("data", f"{source}: {error.strerror or error}", UNREADABLE) from error
     except Unclear as error:
-        raise LearnerError("data", f"{source}: {error}", UNREADABLE) from error
+        raise LearnerError("data", _with_place(f"{source}: {error}", own), UNREADABLE) from error
 
 
 def of_numbers(source: str, options: Mapping[str, Any], target: str, own: Own) -> TableSamples:

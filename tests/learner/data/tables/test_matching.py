@@ -3,6 +3,7 @@ import pytest
 
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.reading import read
+from learner.data.tables.source import does_not_fit
 from learner.job.tables import columns
 from learner.job.tables.columns import Own
 
@@ -86,7 +87,7 @@ def test_few_odd_cells_are_missing_values_with_a_note(fitted):
     notes = " ".join(found.notes)
     assert "1 cell is no number: see notes (line 22)" in notes
     assert "spreadsheet errors are missing values: #N/A (line 23)" in notes
-    assert "east (1 rows) is not in the job, and count as other values" in notes
+    assert "east (1 rows) is not in the job, and taken as other" in notes
 
 
 def test_an_owner_may_have_one_class(fitted):
@@ -116,3 +117,30 @@ def test_a_wrong_table_of_thousands_of_columns_is_refused_at_once(tmp_path):
     found = fit(table("b"), job)
     assert len(found.problems) == 3001
     assert len(found.unused) == 3000
+
+
+def test_a_hint_never_guesses_which_word_means_which_value(fitted):
+    text = HEAD + "verlegt,north,no,1\ndaheim,south,no,1\n"
+    (problem,) = fitted(text).problems
+    assert problem.text.endswith('"outcome" = {"home" = "…", "transfer" = "…"}')
+    (problem,) = fitted(text, values={"outcome": {"home": "daheim"}}).problems
+    assert problem.text.endswith('"outcome" = {"transfer" = "…", "home" = "daheim"}')
+    (problem,) = fitted(HEAD + ROWS + "died,north,no,1\n").problems
+    assert "data.values" not in problem.text
+
+
+def test_a_factor_is_checked_by_the_numbers_that_it_gives(fitted):
+    text = HEAD.replace("mg/dl", "µmol/l") + "home,north,no,88\ntransfer,south,no,104\n"
+    (problem,) = fitted(text, factors={"creatinine": 80}).problems
+    assert problem.text.endswith('"creatinine" = 0.0125')
+    (note,) = fitted(text, factors={"creatinine": 0.125}).notes
+    assert "multiplied by 0.125, the numbers are far from those of the job" in note
+    for factor in (0.0125, 1):
+        found = fitted(text, factors={"creatinine": factor})
+        assert (found.problems, found.notes) == ([], [])
+
+
+def test_an_owner_reads_that_new_settings_need_a_new_start(fitted):
+    found = fitted(HEAD + ROWS.replace("transfer", "verlegt"))
+    error = does_not_fit("a.csv", found.problems, Own(file="/etc/own.toml"))
+    assert "in /etc/own.toml; then stop and start" in str(error)
