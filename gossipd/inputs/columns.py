@@ -23,6 +23,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 LIMIT = 10.0
+# A model has hardly seen numbers that are more spreads than this from the typical one.
+UNUSUAL = 5.0
 ORIGIN = datetime.date(2000, 1, 1)
 YES = frozenset({"yes", "true", "y", "t", "1", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim"})
 NO = frozenset({"no", "false", "n", "f", "0", "nein", "falsch", "non", "faux", "não"})
@@ -150,6 +152,28 @@ def row_inputs(columns: Columns, row: Mapping[str, Any]) -> list[float]:
         cell = row.get(pairs.get(name, ""))
         found += _cell_inputs(name, columns[name], "" if cell is None else str(cell).strip())
     return found
+
+
+def doubts(columns: Columns, row: Mapping[str, Any]) -> Iterator[str]:
+    """A sentence for each cell of a row that can be read, but is unlike those of training. They
+    quote no cell, because they end up in logs. Raises ValueError as `row_inputs` does."""
+    pairs = matched(columns, row)
+    for name in read_columns(columns):
+        column, cell = columns[name], row.get(pairs.get(name, ""))
+        text = "" if cell is None else str(cell).strip()
+        seen = _cell_inputs(name, column, text)
+        if column.get("kind") == "category" and not any(seen) and not is_missing(text):
+            yield f"{name} is none of the job's values: {', '.join(column['values']):.300}"
+        elif abs(seen[0]) > UNUSUAL:
+            yield f"{name} is far from {usual(column)}"
+
+
+def usual(column: Mapping[str, Any]) -> str:
+    """What the numbers or dates of a column were like in training."""
+    if column.get("kind") == "date":
+        return "the dates of training"
+    typical, spread = column.get("typical", 0.0), column.get("spread", 1.0)
+    return f"the job's {typical:g} ± {spread:g} {column.get('unit', '')}".rstrip()
 
 
 def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:

@@ -9,6 +9,7 @@ Nothing that a file names is imported, apart from the networks of gossipd and to
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
 MOST_NAMED = 20
 BY_SCRIPT = "a training script made this model"
+UNSURE = "the answer may be wrong (give the job's words and units: gossipd.toml is not read here)"
 
 
 class Model:
@@ -45,14 +47,18 @@ class Model:
     def inputs(self, given: Any) -> Tensor:
         """What the network takes for one record, float32 [1, …]: for a table a row such as
         `{"age": 61, "smoker": "yes"}`, for images a file or an opened Pillow image, otherwise an
-        array like those of the training data. Raises ValueError if it cannot be read."""
+        array like those of the training data. Raises ValueError if it cannot be read, and warns of
+        cells that are unlike those of training."""
         if "shape" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: prepare its inputs as the script does")
         shape = tuple(self.facts["shape"])
         if columns := self.facts.get("columns"):
             if not isinstance(given, Mapping):
                 raise ValueError("the model needs a row: a dictionary of column names and values")
-            return torch.tensor([rules.row_inputs(columns, given)])
+            row = rules.row_inputs(columns, given)
+            for doubt in rules.doubts(columns, given):
+                warnings.warn(f"{doubt}; {UNSURE}", stacklevel=2)
+            return torch.tensor([row])
         if isinstance(given, Mapping):
             return torch.tensor([rules.row_numbers(self.facts.get("inputs", ()), given)])
         look = self.facts.get("images")

@@ -20,7 +20,7 @@ import torch
 from torch import Tensor
 
 from gossipd import Model
-from gossipd.inputs.columns import number, plain, read_columns
+from gossipd.inputs.columns import UNUSUAL, number, plain, read_columns, usual
 from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk import archives, arrays
 from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
@@ -181,7 +181,14 @@ def _by_columns(
     names = read_columns({name: as_rule(column) for name, column in columns.items()})
     usable = numpy.zeros(count, numpy.bool_)
     for name in names:
-        usable |= ~numpy.isnan(found.values[name])
+        column, values = columns[name], found.values[name]
+        usable |= ~numpy.isnan(values)
+        far = abs(values - column.typical) > UNUSUAL * column.spread
+        if column.kind in ("number", "date") and far.any():
+            notes.append(
+                f"{name} is far from {usual(as_rule(column))} ({table.places(far)}); these answers"
+                " may be wrong"
+            )
     return inputs(found, usable), usable, right
 
 

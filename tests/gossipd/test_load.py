@@ -181,3 +181,16 @@ def test_several_labels_have_the_names_of_their_columns(exported, tmp_path):
     columns = {"age": {"typical": 15, "spread": 9}, "fever": yes_or_no, "cough": yes_or_no}
     model, _, _ = exported({"data": {"columns": columns}}, f"csv:{tmp_path}/a.csv")
     assert list(model.predict({"age": 3})) == ["cough", "fever"]
+
+
+@pytest.mark.parametrize(
+    ("row", "said"),
+    [({"age": 731}, "age is far from the job's 60 ± 20"), ({"ward": "Nord"}, "north, south")],
+)
+def test_another_unit_or_word_is_answered_with_a_warning(exported, tmp_path, row, said):
+    source = write(tmp_path / "a.csv", lambda n: ("yes", "no")[n % 2])
+    y = {"y": {"kind": "yes/no", "predict": True}}
+    model, _, _ = exported({"data": {"columns": COLUMNS | y}}, source)
+    with pytest.warns(UserWarning, match=said) as warned:
+        assert sum(model.predict(row).values()) == pytest.approx(1)
+    assert not any(str(cell) in str(warned[0].message) for cell in row.values())

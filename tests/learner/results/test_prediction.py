@@ -195,3 +195,10 @@ def test_without_records_the_file_says_what_it_is(ward):
     assert facts["figures"]["records"] == 8
     assert {"gossipd", "torch", "python"} <= facts["versions"].keys()
     assert "data" not in facts["job"]
+
+
+def test_a_record_that_is_unlike_those_of_training_is_named(ward, tmp_path):
+    found = ask(ward, tmp_path / "new.csv", "age,smoker\n50,no\n610,no\n70,no\n")
+    assert found["notes"] == [
+        "age is far from the job's 60 ± 20 years (line 3); these answers may be wrong"
+    ]
