@@ -15,6 +15,7 @@ from gossipd.client import Target, call
 MOST_NAMES = 12
 MAIL = """\
 Please train with us. Your data stay on your machine: gossipd sends models only.
+A model can reveal something about its records; you read what this job does about it in step 3.
 
 1. Install gossipd from the file that came with this mail (Linux, Python 3.11 or newer):
        python3 -m venv ~/gossipd-env
@@ -22,7 +23,7 @@ Please train with us. Your data stay on your machine: gossipd sends models only.
        pip install gossipd-{version}-py3-none-any.whl
 2. See what the model will see of your data. {data}
        gossipd data check {place}
-3. Join, and approve the job after you have read it:
+3. Join, and approve the job after you have read it. Add --name to choose what others call you:
        gossipd start --data {place} --join {ticket}
 
 The ticket is like a password. It admits {uses} until {until}.

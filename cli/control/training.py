@@ -124,7 +124,7 @@ def _best(best: dict[str, Any]) -> str:
     loss = number(best["test_loss"])
     figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "")
     found = ", ".join(filter(None, (f"round {best['round']}", figure)))
-    return f"{found} (gossipctl model export --best FILE)"
+    return f"{found} (lowest loss; gossipctl model export --best FILE)"
 
 
 def _merge(merged: dict[str, Any]) -> str:

@@ -15,13 +15,14 @@ from typing import Any
 
 from cli.control.command import Arguments, Commands, present, shows
 from cli.control.study import study
+from cli.results.models import say_if_unfinished
 from cli.tables import duration, number, percent, table
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 
 MODELS = {
     "alone": "a model trained on your data alone",
     "together": "the joint model",
-    "at home": "the joint model, trained a little more on your data",
+    "at home": "the joint model, trained a little more on your data (at home)",
 }
 NO_FIGURES = (
     "the script's `evaluate` has returned neither an accuracy nor a loss, {}; give it to attach"
@@ -67,6 +68,7 @@ def _compare(target: Target, arguments: Arguments) -> None:
         return answer
 
     present(ask, comparison, arguments, doing="training at low priority")
+    say_if_unfinished(target, arguments)
 
 
 def _keep(target: Target, answer: dict[str, Any]) -> None:
@@ -166,7 +168,7 @@ def comparison(answer: dict[str, Any]) -> str:
     figure = answer["figure"]
     known = [name for name in MODELS if name in answer["all"]]
     rows = [(_figure(answer["all"][name], figure), MODELS[name]) for name in known]
-    text = table((figure.upper(), "OF"), rows)
+    text = table((figure.upper(), "MODEL"), rows)
     text += f"\n\n{_verdict(answer)}"
     for name, (done, wanted) in answer["rounds"].items():
         if done < wanted:
@@ -210,4 +212,8 @@ def _verdict(answer: dict[str, Any]) -> str:
         return f"Joining has paid: {MODELS[best]} is better than yours alone by {by}."
     if better < -error:
         return f"Joining has not paid yet: your model alone is better by {by}."
-    return f"{records} records show no clear difference ({by})."
+    side = "better" if better >= 0 else "worse"
+    return (
+        f"{records} records show no clear difference: {MODELS[best]} is {side} than yours alone by"
+        f" {by}."
+    )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +18,7 @@ from cli.control.command import (
     takes_run,
 )
 from cli.tables import moment, size, table
-from gossipd.client import MAX_TIMEOUT_S, Target, call
+from gossipd.client import MAX_TIMEOUT_S, ControlError, Target, call
 
 
 def add_commands(commands: Commands) -> None:
@@ -66,6 +68,22 @@ def _export(target: Target, arguments: Arguments) -> None:
     wanted |= chosen_run(arguments)
     patient = _patient(target, arguments)
     present(lambda: call(patient, "model.export", wanted), plain, arguments, doing="exporting")
+    if not chosen_run(arguments):
+        say_if_unfinished(target, arguments)
+
+
+def say_if_unfinished(target: Target, arguments: Arguments) -> None:
+    """Tell a person that the model of an answer is not the final one."""
+    if arguments.json:
+        return
+    with suppress(ControlError):  # the answer itself is complete
+        train = call(target, "train.status")
+        if train["rounds"] and not train["state"].startswith("finished"):
+            print(
+                f"gossipctl: training is not finished (round {train['round']} of"
+                f" {train['rounds']}); for the final model, do this again when it is",
+                file=sys.stderr,
+            )
 
 
 def _patient(target: Target, arguments: Arguments) -> Target:

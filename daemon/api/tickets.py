@@ -16,7 +16,7 @@ LOCAL_TICKET = (
     " another machine: gossipctl invite --remote"
 )
 HOME_TICKET = (
-    "only peers in your own network can use this ticket, because your router forwards no port to"
+    "only peers in your local network can use this ticket, because no router forwards a port to"
     " this daemon: forward TCP port {port} to this machine, and start it with --advertise"
     " wss://YOUR-ADDRESS:{port}; or invite from a peer that others can reach (docs/operations.md)"
 )

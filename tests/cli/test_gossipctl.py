@@ -129,7 +129,6 @@ COMMANDS = [
         {"path": "/tmp/m", "best": True, "run": RUN},
         "size bytes",
     ),
-    ("model export /tmp/m", "model.export", {"path": "/tmp/m"}, "size bytes"),
     ("model import /tmp/m", "model.import", {"path": "/tmp/m"}, "0.93"),
     (f"model import {RUN}", "model.import", {"path": RUN}, "0.93"),
     ("model list", "model.list", {}, "7.1 kB in total"),
@@ -323,7 +322,15 @@ def test_a_job_is_submitted_as_unchanged_text(ctl, answers, data_dir, tmp_path):
 def test_a_models_path_is_made_absolute(ctl, answers, data_dir, environment, tmp_path, action):
     environment.chdir(tmp_path)
     ctl("--data-dir", data_dir, "model", action, "m.safetensors")
-    assert answers.calls == [(f"model.{action}", {"path": str(tmp_path / "m.safetensors")})]
+    assert answers.calls[0] == (f"model.{action}", {"path": str(tmp_path / "m.safetensors")})
+
+
+def test_an_export_during_training_says_that_the_model_is_not_final(ctl, answers, data_dir):
+    code, out, err = ctl("--data-dir", data_dir, "model", "export", "/tmp/m")
+    assert (code, "size bytes" in out) == (0, True)
+    assert "training is not finished (round 7 of 100)" in err
+    code, out, err = ctl("--data-dir", data_dir, "--json", "model", "export", "/tmp/m")
+    assert (code, json.loads(out)["size_bytes"], err) == (0, 3, "")
 
 
 def test_any_method_can_be_called(ctl, answers, data_dir):

@@ -74,4 +74,4 @@ def test_a_ticket_that_works_at_home_only_says_so(tmp_path_factory):
         (home,) = internet.home("drop")
         founder = swarm.start("founder", "--listen", "*:0", prefix=home.prefix)
         warning = founder.call("network.invite")["warning"]
-        assert "your router forwards no port to this daemon" in warning
+        assert "no router forwards a port to this daemon" in warning

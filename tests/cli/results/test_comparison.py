@@ -32,7 +32,7 @@ def answer(better, error=0.02, *, figure="accuracy", done=30):
     [
         (0.08, "Joining has paid: the joint model is better than yours alone by 8.0 ± 2.0 points."),
         (-0.08, "Joining has not paid yet: your model alone is better by 8.0 ± 2.0 points."),
-        (0.01, "360 records show no clear difference (1.0 ± 2.0 points)."),
+        (0.01, "360 records show no clear difference: the joint model is better"),
     ],
 )
 def test_the_verdict_counts_differences_above_chance(better, verdict):
