@@ -42,6 +42,11 @@ NO_MOMENTUM = (
     " gossipd.attach(model, optimizer) with torch.optim.SGD(…, momentum=0.9, nesterov=True), or"
     ' submit the job with algorithm = "dpsgd"'
 )
+NO_NOISE = (
+    "the job is private, but gossipd adds no noise to this script's steps and does not count them:"
+    " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
+    " end it and use gossipd.private.attach (docs/privacy.md)"
+)
 NOT_FINITE = (
     "the script's weights are not finite: training diverged; lower its learning rate or clip its"
     " gradients"
@@ -86,6 +91,7 @@ class ScriptTrainer:
         self._has_ended, self._turn_s = False, 0.0  # the script, and how long its last turn took
         self._rate, self._noise = 0.0, 0.0  # of a private script
         self._planned_rate = 0.0  # that of the noise
+        self._must_warn = False  # the script, before its first turn: it gets no noise
         self._processes = 1  # of the script
         self._server = ScriptServer(path, self._greet)
         if known is None:
@@ -195,6 +201,7 @@ class ScriptTrainer:
         self.samples, self._processes = (hello["samples"],), hello["processes"]
         self._evaluates, self._replaces = hello["evaluates"], True
         self._rate, self._has_ended = hello["rate"], False
+        self._must_warn = self._job.privacy.active and not self._rate
         return self._welcome(self._memory, starts=not self._has_weights)
 
     def _welcome_grown(self, layout: Layout, hello: Message) -> tuple[Message, Sequence[int]]:
@@ -266,6 +273,9 @@ class ScriptTrainer:
             return
         if self._job.privacy.active and self._rate != self._planned_rate:
             raise LearnerError("script", "another script is attached, with other batches")
+        if self._must_warn:
+            self._must_warn = False
+            self._server.send("say", reason=NO_NOISE)
         training = self._job.training
         self._send(
             "turn", round=self._round, rounds=training.rounds, steps=steps, delay=training.delay,

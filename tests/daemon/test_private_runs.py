@@ -171,7 +171,9 @@ async def test_what_was_sent_is_recorded_and_leaks_are_measured(peers, small_job
         assert 0.3 < meter["right"] < 0.9
 
 
-async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(peers, private_job):
+async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(
+    peers, private_job, capsys
+):
     job = job_from_table(
         {
             "model": {"name": "script"}, "training": {"rounds": 4, "local_steps": 3},
@@ -191,9 +193,10 @@ async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(peers, 
         assert (taken.rate, taken.steps) == (0.25, 12)
         assert {turn["noise"] for turn in turns} == {taken.noise}
         assert taken.noise == pytest.approx(12 * 0.25 / 2, rel=0.01)
+        assert "no noise" not in capsys.readouterr().err
 
 
-async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, private_job):
+async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, private_job, capsys):
     job = job_from_table(
         {"model": {"name": "script"}, "training": {"rounds": 2, "local_steps": 3},
          "privacy": {"mechanism": "records"}}, source="test",
@@ -206,6 +209,7 @@ async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, pr
         script.ended()
         assert one.session.is_declared_by_script
         assert not one.store.private_steps()
+        assert capsys.readouterr().err.count("gossipd adds no noise") == 1
 
 
 async def test_a_private_job_goes_on_from_private_models_only(peers, small_job, private_job):
