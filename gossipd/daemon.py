@@ -21,7 +21,7 @@ class Daemon:
         self.target = target
 
     def call(self, method: str, **params: Any) -> Any:
-        """The result of a method (docs/control-api.md). Raises ControlError."""
+        """The result of a method (docs/reference/api.md). Raises ControlError."""
         return call(self.target, method, params)
 
     def events(self, prefix: str = "", *, since: int | None = None) -> Iterator[dict[str, Any]]:

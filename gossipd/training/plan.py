@@ -2,7 +2,8 @@
 
 Rules kept here:
 - only the peer that has submitted the job changes it, and only before the first round;
-- a job that says `training.rounds` itself is not changed.
+- a job with other `training.rounds` than the default is not changed. A job does not keep whether
+  its file named the default.
 """
 
 from __future__ import annotations

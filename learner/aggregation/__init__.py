@@ -2,7 +2,7 @@
 
 `rules` has the mixing rules that a job can name. ByzFL's aggregators are in `coordinatewise`,
 `selecting`, `iterating` and `preaggregators`; `byzfl` builds them from ByzFL's dictionaries, and
-`job.aggregators` lists their names and parameters without importing torch.
+`job.liars.aggregators` lists their names and parameters without importing torch.
 
 Rules kept here:
 - vectors are finite: `guard` has removed those with NaN or infinity;

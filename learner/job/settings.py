@@ -296,8 +296,8 @@ class Training:
 
     mode: str = setting(
         "sync",
-        "sync: each round waits for its neighbours up to an adaptive deadline; async: no peer"
-        " waits for another",
+        "sync: each round waits for its neighbours while they train or their bytes arrive; async:"
+        " no peer waits for another",
         choices=("sync", "async"),
     )
     rounds: int = setting(100, "number of rounds", minimum=1, maximum=100_000_000)

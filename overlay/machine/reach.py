@@ -30,7 +30,7 @@ from overlay.machine.reachability import Reachability
 from overlay.membership.view import Knowledge
 from overlay.timing import Profile
 
-RELAYS = 2  # that a peer announces if others cannot dial it
+RELAYS = 2  # that a peer announces if others cannot dial it: one may crash, more cost links
 MAX_CALLS = 3  # members that are asked in one dial to pass it on
 LONGEST_UPGRADE_S, LONGEST_LOOK_S = 3600.0, 600.0
 

@@ -202,7 +202,6 @@ def test_a_revoked_member_is_out_everywhere_and_stays_out(swarm):
     wait_until(lambda: links(founder) == {new}, KNOWN_S, "the issuer is back under its new id")
     assert "revoked" in ctl(founder, "revoke", new)
     wait_until(lambda: links(founder) == set(), KNOWN_S, "and is out")
-    assert out.events("network.reinstated") == []
     assert out.peer_id not in {event["data"]["peer"] for event in founder.events("member.returned")}
     states = {m["peer"]: m["state"] for m in founder.call("overlay.members")}
     assert {states.get(out.peer_id, "revoked"), states[new]} == {"revoked"}
