@@ -28,6 +28,10 @@ NO_FIGURES = (
     "the script's `evaluate` has returned neither an accuracy nor a loss, {}; give it to attach"
     " (docs/scripts.md)"
 )
+EARLIER = (
+    "The joint model is that of an earlier round, which is better on your records than the last"
+    " one ({}). To take it home: gossipctl model export --best FILE"
+)
 LOOKED_AT = 10_000  # rounds
 PRIORITY, STDERR = "19", 2  # the learner goes first; only the answer is printed
 
@@ -170,6 +174,8 @@ def comparison(answer: dict[str, Any]) -> str:
     rows = [(_figure(answer["all"][name], figure), MODELS[name]) for name in known]
     text = table((figure.upper(), "MODEL"), rows)
     text += f"\n\n{_verdict(answer)}"
+    if last := answer.get("last"):
+        text += f"\n{EARLIER.format(_figure(last, figure))}"
     for name, (done, wanted) in answer["rounds"].items():
         if done < wanted:
             text += f"\n{MODELS[name]} had time for {done} of {wanted} rounds; see --limit"
@@ -180,7 +186,9 @@ def comparison(answer: dict[str, Any]) -> str:
             for row in answer["classes"]
         ]
         text += f"\n\n{table(head, lines)}"
-    records = f"{answer['records']} held-out records, " if answer["records"] else ""
+    records = (
+        f"{answer['records']} held-out records (±: 95 % interval), " if answer["records"] else ""
+    )
     return f"{text}\n\n{records}{duration(answer['seconds'])}"
 
 
@@ -202,7 +210,9 @@ def _verdict(answer: dict[str, Any]) -> str:
         return "How sure this is, a script cannot say: run it again with another seed."
     is_accuracy, records = answer["figure"] == "accuracy", answer["records"]
     sign = 1 if is_accuracy else -1
-    best = max(answer["gains"], key=lambda name: sign * answer["gains"][name]["mean"])
+    # Of equal ones the joint model, because it can be exported.
+    joint = [name for name in MODELS if name in answer["gains"]]
+    best = max(joint, key=lambda name: sign * answer["gains"][name]["mean"])
     gain = answer["gains"][best]
     better, error = sign * gain["mean"], gain["error"]
     by = f"{100 * abs(better):.1f} ± {100 * error:.1f} points" if is_accuracy else (
@@ -212,7 +222,9 @@ def _verdict(answer: dict[str, Any]) -> str:
         return f"Joining has paid: {MODELS[best]} is better than yours alone by {by}."
     if better < -error:
         return f"Joining has not paid yet: your model alone is better by {by}."
-    side = "better" if better >= 0 else "worse"
+    if not better:
+        return f"{records} records show no difference between {MODELS[best]} and yours alone."
+    side = "better" if better > 0 else "worse"
     return (
         f"{records} records show no clear difference: {MODELS[best]} is {side} than yours alone by"
         f" {by}."

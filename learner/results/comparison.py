@@ -66,7 +66,8 @@ def main(folder: str, limit_s: str) -> int:
 
 
 def compared(folder: Path, limit_s: float) -> dict[str, Any]:
-    """The figures of the three models, in total and by class. Raises LearnerError."""
+    """The figures of the three models, in total and by class; `last` is that of the last joint
+    model, if an earlier one was better and counts. Raises LearnerError."""
     about = json.loads((folder / "about.json").read_text())
     job = job_from_json(about["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
     if job.trains_script:
@@ -81,11 +82,12 @@ def compared(folder: Path, limit_s: float) -> dict[str, Any]:
     if not len(dataset.y_test):
         raise LearnerError("data", "there are no held-out records to compare models on")
     began, part = time.monotonic(), about["part"] or 0
-    values, effort = {}, {}
+    values, effort, last = {}, {}, None
     if trained := about["round"]:
         home_job, rounds = _at_home(job), math.ceil(HOME_ROUNDS * trained)
         home = one_peer(home_job, dataset, part)
-        values[TOGETHER] = _joint(folder, home, dataset, job)
+        values[TOGETHER], of_last = _joint(folder, home, dataset, job)
+        last = None if of_last is values[TOGETHER] else _mean(of_last)
         at_home, done = _train(home, home_job, dataset, rounds, began + limit_s / 4)
         values[AT_HOME] = _better(values[TOGETHER], at_home, job)
         effort[AT_HOME] = [done, rounds]
@@ -98,6 +100,7 @@ def compared(folder: Path, limit_s: float) -> dict[str, Any]:
         "records": len(dataset.y_test),
         "round": about["round"],
         "all": {name: _mean(of_model) for name, of_model in values.items()},
+        "last": last,
         "gains": {name: _mean(values[name] - values[ALONE]) for name in values.keys() - {ALONE}},
         "classes": _by_class(values, dataset) if job.data.target == "class" else [],
         "rounds": effort,
@@ -116,21 +119,21 @@ def _at_home(job: Job) -> Job:
     return replace(job, optimizer=optimizer)
 
 
-def _joint(folder: Path, trainer: Trainer, dataset: Dataset, job: Job) -> Tensor:
-    """Put the joint model into the trainer: the last one, or the best one that this peer has
-    kept."""
+def _joint(folder: Path, trainer: Trainer, dataset: Dataset, job: Job) -> tuple[Tensor, Tensor]:
+    """Put the joint model into the trainer: the last one, or the best one that this peer has kept.
+    Returns what this one does, and what the last one does."""
     last = torch.frombuffer(bytearray((folder / "own.000").read_bytes()), dtype=torch.float32)
     trainer.put(last[None])
     seen = _look(trainer, dataset, job)
     if not (folder / BEST).exists():
-        return seen
+        return seen, seen
     best = model_file.read(folder / BEST, trainer.module(), trainer.layout).vector
     trainer.put(best[None])
     kept = _look(trainer, dataset, job)
     if _better(seen, kept, job) is seen:
         trainer.put(last[None])
-        return seen
-    return kept
+        return seen, seen
+    return kept, seen
 
 
 def _train(

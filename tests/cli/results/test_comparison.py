@@ -39,6 +39,18 @@ def test_the_verdict_counts_differences_above_chance(better, verdict):
     assert verdict in comparison(answer(better))
 
 
+def test_equal_models_are_not_called_better():
+    equal = {"mean": 0.0, "error": 0.02}
+    text = comparison(answer(0.0) | {"gains": {"at home": equal, "together": equal}})
+    assert "360 records show no difference between the joint model and yours alone." in text
+
+
+def test_the_owner_learns_how_to_export_the_model_that_was_compared():
+    assert "--best" not in comparison(answer(0.08) | {"last": None})
+    text = comparison(answer(0.08) | {"last": {"mean": 0.7, "error": 0.04}})
+    assert "the last one (70.0 ± 4.0 %). To take it home: gossipctl model export --best" in text
+
+
 def test_a_lower_loss_is_better():
     assert "Joining has paid" in comparison(answer(-0.08, figure="loss"))
 

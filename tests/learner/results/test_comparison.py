@@ -88,6 +88,10 @@ def test_the_best_joint_model_counts(tmp_path):
     folder = gathered(tmp_path, JOB, torch.zeros_like(joint_model(JOB)))
     trainer = one_peer(JOB, load(JOB), 0)
     trainer.put(joint_model(JOB)[None])
-    assert compared(folder, limit_s=0)["all"]["together"]["mean"] < 0.2
+    without = compared(folder, limit_s=0)
+    assert without["all"]["together"]["mean"] < 0.2
+    assert without["last"] is None
     save_file(trainer.module().state_dict(), folder / "best.safetensors")
-    assert compared(folder, limit_s=0)["all"]["together"]["mean"] > 0.9
+    found = compared(folder, limit_s=0)
+    assert found["all"]["together"]["mean"] > 0.9
+    assert found["last"] == without["all"]["together"]
