@@ -4,6 +4,7 @@ neighbours reported, and the owner's decisions."""
 from __future__ import annotations
 
 import math
+from collections import Counter
 from typing import Any
 
 import trio
@@ -54,6 +55,8 @@ class LocalPeer:
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
         self._shared_at = -SHARE_S
+        # How many live members have each name, in this version of the member table.
+        self._names, self._named_at = Counter[str](), -1
         self._changed = trio.Event()
 
     @property
@@ -73,9 +76,15 @@ class LocalPeer:
         self._changed = trio.Event()
 
     def name_of(self, peer: str) -> str:
-        """A member's name for people, else the beginning of its id."""
-        record = self.overlay.members.get(peer)
-        return record.name if record is not None and record.name else short(peer)
+        """A member's name for people and their commands. The beginning of its id if it has none,
+        or if another live member has the same, as machines from one image do."""
+        members = self.overlay.members
+        if (record := members.get(peer)) is None or not record.name:
+            return short(peer)
+        if self._named_at != members.version:
+            self._named_at, self._names = members.version, Counter(r.name for r in members.live())
+        others = self._names[record.name] - members.is_live(peer)
+        return short(peer) if others else record.name
 
     def trainers(self) -> int:
         """The number of live members that train or will train soon, including this peer.

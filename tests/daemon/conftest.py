@@ -372,12 +372,10 @@ def peers(clock, tmp_path):
 
             async def start(name, *, job=None, work_s=0.1, peer_id=None, prepare=None, **sections):
                 config = Config()
-                node = dataclasses.replace(config.node, name=name, data_dir=str(tmp_path / name))
+                node = {"name": name, "data_dir": str(tmp_path / name), **sections.pop("node", {})}
                 changes = {k: dataclasses.replace(getattr(config, k), **v) for k, v in
-                           sections.items()}  # fmt: skip
-                peer = Peer(
-                    dataclasses.replace(config, node=node, **changes), network.line(name), peer_id
-                )
+                           {"node": node, **sections}.items()}  # fmt: skip
+                peer = Peer(dataclasses.replace(config, **changes), network.line(name), peer_id)
                 peer.work_s = work_s
                 peer.prepare = prepare or peer.prepare
                 join = founder[0].overlay.address if founder else ""

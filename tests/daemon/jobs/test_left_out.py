@@ -8,6 +8,7 @@ from daemon.advice.doctor import left_out, training
 from learner.job import reasons
 from learner.job.reading import job_from_table
 from learner.job.settings import Partition
+from overlay.identity.ids import id_of_key
 from tests.daemon.test_session import gossip, linked
 from tests.daemon.test_session import training as trained
 
@@ -105,3 +106,14 @@ async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
         # In a network with certificates, a job has an author, and the others are not.
         other.local.progress.author = "author"
         assert left_out(other) == []
+
+
+async def test_members_with_one_name_are_told_apart_by_their_ids(peers):
+    async with peers() as start:
+        first, second = await start("first"), await start("ubuntu")
+        await linked(first, second)
+        assert first.local.name_of(second.id) == "ubuntu"
+        third = await start("third", peer_id=id_of_key(b"third"), node={"name": "ubuntu"})
+        await linked(first, third)
+        names = [first.local.name_of(peer.id) for peer in (first, second, third)]
+        assert names == ["first", second.id[:8], third.id[:8]]
