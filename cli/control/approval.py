@@ -21,7 +21,7 @@ CODE = (
     " in the model, which others get. {limits} Approve it only if you understand it or trust its"
     " author."
 )
-MOST_CHANGES = 12
+MOST_CHANGES, MOST_COLUMNS = 12, 30
 OPEN = "none: neighbours can learn about single records from the models (docs/privacy.md)"
 
 
@@ -117,6 +117,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             ("changed", _changed(answer.get("changes"))),
             ("trains", f"{job['model']['name']}, {training['rounds']} rounds of {work}"),
             ("on", answer["private_data"] or job["data"]["source"]),
+            *_columns(job["data"].get("columns") or {}),
             (
                 "sends",
                 f"the model after each round, to neighbours (now {len(status['neighbours'])})",
@@ -125,6 +126,16 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             ("privacy", limit if privacy["mechanism"] != "none" else OPEN),
         ]
     )
+
+
+def _columns(columns: dict[str, dict[str, Any]]) -> list[tuple[str, str | None]]:
+    """What the model predicts of a table, and from what."""
+    used = {name: column for name, column in columns.items() if column["kind"] != "left out"}
+    predicted = [name for name, column in used.items() if column.get("predict")]
+    read = [name for name in used if name not in predicted]
+    if len(read) > MOST_COLUMNS:
+        read[MOST_COLUMNS:] = [f"and {len(read) - MOST_COLUMNS} more (gossipctl job show)"]
+    return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(read) or None)]
 
 
 def _changed(changes: list[str] | None) -> str | None:

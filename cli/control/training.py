@@ -15,6 +15,7 @@ LATER: dict[str, Any] = {
 }  # fmt: skip
 
 
+PAUSED = "training is paused after the current batch; to go on: gossipctl train resume"
 INFLUENCE = {"other classes": "helps other classes", "unsure": "not sure"}
 
 
@@ -44,7 +45,7 @@ def add_commands(commands: Commands) -> None:
         ("status", "show the training at this peer and its neighbours", status),
         ("start", "start training again after stop", plain),
         ("stop", "save a checkpoint and stop training, also after restarts", plain),
-        ("pause", "pause after the current batch", plain),
+        ("pause", "pause after the current batch", lambda _: PAUSED),
         ("resume", "continue after pause", resumed),
     ):
         train.add(name, help, shows(f"train.{name}", view), f"gossipctl train {name}")

@@ -15,6 +15,7 @@ from cli.tables import number, pairs, percent, table
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 
 SHOWN = 50  # records; a file has them all
+SEEN_BEFORE = "if the model was trained on some of these records, it does worse on new ones"
 FORMULAS = ("=", "+", "-", "@", "\t", "\r")
 
 
@@ -130,7 +131,7 @@ def answers(found: dict[str, Any]) -> str:
         text += f"\n… and {len(rows) - SHOWN} more"
         text += "" if "written" in found else "; --output FILE writes them all"
     good = [_figure(figure, found["units"]) for figure in found["figures"]]
-    said = [*found["notes"], *good]
+    said = [*found["notes"], *good, *([SEEN_BEFORE] if good else [])]
     if "written" in found:
         said.append(f"written to {found['written']}: {len(rows)} answers")
     return "\n\n".join([text, *(["\n".join(said)] if said else [])])

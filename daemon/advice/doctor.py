@@ -150,7 +150,7 @@ def _router(node: Node) -> Finding:
         found = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
         return Finding("router", "ok", found)
     if not node.overlay.is_hidden:
-        return Finding("router", "ok", "not needed")
+        return Finding("router", "ok", "not needed for the present members")
     reason = router.problem or "was not asked yet"
     if node.config.overlay.advertise:
         reason = "is not asked, because overlay.advertise is set"

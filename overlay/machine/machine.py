@@ -341,7 +341,8 @@ class OverlayMachine:
         if not is_id(event.target):
             heard = event.outcome == "declined"
             (self._founding.reached if heard else self._founding.missed)(event.target)
-            self._known.report("dial.failed", "", address=event.target, reason=event.reason)
+            if not event.crossed:  # else the link comes from the other side
+                self._known.report("dial.failed", "", address=event.target, reason=event.reason)
         elif event.target not in self._links and event.outcome != "declined" and not mere_look:
             self._detector.not_found(event.target, now)
             if event.outcome == "refused":

@@ -67,6 +67,19 @@ def test_a_terminal_asks_with_the_text_of_the_approval(
     assert ("not approved" in shown) == (approved is None)
 
 
+def test_the_owner_reads_which_columns_are_used(daemon, waiting, typed, capsys):
+    daemon.results["job.show"]["job"]["data"]["columns"] = {
+        "outcome": {"kind": "category", "predict": True}, "patient": {"kind": "left out"},
+        **{f"gene {number}": {"kind": "number"} for number in range(32)},
+    }  # fmt: skip
+    typed(b"n\n")
+    _watch(waiting, approves=False, asks=True)
+    shown = " ".join(capsys.readouterr().out.split())
+    assert "predicts outcome from gene 0, gene 1," in shown
+    assert "gene 29, and 2 more (gossipctl job show)" in shown
+    assert "patient" not in shown
+
+
 def test_a_script_approves_the_first_job_only(daemon, waiting, capsys):
     daemon.stream = [event("stopped"), event("stopped")]
     _watch(waiting, approves=True, asks=False)

@@ -112,7 +112,7 @@ COMMANDS = [
     ("train status", "train.status", {}, "7 of 100"),
     ("train start", "train.start", {}, "starting"),
     ("train stop", "train.stop", {}, "stopped"),
-    ("train pause", "train.pause", {}, "paused  True"),
+    ("train pause", "train.pause", {}, "is paused after the current batch; to go on"),
     ("train resume", "train.resume", {}, "training goes on"),
     ("block host-b", "train.block", {"peer": "host-b"}, "blocked  True"),
     ("unblock bbbb", "train.unblock", {"peer": "bbbb"}, "blocked  False"),

@@ -103,7 +103,7 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
         return Problem(name, f"there is no column {chosen!r}, which data.names says", code)
     used = set(pairs.values())
     rest = [other for other in table.columns if other not in used]
-    near = difflib.get_close_matches(name, rest, n=1)
+    near = rest if len(rest) == 1 else difflib.get_close_matches(name, rest, n=1)
     others = near or [f"one of {named(rest)}"] * bool(rest)
     if not others:
         return Problem(name, ABSENT, code)

@@ -64,7 +64,7 @@ def does_not_fit(source: str, problems: Sequence[Problem], own: Own) -> LearnerE
 
 def _with_place(text: str, own: Own) -> str:
     """A text, and where the settings go that it asks for."""
-    place = f" (in {own.file}; then stop and start a daemon that runs)"
+    place = f" (in {own.file}, which you may have to create with its folder; then restart gossipd)"
     return text + place * (OWN_SETTINGS in text)
 
 

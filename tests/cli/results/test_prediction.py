@@ -24,6 +24,8 @@ def test_answers_are_a_table_with_what_could_not_be_read_and_how_good_they_are()
     assert lines[1].split() == ["line", "2", "=cmd()", "größer", "75.0", "%", "kleiner"]
     assert "line 4: there is nothing that the model can read" in lines
     assert "0.0 % of 1 answers are right" in lines
+    assert "trained on some of these records" in lines[-1]
+    assert "trained on" not in answers(FOUND | {"figures": []})
 
 
 def test_more_records_than_fit_on_a_screen_are_in_a_file():

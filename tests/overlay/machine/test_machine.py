@@ -862,6 +862,13 @@ def test_a_failed_dial_of_a_seed_is_reported(member):
     ]
 
 
+def test_a_dial_that_crosses_the_seeds_own_is_no_trouble(member):
+    machine = make_machine(member)
+    machine.handle(Join(("ws://seed:1",)), 0.0)
+    crossed = DialFailed("ws://seed:1", "declined", "there is a link already", crossed=True)
+    assert of(Report, machine.handle(crossed, 0.1)) == []
+
+
 def test_what_was_remembered_is_dialled_and_its_doubts_are_not_inherited(member):
     machine = make_machine(member)
     machine.remember(

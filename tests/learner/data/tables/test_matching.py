@@ -45,6 +45,8 @@ def test_rows_without_the_predicted_value_are_left_out_and_said(fitted):
     [
         (HEAD.replace("smoker", "smokes") + ROWS, "smoker: there is no such column; if it is"
          " smokes, write under", "no-column"),
+        (HEAD.replace("smoker", "Tabak") + ROWS, "smoker: there is no such column; if it is"
+         ' Tabak, write under [data.names]: "smoker" = "Tabak"', "no-column"),
         (HEAD + ROWS.replace("transfer", "died"), "outcome: died (1 rows) is not in the job",
          "values"),
         (HEAD.replace("mg/dl", "µmol/l") + ROWS, "creatinine: in µmol/l here, in mg/dl in the job",
@@ -143,4 +145,4 @@ def test_a_factor_is_checked_by_the_numbers_that_it_gives(fitted):
 def test_an_owner_reads_that_new_settings_need_a_new_start(fitted):
     found = fitted(HEAD + ROWS.replace("transfer", "verlegt"))
     error = does_not_fit("a.csv", found.problems, Own(file="/etc/own.toml"))
-    assert "in /etc/own.toml; then stop and start" in str(error)
+    assert "in /etc/own.toml, which you may have to create with its folder; then" in str(error)
