@@ -37,7 +37,7 @@ class Neighbourhood:
         # The choices and the learners of other jobs.
         self._added: dict[str, tuple[Choice, frozenset[str]]] = {}
         self._rings = rings or self._order(network_id)
-        self.clients = {r.peer_id for r in table.records() if table.my_id in r.relays}
+        self.clients = table.clients()
         self._graphs: dict[str, JobGraph] = {}
         self._make_graphs()
         self._wanted: frozenset[str] | None = None

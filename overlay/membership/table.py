@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from overlay.addresses import RELAYED
 from overlay.membership.digests import Digests, part_of
 from overlay.membership.duplicates import LEAP, Duplicate
 from overlay.membership.revocations import Revocations
@@ -171,6 +172,11 @@ class Membership:
     def holder(self, address: str) -> str | None:
         """The live member that says it listens at an address."""
         return next((p for p in self.live_ids() if address in self._records[p].addresses), None)
+
+    def clients(self) -> set[str]:
+        """The members that name this peer as a relay."""
+        through_me = RELAYED + self.my_id
+        return {peer for peer, record in self._records.items() if through_me in record.addresses}
 
     def differing(self, theirs: Sequence[int]) -> list[int]:
         """The parts of the table in which another peer's digests differ from mine."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 import bisect
 import functools
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 Entry = tuple[bytes, str]  # (hash, peer id)
 IsMember = Callable[[str], bool]
@@ -32,19 +32,20 @@ class Rings:
         self._network_id = network_id
         self._rings: list[list[Entry]] = [[] for _ in range(count)]
         self._known: set[str] = set()
+        self._indices: dict[str, list[int]] = {}  # of known peers on each ring, once looked up
         self._shared = False
 
     def fork(self) -> Rings:
         """An independent copy, made on the first change."""
         copy = Rings(self._network_id, 0)
-        copy._rings, copy._known = self._rings, self._known
+        copy._rings, copy._known, copy._indices = self._rings, self._known, self._indices
         copy._shared = self._shared = True
         return copy
 
     def add(self, peer: str) -> None:
         """Add a peer to all rings (idempotent)."""
         if peer not in self._known:
-            self._copy_if_shared()
+            self._before_change()
             self._known.add(peer)
             for number, ring in enumerate(self._rings):
                 bisect.insort(ring, _entry(self._network_id, number, peer))
@@ -52,7 +53,7 @@ class Rings:
     def discard(self, peer: str) -> None:
         """Remove a peer from all rings (idempotent)."""
         if peer in self._known:
-            self._copy_if_shared()
+            self._before_change()
             self._known.remove(peer)
             for number, ring in enumerate(self._rings):
                 del ring[bisect.bisect_left(ring, _entry(self._network_id, number, peer))]
@@ -67,11 +68,16 @@ class Rings:
         """The members within `places` places of a peer on the first `count` rings; all members if
         there are at most 2 * `count` others."""
         found: set[str] = set()
-        for number in range(count):
-            ring = self._rings[number]
-            at = bisect.bisect_left(ring, _entry(self._network_id, number, peer))
-            found.update(_next(ring, range(at - 1, at - len(ring), -1), is_member, places))
-            found.update(_next(ring, range(at + 1, at + len(ring)), is_member, places))
+        for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):
+            size = len(ring)
+            # Negative indices wrap around the ring.
+            for indices in (range(at - 1, at - size, -1), range(at + 1 - size, at)):
+                missing = places
+                for index in indices:
+                    if is_member(other := ring[index][1]):
+                        found.add(other)
+                        if not (missing := missing - 1):
+                            break
         found.discard(peer)
         if len(found) >= 2 * count and is_member(peer):
             return frozenset(found)  # also correct if these are all members
@@ -92,24 +98,24 @@ class Rings:
                     return None
         return members
 
-    def _copy_if_shared(self) -> None:
+    def _indices_of(self, peer: str) -> list[int]:
+        """Where a peer is on each ring, or would be. Remembered, because after many crashes each
+        accusation asks for it several times."""
+        if (indices := self._indices.get(peer)) is None:
+            indices = [
+                bisect.bisect_left(ring, _entry(self._network_id, number, peer))
+                for number, ring in enumerate(self._rings)
+            ]
+            if peer in self._known:
+                self._indices[peer] = indices
+        return indices
+
+    def _before_change(self) -> None:
+        self._indices = {}
         if self._shared:
             self._rings = [list(ring) for ring in self._rings]
             self._known = set(self._known)
             self._shared = False
-
-
-def _next(ring: list[Entry], indices: Iterable[int], is_member: IsMember, places: int) -> list[str]:
-    """The first `places` members at these indices (modulo the ring's length)."""
-    found: list[str] = []
-    size = len(ring)
-    for index in indices:
-        peer = ring[index % size][1]
-        if is_member(peer):
-            found.append(peer)
-            if len(found) == places:
-                break
-    return found
 
 
 @functools.lru_cache(maxsize=2**16)

@@ -142,6 +142,9 @@ def test_changes_to_a_fork_do_not_affect_others(names, steps):
         for rings in (sides[which], plain[which]):
             (rings.add if comes else rings.discard)(peer)
         assert [side._rings for side in sides] == [rings._rings for rings in plain]
+        for side in sides:  # what it remembers of its peers' places is never out of date
+            fresh = make_rings(sorted(side._known))
+            assert all(side._indices_of(name) == fresh._indices_of(name) for name in names)
 
 
 def test_a_fork_is_copied_on_the_first_change():
