@@ -2,6 +2,7 @@
 
 import importlib
 import re
+import runpy
 import subprocess
 import sys
 import tomllib
@@ -39,6 +40,10 @@ def test_the_website_has_no_broken_links(tmp_path):
         cwd=ROOT, capture_output=True, text=True, timeout=300,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
+    for old, new in runpy.run_path(ROOT / "docs" / "conf.py")["redirects"].items():
+        page = tmp_path / f"{old}.html"
+        assert f"url={new}" in page.read_text()
+        assert "<article" in (page.parent / new).read_text()  # a page, and no further redirect
 
 
 def test_the_changelog_begins_with_this_version():
