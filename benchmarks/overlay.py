@@ -2,8 +2,9 @@
 
     python -m benchmarks.overlay [--only NAME ...] [--seeds N] [--json]
 
-Prints each case when it is done (with `--json`, on standard error). All cases together take three
-hours on two cores, mostly for `slow` and `cut`; `--only crash silence cost` takes a few minutes.
+Prints each case when it is done (with `--json`, on standard error). On a core of 2 GHz, a seed of
+`cut` takes 20 minutes, of `slow` an hour, and `half` several hours; `--only crash silence cost`
+takes a few minutes.
 Exit code 0 if every result is within its bounds.
 """
 
