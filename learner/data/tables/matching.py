@@ -103,12 +103,12 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
         return Problem(name, f"there is no column {chosen!r}, which data.names says", code)
     used = set(pairs.values())
     rest = [other for other in table.columns if other not in used]
-    near = rest if len(rest) == 1 else difflib.get_close_matches(name, rest, n=1)
-    others = near or [f"one of {named(rest)}"] * bool(rest)
-    if not others:
+    if not rest:
         return Problem(name, ABSENT, code)
-    example = near[0] if near else "…"
-    hint = f'; if it is {others[0]}, write under [data.names]: "{name}" = "{example}"'
+    near = difflib.get_close_matches(name, rest, n=1)
+    which = near[0] if near else rest[0] if len(rest) == 1 else f"one of {named(rest)}"
+    example = near[0] if near else "…"  # a spare column may mean anything: a guess would be pasted
+    hint = f'; if it is {which}, write under [data.names]: "{name}" = "{example}"'
     return Problem(name, ABSENT + hint, code)
 
 

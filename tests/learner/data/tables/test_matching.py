@@ -46,7 +46,7 @@ def test_rows_without_the_predicted_value_are_left_out_and_said(fitted):
         (HEAD.replace("smoker", "smokes") + ROWS, "smoker: there is no such column; if it is"
          " smokes, write under", "no-column"),
         (HEAD.replace("smoker", "Tabak") + ROWS, "smoker: there is no such column; if it is"
-         ' Tabak, write under [data.names]: "smoker" = "Tabak"', "no-column"),
+         ' Tabak, write under [data.names]: "smoker" = "…"', "no-column"),
         (HEAD + ROWS.replace("transfer", "died"), "outcome: died (1 rows) is not in the job",
          "values"),
         (HEAD.replace("mg/dl", "µmol/l") + ROWS, "creatinine: in µmol/l here, in mg/dl in the job",
