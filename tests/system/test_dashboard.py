@@ -178,6 +178,21 @@ def test_the_page_connects_again_after_a_break(network, chromium):
     assert len(sockets) == 2
 
 
+def test_the_page_tells_of_a_stall_and_follows_again_right_after_it(network, chromium):
+    alice = network.start("alice", "--job", str(network.job()))
+    window = chromium.open(alice.call("dashboard.open")["url"])
+    window.wait("document.querySelector('#who').textContent.includes('digits')")
+    alice.stop()
+    try:
+        window.wait("document.querySelector('#sentence').textContent.includes('has not answered')")
+        assert "has not answered" in window.page.title()
+    finally:
+        alice.resume()
+    window.wait("!document.querySelector('#sentence').textContent.includes('has not answered')", 20)
+    alice.call("train.pause")
+    window.wait("document.querySelector('#pause').textContent === 'Resume'", 20)
+
+
 def test_a_missing_peer_is_named_with_advice(peers, chromium):
     alice, *others = peers
     wait_until(lambda: alice.call("train.status")["round"] > 5, 60, "some rounds")

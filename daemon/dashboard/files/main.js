@@ -9,6 +9,9 @@ const STATUS_MS = 2000;
 const CHARTS_MS = 3000;
 const MEMBERS_MS = 300;
 const PRIVACY_MS = 60_000;
+const LONGEST_PAUSE_MS = 5000;
+const LATE_MS = 10_000;
+const LATE = "gossipd has not answered for a while, so this page is out of date. On its machine, run: gossipctl doctor";
 const POINTS = 300; // of the rounds before the page was opened
 const MOST_ROUNDS = 3000;
 const EVENTS = 6;
@@ -22,24 +25,30 @@ const daemon = new Daemon({
   onOpen: () => begin().catch(() => {}),
   onEvent: (event) => follow(event),
   onLost: (text) => {
-    show("sentence", text);
-    $("sentence").className = "attention";
+    showHeadline(text, "attention");
     $("actions").hidden = true;
   },
 });
 
-// One call at a time for each of these, at most so often, and none while nobody looks. What takes long
-// (the members of a large network) is done less often.
+// One call at a time for each of these, at most so often, and none while nobody looks. What always takes
+// long (the members of a large network) is done less often; one slow answer changes nothing.
 function regularly(pause, act) {
   let timer = null;
-  let took = 0;
+  let isWanted = false;
+  let took = [0, 0]; // the last two calls
   const run = async () => {
+    isWanted = false;
     const began = performance.now();
     if (!document.hidden) await act().catch(() => {});
-    took = performance.now() - began;
+    took = [took[1], performance.now() - began];
     timer = null;
+    if (isWanted) want(); // the answer may be older than what has happened meanwhile
   };
-  return () => (timer ??= setTimeout(run, Math.max(pause, 10 * took)));
+  const want = () => {
+    isWanted = true;
+    timer ??= setTimeout(run, Math.max(pause, Math.min(LONGEST_PAUSE_MS, 10 * Math.min(...took))));
+  };
+  return want;
 }
 
 const askStatus = regularly(100, showStatus);
@@ -117,14 +126,14 @@ function liveMembers(events, now) {
 }
 
 async function showStatus() {
-  const status = await daemon.call("node.status");
+  // A daemon that hangs, or a tunnel that has died, does not close the connection.
+  const late = setTimeout(() => showHeadline(LATE, "attention"), LATE_MS);
+  const status = await daemon.call("node.status").finally(() => clearTimeout(late));
   const { train, headline, job } = status;
   state.status = status;
   const last = state.live.at(-1);
   if (last && last.members !== status.members) state.live.push({ x: Date.now(), members: status.members });
-  show("sentence", headline.sentence);
-  $("sentence").className = headline.tone;
-  document.title = `${status.name}: ${headline.sentence}`;
+  showHeadline(headline.sentence, headline.tone);
   show("who", job ? `${status.name}, job “${job.name}”` : status.name);
   show("advice", headline.advice);
   show("progress", progress(train));
@@ -134,6 +143,12 @@ async function showStatus() {
   const run = job ? `${job.version} ${job.digest}` : "";
   if (state.run && run !== state.run) await loadRounds();
   state.run = run;
+}
+
+function showHeadline(text, tone) {
+  show("sentence", text);
+  $("sentence").className = tone;
+  document.title = state.status ? `${state.status.name}: ${text}` : text;
 }
 
 function progress(train) {
