@@ -16,7 +16,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
     [
         ("consensus/experiment.toml", 2),
         ("two_moons/experiment.toml", 18),
-        ("two_moons/all.toml", 28),
+        ("two_moons/all.toml", 30),
         ("mnist/experiment.toml", 3),
         ("mnist/tuned.toml", 2),
     ],
