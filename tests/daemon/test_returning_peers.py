@@ -72,7 +72,7 @@ async def test_a_small_group_that_ran_far_ahead_takes_up_the_round_of_the_large_
         for peer in five[3:]:
             peer.work_s = 2.0
         at = five[0].progress.round
-        await reach(five[:3], at + 6, 600)
+        await reach(five[:3], at + 10, 600)  # until all know the size of their group (MEAN_S)
         for peer in five[3:]:
             assert peer.progress.round > five[0].progress.round + 30
         start.cut_off()
