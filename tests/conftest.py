@@ -1,10 +1,12 @@
 """What all tests share: hypothesis tries the same examples every time, however long a busy machine
-takes, and the garbage collector leaves alone what importing all tests has made."""
+takes, Trio runs tasks in the same order, and the garbage collector leaves alone what importing all
+tests has made."""
 
 import gc
 import os
 
 import pytest
+import trio
 from hypothesis import HealthCheck, settings
 
 # Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
@@ -19,6 +21,13 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("tests")
+
+
+@pytest.fixture(autouse=True)
+def same_order_of_tasks():
+    """Trio picks the order of ready tasks at random; these are its switches for test tools."""
+    trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
+    trio._core._run._r.seed(int(os.environ.get("TRIO_SEED", "0")))
 
 
 @pytest.hookimpl(wrapper=True)
