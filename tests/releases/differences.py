@@ -1,0 +1,20 @@
+"""The table of corrected results: where today's program differs from a release on purpose.
+
+Only a result that was wrong may stand here, with the reason. The tests of this folder fail for
+every other difference, and for a row that no longer explains one.
+"""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Corrected:
+    """`kind`: the corpus; `cases`: a pattern for the names of its cases, as in a shell."""
+
+    kind: str
+    cases: str
+    releases: tuple[str, ...]
+    reason: str
+
+
+CORRECTED: tuple[Corrected, ...] = ()
