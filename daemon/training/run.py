@@ -469,11 +469,12 @@ class Run:
             reply, _ = await self.ask(Export(str(file)), Exported)
         return replace(reply, path=str(target))
 
-    async def import_model(self, path: str) -> Imported:
-        """Replace the model by that of a safetensors file, and save a checkpoint. Raises
-        LearnerFailed, LearnerDied, OSError."""
+    async def import_model(self, path: str, name: str = "") -> Imported:
+        """Replace the model by that of a safetensors file, and save a checkpoint. `name` is the
+        owner's name for the file, if `path` is a copy. Raises LearnerFailed, LearnerDied,
+        OSError."""
         async with readable(Path(path), self._folder, self._job) as file:
-            return await run_in(self._nursery, lambda: self._import(path, file))
+            return await run_in(self._nursery, lambda: self._import(name or path, file))
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
