@@ -7,7 +7,7 @@ from difflib import unified_diff
 from typing import Any
 
 from cli.control.command import SHORT, Arguments, chosen_run, present
-from cli.printable import printable_answer, printable_lines
+from cli.printable import printable, printable_answer, printable_lines
 from cli.tables import pairs
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
 
@@ -18,8 +18,23 @@ QUESTION = (
 )
 CODE = (
     "This code of the job would run on your machine, with your data before it. It could hide them"
-    " in the model, which others get. {limits} Approve it only if you understand it or trust its"
-    " author."
+    " in the model, which others get."
+)
+TRUST = "Approve it only if you understand it or trust its author."
+NOT_CONFINED = "your files"  # in `not_prevented`
+CAN_READ = (
+    "It can read the system's software, Python with its packages, and the following, also where"
+    " links in them lead:"
+)
+CLOSED = "It cannot read your other files or use the network."
+UNCHANGED = "Nor can it change files outside its own folders, or reach your other programs."
+STILL_OPEN = (
+    "It can find out whether a file exists, with its size and dates, and use all cores, memory and"
+    " disk space."
+)
+OLD_LIMITS = (
+    "The running daemon is of an earlier version, which does not keep it from changing your"
+    " files or reaching your other programs; restart the daemon before you approve."
 )
 MOST_CHANGES, MOST_COLUMNS = 12, 30
 OPEN = "none: neighbours can learn about single records from the models (docs/privacy.md)"
@@ -72,9 +87,9 @@ def _text_of(brought: dict[str, Any]) -> str:
     return str(brought["text"])
 
 
-def code_to_read(brought: dict[str, Any]) -> str:
-    """The whole code; lines that are new since the last version begin with +, and those that are
-    gone with -."""
+def code_to_read(brought: dict[str, Any], risk: str = CODE) -> str:
+    """The whole code, the `risk` of running it, and its limits. Lines that are new since the last
+    version begin with +, and those that are gone with -."""
     now = _text_of(brought).splitlines()
     if brought["before"] is None:
         changed, shown = "", [f"  {line}" for line in now]
@@ -85,12 +100,20 @@ def code_to_read(brought: dict[str, Any]) -> str:
         shown = [f"{line[0]} {line[1:]}" for line in marked]
         count = sum(line[0] != " " for line in shown)
         changed = f", {count} lines changed (+ and -) since the code that you approved"
-    free = brought["not_prevented"]
-    limits = "It cannot read your other files or use the network." if not free else (
-        f"This machine cannot keep it from {' and '.join(free)}."
-    )  # fmt: skip
     head = f"{brought['file']}, {len(now)} lines{changed}:"
-    return "\n".join([head, "", *shown, "", CODE.format(limits=limits)])
+    return "\n".join([head, "", *shown, "", risk, *_limits(brought), TRUST])
+
+
+def _limits(brought: dict[str, Any]) -> list[str]:
+    """Lines that say what the code can do on this machine, and what it cannot."""
+    free = brought["not_prevented"]
+    gaps = f"This machine cannot keep it from {' and '.join(free)}."
+    if NOT_CONFINED in free:
+        return [f"{gaps} It can do all that you can."]
+    if "reads" not in brought:
+        return [gaps if free else CLOSED, OLD_LIMITS]
+    places = [f"  {printable(place)}" for place in brought["reads"]]
+    return [CAN_READ, *places, gaps if free else f"{CLOSED} {UNCHANGED}", STILL_OPEN]
 
 
 def question(target: Target, answer: dict[str, Any]) -> str:

@@ -19,7 +19,7 @@ from daemon.jobs.authors import NotAnAuthor
 from daemon.jobs.board import JobRejected
 from daemon.jobs.orders import GO_ON, PAUSE, STOP
 from daemon.node import Node
-from daemon.processes.reach import reach_of
+from daemon.processes.reach import reach_of, reach_to_read
 from daemon.results.stored_runs import StoredRuns
 from daemon.subject import Subject
 from learner.job.combinations import weakness
@@ -27,7 +27,7 @@ from learner.job.files.brought_code import code_hash
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
-from learner.protocol.confinement import environment, not_prevented, program
+from learner.protocol.confinement import environment, not_prevented, program, readable_places
 from learner.protocol.messages import Judged
 from learner.schema import SchemaError, as_table
 
@@ -69,8 +69,9 @@ class JobApi(Subject):
         job that the owner approved last, null if there was none.
 
         `code`: the text that the job brings along (null until a neighbour has given it), its
-        `hash`, the text `before`, of the job that the owner approved last, and what of this machine
-        it could reach all the same (`not_prevented`)."""
+        `hash`, the text `before`, of the job that the owner approved last, the files and folders
+        that it `reads` besides installed software, and what this machine cannot keep it from
+        (`not_prevented`)."""
         node = self._node.training(run)
         board = node.session.jobs.board
         if run and (board.posted is None or run != board.posted.run):
@@ -315,6 +316,7 @@ async def _code(node: Node, job: Job, before: Job | None) -> dict[str, Any] | No
         "hash": code_hash(text) if text is not None else "",
         "before": await attachments.code(before) if before is not None and had_code else None,
         "not_prevented": list(not_prevented()),
+        "reads": readable_places(reach_to_read(node.config, job)),
     }
 
 

@@ -14,11 +14,9 @@ import os
 import signal
 import socket
 import subprocess
-import tempfile
 from array import array
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import IO, Protocol, TypeVar
 
@@ -34,7 +32,7 @@ from learner.protocol.channel import (
     mapped,
     parse_prefix,
 )
-from learner.protocol.confinement import Reach, environment, program
+from learner.protocol.confinement import Reach, environment, program, with_home
 from learner.protocol.messages import Command, Failed, GoOn, Reply, Working, decode
 from learner.protocol.shared_memory import SHARED_BYTES, Payload, Pool, close_all, share
 from overlay.transport.websocket import open_unwrapping_nursery
@@ -208,27 +206,23 @@ async def open_learner(
 
     Raises LearnerDied if the process cannot be started.
     """
-    scratch = None if reach is None else tempfile.TemporaryDirectory(prefix="gossipd-")
-    if reach is not None and scratch is not None:
-        reach = replace(reach, write=(scratch.name, *reach.write))
-    try:
-        stream, process = await _start(log_file, reach)
-    except OSError as error:
-        raise LearnerDied(f"it cannot be started: {error}") from error
-    try:
-        if nice:
-            with contextlib.suppress(OSError):  # already ended, or not permitted: harmless
-                own = os.getpriority(os.PRIO_PROCESS, 0)  # the owner may have chosen a nicer one
-                os.setpriority(os.PRIO_PROCESS, process.pid, max(nice, own))
-        async with open_unwrapping_nursery() as nursery:
-            nursery.start_soon(bound_log, log_file)
-            with pool.opened():
-                yield LearnerProcess(stream, process)
-            nursery.cancel_scope.cancel()
-    finally:
-        await _end(stream, process)
-        if scratch is not None:
-            scratch.cleanup()
+    with contextlib.ExitStack() as stack:
+        try:
+            stream, process = await _start(log_file, stack.enter_context(with_home(reach)))
+        except OSError as error:
+            raise LearnerDied(f"it cannot be started: {error}") from error
+        try:
+            if nice:
+                with contextlib.suppress(OSError):  # already ended, or not permitted: harmless
+                    own = os.getpriority(os.PRIO_PROCESS, 0)  # the owner's may be nicer
+                    os.setpriority(os.PRIO_PROCESS, process.pid, max(nice, own))
+            async with open_unwrapping_nursery() as nursery:
+                nursery.start_soon(bound_log, log_file)
+                with pool.opened():
+                    yield LearnerProcess(stream, process)
+                nursery.cancel_scope.cancel()
+        finally:
+            await _end(stream, process)
 
 
 async def _start(log_file: Path, reach: Reach | None) -> tuple[trio.SocketStream, trio.Process]:

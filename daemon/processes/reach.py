@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -21,11 +22,16 @@ def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
     if not job.brings_code:
         return None
     folder.mkdir(parents=True, exist_ok=True)
+    return replace(reach_to_read(config, job), write=(str(folder),))
+
+
+def reach_to_read(config: Config, job: Job) -> Reach:
+    """The files that the job's code may read."""
     data = path_of(config.data.source or job.data.source)
     models = config.data_dir / "checkpoints"  # a run may continue an earlier one
     named = [data, str(config.datasets), str(models), *config.learner.code_reads]
     read = tuple(str(Path(path).expanduser().absolute()) for path in named if path)
-    return Reach(read=read, write=(str(folder),), secrets=config.secrets)
+    return Reach(read=read, secrets=config.secrets)
 
 
 @asynccontextmanager
@@ -37,7 +43,10 @@ async def written_for(target: Path, folder: Path, job: Job) -> AsyncIterator[Pat
         return
     inside = folder / f"for-{target.name}"
     try:
+        inside.touch()
+        mode = inside.stat().st_mode  # by the umask; a confined process cannot set it
         yield inside
+        inside.chmod(mode)
         await trio.to_thread.run_sync(shutil.move, inside, target)
     finally:
         inside.unlink(missing_ok=True)

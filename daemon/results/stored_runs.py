@@ -19,7 +19,7 @@ from daemon.processes.reach import reach_of, written_for
 from daemon.training.checkpoint_folders import SavedRun, saved_runs
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
-from learner.protocol.confinement import environment, program
+from learner.protocol.confinement import environment, program, with_home
 from learner.schema import SchemaError
 
 # A job whose columns are in no file here and at no neighbour is used without them.
@@ -73,6 +73,11 @@ class StoredRuns:
                 f"run {saved.run} uses {', '.join(names)} of this machine, which this peer's owner"
                 f" does not allow; if you trust it: gossipctl allow {shlex.join(names)}"
             )
+        if saved.run != board.own_run and _job(saved).brings_code and board.code == "refuse":
+            raise refused(
+                f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
+                ' set learner.code = "ask"'
+            )
         return await self._ask(saved)
 
     async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
@@ -92,13 +97,13 @@ class StoredRuns:
             "data_dir": str(config.datasets),
             "own": config.own_table,
         }
-        reach = reach_of(config, job, saved.folder)
         async with self._lock:
-            done = await trio.run_process(
-                program("learner.results.saved_model", reach), env=environment(reach),
-                stdin=json.dumps(question).encode(), capture_stdout=True, capture_stderr=True,
-                check=False,
-            )  # fmt: skip
+            with with_home(reach_of(config, job, saved.folder)) as reach:
+                done = await trio.run_process(
+                    program("learner.results.saved_model", reach), env=environment(reach),
+                    stdin=json.dumps(question).encode(), capture_stdout=True, capture_stderr=True,
+                    check=False,
+                )  # fmt: skip
         try:
             answer: dict[str, Any] = json.loads(done.stdout)
         except ValueError:

@@ -170,7 +170,8 @@ def _write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str], *, 
         permissions = stat.S_IMODE(temporary.stat().st_mode)  # safetensors ignores the umask
         _save_file({name: t.cpu().contiguous() for name, t in tensors.items()}, temporary, metadata)
         _sort_metadata(temporary)
-        temporary.chmod(permissions)
+        with contextlib.suppress(PermissionError):  # confined, or FAT: it stays private
+            temporary.chmod(permissions)
         _sync(temporary)
         size = temporary.stat().st_size
         temporary.replace(path)

@@ -1,13 +1,13 @@
 """Keep a process from its machine before it runs code that a job has brought along.
 
-On Linux, Landlock limits the process to the files it needs, and to signals and connections within
-itself. A seccomp filter forbids it to open sockets of any kind and to look into other processes.
-Both hold for all threads and processes that it starts, and cannot be taken back.
+On Linux, Landlock limits the process to the files it needs (`readable`). A seccomp filter closes
+the network, other processes, and the changes of files that Landlock does not see. Both hold for all
+threads and processes that it starts, and cannot be taken back.
 
 Rules kept here:
 - the process has one thread when it is confined, because others would stay free;
-- what the platform cannot prevent is named, so that the owner knows it before approving code;
-- a folder with secrets stays closed, also if it lies in a folder that is open.
+- every version of Landlock gives the same protection, because the filter adds what it lacks;
+- what the platform cannot prevent is named, so that the owner knows it before approving code.
 """
 
 from __future__ import annotations
@@ -16,56 +16,33 @@ import ctypes
 import dataclasses
 import json
 import os
-import platform
+import site
 import struct
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-# What Python, PyTorch and graphics drivers read of a Linux system.
-SYSTEM = (
-    "/usr", "/lib", "/lib32", "/lib64", "/bin", "/sbin", "/sys", "/proc/self", "/proc/cpuinfo",
-    "/proc/meminfo", "/proc/stat", "/proc/sys", "/proc/driver", "/proc/devices", "/proc/version",
-    "/proc/filesystems", "/proc/loadavg", "/etc/ld.so.cache", "/etc/ld.so.conf",
-    "/etc/ld.so.conf.d", "/etc/alternatives", "/etc/localtime", "/etc/passwd", "/etc/group",
-    "/etc/nsswitch.conf", "/etc/os-release", "/etc/OpenCL", "/etc/vulkan", "/opt/rocm",
-)  # fmt: skip
-DEVICES = (
-    "/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/dri", "/dev/kfd",
-)  # fmt: skip
-GRAPHICS = "nvidia*"  # in /dev
+from learner.protocol import landlock, readable, seccomp
+from learner.protocol.landlock import version as _landlock_level
+
+DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nvidia*")  # in /dev
+# NVIDIA's driver names its threads by writing to TID/comm in this folder, or does not start.
+THREADS = "/proc/self/task"
 # Environment variables that a confined program gets, and how the names of others begin.
-NEEDED = ("PATH", "PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "LD_LIBRARY_PATH", "LANG", "TZ")
+NEEDED = ("PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "VIRTUAL_ENV", "LD_LIBRARY_PATH", "LANG", "TZ")
 NEEDED_BY = ("LC_", "OMP_", "MKL_", "KMP_", "CUDA_", "NVIDIA_", "HIP_", "ROCR_", "PYTORCH_", "THP_")
+# Each continues the sentence "This machine cannot keep it from".
 FILES, NETWORK, PROCESSES = "your files", "the network", "your other programs"
+MODES = "changing the permissions and dates of your files"
+EMPTYING = "emptying your files"
 
-# Landlock (linux/landlock.h): system calls, the rights of files and folders, and what came later.
-CREATE_RULESET, ADD_RULE, RESTRICT_SELF, PATH_BENEATH = 444, 445, 446, 1
-EXECUTE, WRITE_FILE, READ_FILE, READ_DIR = 1, 1 << 1, 1 << 2, 1 << 3
-TRUNCATE, IOCTL = 1 << 14, 1 << 15
-# Devices, sockets, pipes and links: the daemon reads and writes in the same folders, and must not
-# be led elsewhere.
-SPECIAL = 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12
-READ = EXECUTE | READ_FILE | READ_DIR
-RIGHTS_SINCE = {1: (1 << 13) - 1, 2: 1 << 13, 3: TRUNCATE, 5: IOCTL}
-OF_FILES = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | IOCTL
-TCP_SINCE, TCP = 4, 3
-SCOPES_SINCE, SCOPES = 6, 3
-
-# seccomp (linux/seccomp.h, linux/filter.h): the numbers of system calls by machine.
-NO_NEW_RIGHTS, SET_SECCOMP, FILTER = 38, 22, 2
-ALLOW, REFUSE, KILL = 0x7FFF0000, 0x00050000 | 13, 0x80000000
-LOAD, EQUAL, AT_LEAST, RETURN = 0x20, 0x15, 0x35, 0x06
-X32 = 0x40000000  # another numbering of the same calls
-# socket, ptrace, process_vm_readv and _writev, add_key, request_key, keyctl, bpf,
-# perf_event_open, userfaultfd; the last ones have the same numbers everywhere: io_uring_setup
-# (which opens sockets as well) and pidfd_getfd.
-EVERYWHERE = (425, 438)
-REFUSED = {
-    "x86_64": (0xC000003E, (41, 101, 310, 311, 248, 249, 250, 321, 298, 323, *EVERYWHERE)),
-    "aarch64": (0xC00000B7, (198, 117, 270, 271, 217, 218, 219, 280, 241, 282, *EVERYWHERE)),
-}
+NO_NEW_RIGHTS = 38  # linux/prctl.h
+# linux/capability.h. Root keeps CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH, with which it reads data
+# of other users. Landlock still decides which.
+CAPABILITIES_VERSION, KEPT_CAPABILITIES = 0x20080522, 1 << 1 | 1 << 2
 
 
 class NotConfined(Exception):
@@ -101,20 +78,54 @@ def environment(reach: Reach | None = None) -> dict[str, str]:
         return dict(os.environ)
     own = reach.write[0]
     needed = {k: v for k, v in os.environ.items() if k in NEEDED or k.startswith(NEEDED_BY)}
-    return {**needed, "HOME": own, "TMPDIR": own}
+    return {
+        **needed,
+        "HOME": own,
+        "TMPDIR": own,
+        "PYTHONPATH": os.pathsep.join(readable.search_path()),
+        "PYTHONUSERBASE": site.getuserbase(),  # `pip install --user` is below the real home
+    }
+
+
+@contextmanager
+def with_home(reach: Reach | None) -> Iterator[Reach | None]:
+    """The reach with a temporary folder as its home, which is deleted after the block. Links in it
+    give paths such as ~/scans their meaning. Raises OSError."""
+    if reach is None:
+        yield None
+        return
+    home = os.path.expanduser("~")
+    with tempfile.TemporaryDirectory(prefix="gossipd-", ignore_cleanup_errors=True) as folder:
+        paths = {Path(os.path.normpath(path)) for path in reach.read}
+        if Path(home) in paths:
+            with suppress(OSError):
+                paths = {path for path in Path(home).iterdir() if path.name[0] != "."}
+        for path in paths:
+            if Path(home) in path.parents and paths.isdisjoint(path.parents):
+                link = folder / path.relative_to(home)
+                link.parent.mkdir(parents=True, exist_ok=True)
+                link.symlink_to(path)
+        yield dataclasses.replace(reach, write=(folder, *reach.write))
+
+
+def readable_places(reach: Reach) -> list[str]:
+    """What a confined process can read besides installed software, for its owner to see."""
+    places = [path for path in reach.read if os.path.exists(path)]
+    for entry in map(Path, readable.search_path()):
+        part = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
+        places += [f"{os.path.abspath(entry)}{part}"] if os.path.exists(entry) else []
+    return list(dict.fromkeys(places))
 
 
 def not_prevented() -> tuple[str, ...]:
     """What confined code can reach on this machine all the same."""
     level = _landlock_level()
-    found = []
-    if level < 1:
-        found.append(FILES)
-    if not _has_filters():
-        found.append(NETWORK)
-    if level < SCOPES_SINCE:  # before, nothing keeps it from ending them by signals
-        found.append(PROCESSES)
-    return tuple(found)
+    if level < 1:  # code that can write any file can have other programs do the rest
+        return FILES, NETWORK, PROCESSES
+    if seccomp.is_available():
+        return ()
+    emptying = (EMPTYING,) if level < landlock.TRUNCATE_SINCE else ()
+    return NETWORK, PROCESSES, MODES, *emptying
 
 
 def confine(reach: Reach) -> None:
@@ -122,110 +133,30 @@ def confine(reach: Reach) -> None:
     several threads, OSError if the system refuses."""
     if sys.platform != "linux":
         return
-    if len(os.listdir("/proc/self/task")) > 1:
+    if len(os.listdir(THREADS)) > 1:
         raise NotConfined("a process with several threads cannot be confined")
-    _checked(_libc().prctl(NO_NEW_RIGHTS, 1, 0, 0, 0))
+    has_filters = seccomp.is_available()
+    landlock.call("prctl", NO_NEW_RIGHTS, 1, 0, 0, 0)
+    _drop_capabilities()
     if (level := _landlock_level()) > 0:
-        _close_files(reach, level)
-    if _has_filters():
-        _close_calls(*REFUSED[platform.machine()])
+        landlock.restrict(_rights(reach), level)
+    if has_filters:
+        seccomp.restrict(level)
 
 
-def _close_files(reach: Reach, level: int) -> None:
-    """Landlock's rules: all rights are refused but those that are given here."""
-    rights = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
-    handled = struct.pack(
-        "=QQQ",
-        rights,
-        TCP if level >= TCP_SINCE else 0,
-        SCOPES if level >= SCOPES_SINCE else 0,
-    )
-    size = 8 if level < TCP_SINCE else 16 if level < SCOPES_SINCE else 24
-    rules = _call(CREATE_RULESET, handled, size, 0)
-    try:
-        mine = str(Path(__file__).parents[2])  # an editable installation is not in sys.path
-        code = [sys.prefix, sys.base_prefix, mine, *sys.path]
-        for path in _open_parts([*SYSTEM, *code, *reach.read], reach.secrets):
-            _give(rules, path, READ & rights)
-        devices = [*DEVICES, *map(str, Path("/dev").glob(GRAPHICS))]
-        for path in devices:
-            _give(rules, path, (READ | WRITE_FILE | IOCTL) & rights)
-        for path in reach.write:
-            _give(rules, path, rights & ~(IOCTL | SPECIAL))
-        _call(RESTRICT_SELF, rules, 0)
-    finally:
-        os.close(rules)
+def _rights(reach: Reach) -> Iterator[tuple[str, int]]:
+    yield from readable.rules(reach.read, reach.secrets)
+    yield THREADS, landlock.OVERWRITE
+    for name in DEVICES:
+        yield from ((str(path), landlock.USE_DEVICE) for path in Path("/dev").glob(name))
+    yield from ((path, landlock.WRITE) for path in reach.write)
 
 
-def _open_parts(paths: Iterable[str], secrets: Sequence[str]) -> Iterator[str]:
-    """The paths; in place of a folder that contains secrets, what else is in it."""
-    closed = [Path(secret).resolve() for secret in secrets]
-    for path in map(Path, dict.fromkeys(paths)):
-        whole = path.resolve()
-        if whole in closed:
-            continue
-        if any(secret.is_relative_to(whole) for secret in closed):
-            yield from _open_parts(map(str, whole.iterdir()), secrets)
-        else:
-            yield str(path)
-
-
-def _give(rules: int, path: str, rights: int) -> None:
-    """Allow these rights below a path; a path that is not there needs none."""
-    try:
-        place = os.open(path, os.O_PATH | os.O_CLOEXEC)
-    except OSError:
-        return
-    try:
-        if not Path(path).is_dir():
-            rights &= OF_FILES
-        _call(ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, place), 0)
-    finally:
-        os.close(place)
-
-
-def _close_calls(machine: int, refused: Sequence[int]) -> None:
-    """A filter that refuses these system calls with EACCES, for this machine's numbering."""
-    steps = [
-        (LOAD, 0, 0, 4),  # the machine of the call
-        (EQUAL, 1, 0, machine),
-        (RETURN, 0, 0, KILL),
-        (LOAD, 0, 0, 0),  # its number
-        (AT_LEAST, len(refused) + 1, 0, X32),
-        *((EQUAL, len(refused) - place, 0, number) for place, number in enumerate(refused)),
-        (RETURN, 0, 0, ALLOW),
-        (RETURN, 0, 0, REFUSE),
-    ]
-    program = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *step) for step in steps))
-    whole = struct.pack("@HP", len(steps), ctypes.addressof(program))
-    _checked(_libc().prctl(SET_SECCOMP, FILTER, ctypes.c_char_p(whole), 0, 0))
-
-
-def _has_filters() -> bool:
-    return (
-        sys.platform == "linux"
-        and platform.machine() in REFUSED
-        and Path("/proc/sys/kernel/seccomp/actions_avail").exists()
-    )
-
-
-def _landlock_level() -> int:
-    """The version of Landlock, 0 without it."""
-    if sys.platform != "linux":
-        return 0
-    return max(0, int(_libc().syscall(CREATE_RULESET, None, 0, 1)))
-
-
-def _call(number: int, *arguments: int | bytes) -> int:
-    return _checked(_libc().syscall(number, *arguments))
-
-
-def _checked(result: int) -> int:
-    if result < 0:
-        error = ctypes.get_errno()
-        raise OSError(error, os.strerror(error))
-    return result
-
-
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None, use_errno=True)
+def _drop_capabilities() -> None:
+    """Without this, a process of root could set the clock or load a module into the kernel."""
+    header = ctypes.create_string_buffer(struct.pack("=Ii", CAPABILITIES_VERSION, 0))
+    sets = ctypes.create_string_buffer(24)  # effective, permitted, inheritable; lower words first
+    landlock.call("capget", header, sets)
+    kept = (word & KEPT_CAPABILITIES for word in struct.unpack_from("=3I", sets))
+    if (fewer := struct.pack("=3I12x", *kept)) != sets.raw:
+        landlock.call("capset", header, fewer)

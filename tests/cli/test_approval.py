@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from cli.control.approval import code_to_read
 from cli.peer.approval import _watch
 from gossipd.client import Target
 from learner.job.settings import Job
@@ -100,6 +101,21 @@ def test_an_owner_reads_the_code_of_a_job_and_what_has_changed(daemon, waiting, 
     assert "    a = 1\n  - b = 2\n  + b = 3\n" in shown
     assert "cannot read your other files or use the network" in shown
     assert daemon.calls[-1] == ("job.approve", {"run": RUN, "code": "f" * 64})
+
+
+@pytest.mark.parametrize(
+    ("told", "said", "unsaid"),
+    [
+        ({"reads": ["/data/\x1b[2J"]}, "  /data/\\x1b[2J\nIt cannot read your other", "earlier"),
+        ({}, "does not keep it from changing your files", "Nor can it"),
+        ({"reads": [], "not_prevented": ["the network"]}, "keep it from the network", "It cannot"),
+        ({"reads": [], "not_prevented": ["your files"]}, "all that you can", "It can read"),
+    ],
+)
+def test_the_approval_promises_only_what_the_daemon_enforces(told, said, unsaid):
+    shown = code_to_read(CODE | told)
+    assert said in shown
+    assert unsaid not in shown
 
 
 def test_nobody_approves_code_without_reading_it(daemon, waiting, capsys):

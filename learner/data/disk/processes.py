@@ -2,23 +2,32 @@
 
 Each process makes its own copy of the data set with the factory. What is read is the same as
 without these processes. They end with the learner.
+
+A confined learner has no semaphores and no named shared memory, because /dev/shm holds those of
+other programs too. The pools and queues of `multiprocessing` need them, so each process has a pipe.
 """
 
 from __future__ import annotations
 
+import functools
+import logging
 import os
+import queue
 import threading
-from concurrent.futures import ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
-from multiprocessing import get_context, parent_process
+from contextlib import suppress
+from multiprocessing import get_context, parent_process, util
+from multiprocessing.connection import Connection
 from typing import Any
 
 import torch
 from torch import Tensor
+from torch.utils.data import DataLoader
 
 from learner.data.disk.readers import FromDataset
 from learner.errors import LearnerError
 from learner.job import references
+
+log = logging.getLogger(__name__)
 
 
 class InProcesses:
@@ -38,22 +47,46 @@ class InProcesses:
     ) -> None:
         """Data set `number` of those that the factory returns (0 if it is one)."""
         self.shape, self._reference = shape, reference
-        # New processes instead of copies of this one, which would keep the daemon's socket open.
-        arguments = reference, options, number, seed
-        self._pool = ProcessPoolExecutor(workers, get_context("spawn"), _begin, arguments)
+        self._arguments = reference, options, number, seed
+        # The pipes of idle processes. None stands for one that starts when it is needed.
+        self._idle = queue.LifoQueue[Connection | None](workers)
+        for _ in range(workers):
+            self._idle.put(None)
 
     def read(self, chosen: Tensor, epoch: int) -> Tensor:
+        pipe = self._idle.get()
         try:
-            return torch.from_numpy(self._pool.submit(_read, chosen.numpy(), epoch).result())
-        except BrokenProcessPool as error:
+            pipe = pipe or self._start()
+            pipe.send((chosen.numpy(), epoch))
+            answer = pipe.recv()
+        except (EOFError, OSError) as error:
+            self._idle.put(None)
             raise LearnerError(
                 "data", f"{self._reference}: a process that reads the data has ended; it may lack"
                 " memory: set fewer `workers`",
             ) from error  # fmt: skip
+        except BaseException:
+            self._idle.put(None)  # its answer would be taken for the next one
+            raise
+        self._idle.put(pipe)
+        if isinstance(answer, Exception):
+            raise answer
+        return torch.from_numpy(answer)
+
+    def _start(self) -> Connection:
+        # A new process instead of a copy of this one, which would keep the daemon's socket open.
+        context = get_context("spawn")
+        ours, theirs = context.Pipe()
+        with theirs:
+            context.Process(target=_serve, args=(theirs, *self._arguments)).start()
+        # It ends when its pipe closes: with this reader, or before Python waits for it at exit.
+        util.Finalize(self, ours.close, exitpriority=0)
+        return ours
 
 
 def call_factory(reference: str, options: dict[str, Any]) -> Any:
     """What the factory returns. Raises LearnerError (data)."""
+    _adapt_data_loaders()
     factory = references.load(reference, kind="data")
     try:
         return factory(**options)
@@ -63,21 +96,45 @@ def call_factory(reference: str, options: dict[str, Any]) -> Any:
         ) from error
 
 
+@functools.cache
+def _adapt_data_loaders() -> None:
+    """Without semaphores, let a DataLoader of the owner's code read in the process that uses it."""
+    with suppress(OSError):
+        get_context("fork").Lock()
+        return
+    begin = DataLoader.__iter__
+
+    def without_workers(loader: DataLoader[Any]) -> Any:
+        if loader.num_workers:
+            log.warning("there is no shared memory here, so a DataLoader reads without its workers")
+            loader.num_workers = loader.timeout = 0
+        return begin(loader)
+
+    DataLoader.__iter__ = without_workers  # type: ignore[assignment, method-assign]
+
+
 # In one of the processes.
 
-_readers: list[FromDataset] = []
 
-
-def _begin(reference: str, options: dict[str, Any], number: int, seed: int) -> None:
+def _serve(
+    pipe: Connection, reference: str, options: dict[str, Any], number: int, seed: int
+) -> None:
+    """Answer each request with the samples, or with the exception to raise."""
     threading.Thread(target=_end_with_parent, daemon=True).start()
     torch.set_num_threads(1)
-    made = call_factory(reference, options)
-    chosen = made[number] if isinstance(made, (tuple, list)) else made
-    _readers.append(FromDataset(chosen, reference, seed))
-
-
-def _read(chosen: Any, epoch: int) -> Any:
-    return _readers[0].read(torch.from_numpy(chosen), epoch).numpy()
+    reader = None
+    with suppress(EOFError, ConnectionError):
+        while True:
+            chosen, epoch = pipe.recv()
+            try:
+                if reader is None:
+                    made = call_factory(reference, options)
+                    dataset = made[number] if isinstance(made, (tuple, list)) else made
+                    reader = FromDataset(dataset, reference, seed)
+                answer: object = reader.read(torch.from_numpy(chosen), epoch).numpy()
+            except Exception as error:
+                answer = error
+            pipe.send(answer)
 
 
 def _end_with_parent() -> None:
