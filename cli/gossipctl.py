@@ -49,9 +49,23 @@ SUBJECTS = {
 
 def main(argv: list[str] | None = None) -> int:
     """Run the program. Returns its exit code."""
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # 'gossipctl events | head' prints no error
     accept_all_text()
-    given = sys.argv[1:] if argv is None else argv
+    # As an exception, so that unfinished and temporary files are deleted.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    try:
+        try:
+            return _run(sys.argv[1:] if argv is None else argv)
+        finally:
+            sys.stdout.flush()
+    except BrokenPipeError:
+        # 'gossipctl events | head' prints no error. Until now SIGPIPE was ignored, because a
+        # connection that the daemon closes causes it too.
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGPIPE)
+        return 128 + signal.SIGPIPE
+
+
+def _run(given: Sequence[str]) -> int:
     known = parser(() if is_completing() else given)
     complete(known)
     arguments = known.parse_args(given)

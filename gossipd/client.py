@@ -13,6 +13,8 @@ import ipaddress
 import json
 import os
 import socket
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, quote, urlsplit
@@ -21,9 +23,14 @@ from urllib.parse import SplitResult, quote, urlsplit
 # they would take half of the time of `gossipctl --help`.
 if TYPE_CHECKING:
     import ssl
+    from http.client import HTTPResponse
 
 REFUSED, USAGE, UNREACHABLE, NOT_ALLOWED, TIMED_OUT = 1, 2, 3, 4, 5
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
+WHY_CLOSED = (
+    "it may be ending, or have too many connections: end other clients of its control API, and try"
+    " again"
+)
 
 
 class ControlError(Exception):
@@ -70,6 +77,9 @@ class Target(NamedTuple):
         except PermissionError:
             message = f"no permission to use {self.socket_path}; it belongs to another user"
             raise ControlError(NOT_ALLOWED, message) from None
+        except BlockingIOError:  # the queue of a Unix socket is full
+            message = f"the daemon at {self.socket_path} accepts no connection; {WHY_CLOSED}"
+            raise ControlError(UNREACHABLE, message) from None
         except OSError as error:
             where = self.url or self.socket_path
             hint = "start one with 'gossipd start', or give its --data-dir"
@@ -92,6 +102,9 @@ class Target(NamedTuple):
             hint = "give the certificate of its authority, or its own, with --ca-file"
             message = f"{self.url} is not trusted ({error.verify_message}); {hint}"
             raise ControlError(NOT_ALLOWED, message) from None
+        except (ssl.SSLEOFError, ConnectionError) as error:
+            sock.close()
+            raise closed(error) from None
         except BaseException:
             sock.close()
             raise
@@ -189,8 +202,12 @@ def _timeout(given: float | str | None) -> float:
 
 def call(target: Target, method: str, params: dict[str, Any] | list[Any] | None = None) -> Any:
     """The result of one method. Raises ControlError, also for an error response."""
-    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params or {}}
-    text = post(target, json.dumps(request))
+    asked = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params or {}}
+    return result_of(post(target, json.dumps(asked)))
+
+
+def result_of(text: str) -> Any:
+    """The result in a JSON-RPC response. Raises ControlError, also for an error response."""
     try:
         response = json.loads(text)
         if "error" in response:
@@ -206,26 +223,64 @@ def call(target: Target, method: str, params: dict[str, Any] | list[Any] | None 
 
 def post(target: Target, body: str) -> str:
     """The response text to a raw JSON-RPC request text. Raises ControlError."""
+    headers = {"Content-Type": "application/json"}
+    with request(target, "POST", target.path, body.encode(), headers) as response:
+        return text_of(target, response)
+
+
+@contextmanager
+def request(
+    target: Target,
+    verb: str,
+    path: str,
+    body: bytes | Iterable[bytes] | None = None,
+    headers: dict[str, str] | None = None,
+) -> Iterator[HTTPResponse]:
+    """The response to an HTTP request, with its body still to be read. Raises ControlError."""
     import http.client
 
-    headers = {"Content-Type": "application/json", **target.headers()}
-    connection = http.client.HTTPConnection("localhost")
-    connection.sock = target.connect()
+    headers = {**(headers or {}), **target.headers()}
+    with closing(http.client.HTTPConnection("localhost")) as connection:
+        connection.sock = target.connect()
+        with connection_errors(target):
+            # A daemon that refuses a request may close first; its reason can still be read.
+            with suppress(ConnectionError):
+                connection.request(verb, path, body=body, headers=headers)
+            response = connection.getresponse()
+        with response:
+            yield response
+
+
+def text_of(target: Target, response: HTTPResponse, *, also: int = 200) -> str:
+    """The body of a response that reports success, or has the status `also`. Raises
+    ControlError."""
+    with connection_errors(target):
+        text = response.read().decode(errors="replace")
+    if response.status in (200, 204, also):
+        return text
+    if response.status in (401, 403):
+        raise ControlError(NOT_ALLOWED, text.strip())
+    if response.status == 503:
+        raise ControlError(UNREACHABLE, text.strip() or "HTTP 503")
+    raise ControlError(REFUSED, f"HTTP {response.status}: {text.strip()}")
+
+
+@contextmanager
+def connection_errors(target: Target) -> Iterator[None]:
+    """Convert what goes wrong on a connection to a ControlError."""
+    import http.client
+
     try:
-        connection.request("POST", target.path, body=body.encode(), headers=headers)
-        response = connection.getresponse()
-        text = response.read().decode()
+        yield
     except TimeoutError:
         raise target.too_slow() from None
     except (OSError, http.client.HTTPException) as error:
-        raise ControlError(UNREACHABLE, f"the daemon closed the connection: {error}") from None
-    finally:
-        connection.close()
-    if response.status in (401, 403):
-        raise ControlError(NOT_ALLOWED, text.strip())
-    if response.status not in (200, 204):
-        raise ControlError(REFUSED, f"HTTP {response.status}: {text.strip()}")
-    return text
+        raise closed(error) from None
+
+
+def closed(reason: object) -> ControlError:
+    """The error for a connection that has ended before the whole answer was there."""
+    return ControlError(UNREACHABLE, f"the daemon closed the connection: {reason}; {WHY_CLOSED}")
 
 
 def _is_loopback(host: str) -> bool:

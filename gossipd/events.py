@@ -11,13 +11,25 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.events import (
     AcceptConnection,
     CloseConnection,
+    Event,
     Ping,
     RejectConnection,
+    RejectData,
     Request,
     TextMessage,
 )
 
-from gossipd.client import NOT_ALLOWED, REFUSED, UNREACHABLE, ControlError, Target
+from gossipd.client import (
+    NOT_ALLOWED,
+    REFUSED,
+    UNREACHABLE,
+    ControlError,
+    Target,
+    closed,
+    connection_errors,
+)
+
+REASON_BYTES = 500
 
 
 def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[dict[str, Any]]:
@@ -44,7 +56,8 @@ class Websocket:
         self._socket = target.connect()
         self._state = WSConnection(ConnectionType.CLIENT)
         extra = [(name.encode(), value.encode()) for name, value in headers.items()]
-        self._socket.sendall(self._state.send(Request(host, target.path, extra_headers=extra)))
+        self._refusal: tuple[int, bytearray] | None = None  # the HTTP status and its reason
+        self._send(Request(host, target.path, extra_headers=extra))
 
     def send(self, text: str) -> None:
         """Complete the handshake, then send one message."""
@@ -52,7 +65,7 @@ class Websocket:
             for event in self._events():
                 if isinstance(event, AcceptConnection):
                     self._socket.settimeout(None)  # the next event may be hours away
-                    self._socket.sendall(self._state.send(TextMessage(text)))
+                    self._send(TextMessage(text))
                     return
 
     def close(self) -> None:
@@ -71,24 +84,35 @@ class Websocket:
                 elif isinstance(event, CloseConnection):
                     return
 
+    def _send(self, event: Event) -> None:
+        with contextlib.suppress(OSError):  # the next recv reports a lost connection
+            self._socket.sendall(self._state.send(event))
+
     def _events(self) -> list[Any]:
-        try:
+        with connection_errors(self._target):
             data = self._socket.recv(65536)
-        except TimeoutError:
-            raise self._target.too_slow() from None
-        except OSError as error:
-            raise ControlError(UNREACHABLE, f"the daemon closed the connection: {error}") from None
         if not data:
-            raise ControlError(UNREACHABLE, "the daemon closed the connection")
+            raise self._refused() if self._refusal else closed("it has sent nothing more")
         self._state.receive_data(data)
         events = []
         for event in self._state.events():
             if isinstance(event, RejectConnection):
-                exit_code = NOT_ALLOWED if event.status_code in (401, 403) else REFUSED
-                message = f"the daemon refused the event stream (HTTP {event.status_code})"
-                raise ControlError(exit_code, message)
-            if isinstance(event, Ping):
-                with contextlib.suppress(OSError):  # the next recv reports a lost connection
-                    self._socket.sendall(self._state.send(event.response()))
+                self._refusal = event.status_code, bytearray()
+                if not event.has_body:
+                    raise self._refused()
+            elif isinstance(event, RejectData) and self._refusal:
+                self._refusal[1].extend(event.data)
+                if event.body_finished or len(self._refusal[1]) > REASON_BYTES:
+                    raise self._refused()
+            elif isinstance(event, Ping):
+                self._send(event.response())
             events.append(event)
         return events
+
+    def _refused(self) -> ControlError:
+        assert self._refusal is not None
+        status, body = self._refusal
+        reason = body[:REASON_BYTES].decode(errors="replace").strip()
+        exit_code = {401: NOT_ALLOWED, 403: NOT_ALLOWED, 503: UNREACHABLE}.get(status, REFUSED)
+        message = f"the daemon refused the event stream (HTTP {status})"
+        return ControlError(exit_code, f"{message}: {reason}" if reason else message)

@@ -9,6 +9,8 @@ from typing import Any
 
 from cli.control.command import Arguments, Commands, present
 from cli.tables import duration, size
+from cli.transfers import gather_models
+from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, USAGE, ControlError, Target, call
 
 
@@ -64,20 +66,20 @@ def _landscape(target: Target, arguments: Arguments) -> None:
 def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
     """Draw the loss around the models of this peer and its neighbours; returns the cost. Raises
     ControlError."""
-    import shutil  # imported here: few commands need it
-    import tempfile
+    import tempfile  # imported here: few commands need it
 
     from cli.control.study import study
 
     patient = target._replace(timeout_s=MAX_TIMEOUT_S)
     with tempfile.TemporaryDirectory(prefix="gossipctl-") as folder:
-        gathered = call(patient, "model.gather", {"folder": folder, "moments": moments})
+        gathered = gather_models(patient, Path(folder), moments=moments)
         drawn = Path(folder, f"picture{picture.suffix}")
         done = study("learner.study.live", Path(folder), str(drawn))
         if done.returncode != 0:
             raise ControlError(REFUSED, done.stderr.strip() or "the picture could not be drawn")
         try:
-            shutil.copyfile(drawn, picture)
+            with written(picture) as file:
+                file.write(drawn.read_bytes())
         except OSError as error:
             raise ControlError(USAGE, f"cannot write {picture}: {error.strerror}") from None
     return {"file": str(picture), **gathered, "drawing": json.loads(done.stdout)}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import json
 import os
 import subprocess
@@ -17,6 +16,7 @@ from cli.control.command import Arguments, Commands, present, shows
 from cli.control.study import study
 from cli.results.models import say_if_unfinished
 from cli.tables import duration, number, percent, table
+from cli.transfers import export_model, gather_models
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 
 MODELS = {
@@ -92,10 +92,13 @@ def _models(target: Target, limit_s: float) -> dict[str, Any]:
     """The figures of the three models. Raises ControlError."""
     patient = target._replace(timeout_s=MAX_TIMEOUT_S)
     with tempfile.TemporaryDirectory(prefix="gossipctl-") as folder:
-        call(patient, "model.gather", {"folder": folder, "moments": 1, "neighbours": False})
-        with contextlib.suppress(ControlError):  # nothing was evaluated yet
-            best = str(Path(folder) / "best.safetensors")
-            call(patient, "model.export", {"path": best, "best": True})
+        gather_models(patient, Path(folder), moments=1, neighbours=False)
+        try:
+            export_model(patient, Path(folder, "best.safetensors"), best=True)
+        except ControlError as error:
+            kind = error.data.get("kind") if isinstance(error.data, dict) else None
+            if kind != "not_training":  # else nothing was evaluated yet
+                raise
         done = study("learner.results.comparison", Path(folder), str(limit_s))
     if done.returncode != 0:
         raise ControlError(REFUSED, done.stderr.strip() or "the models could not be compared")

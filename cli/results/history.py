@@ -86,6 +86,8 @@ def _export(target: Target, arguments: Arguments) -> None:
             print(f"{len(rows)} rounds as run {run} of {arguments.mlflow!r}")
     except metric_export.MissingLibrary as missing:
         raise ControlError(USAGE, f"needs {missing}: pip install 'gossipd[export]'") from None
+    except BrokenPipeError:  # the reader of --csv has read enough
+        raise
     except OSError as error:
         raise ControlError(USAGE, f"cannot write the metrics: {error}") from None
 

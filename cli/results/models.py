@@ -18,6 +18,7 @@ from cli.control.command import (
     takes_run,
 )
 from cli.tables import moment, size, table
+from cli.transfers import export_model, import_model
 from gossipd.client import MAX_TIMEOUT_S, ControlError, Target, call
 
 
@@ -34,7 +35,7 @@ def add_commands(commands: Commands) -> None:
         "gossipctl model export model.safetensors",
         "gossipctl model export earlier.safetensors 3-0123456789abcdef",
     )  # fmt: skip
-    export.add_argument("file", type=Path, help="the file to write, on the daemon's machine")
+    export.add_argument("file", type=Path, help="the file to write")
     takes_run(export)
     export.add_argument(
         "--best", action="store_true",
@@ -46,7 +47,7 @@ def add_commands(commands: Commands) -> None:
     )  # fmt: skip
     import_.add_argument(
         "file", metavar="FILE|RUN",
-        help="a safetensors file on the daemon's machine, or a run from 'model list'",
+        help="a safetensors file, or a run from 'model list'",
     )  # fmt: skip
     group.add(
         "list", "list the runs with checkpoints at this peer", shows("model.list", runs),
@@ -64,10 +65,9 @@ def _evaluate(target: Target, arguments: Arguments) -> None:
 
 
 def _export(target: Target, arguments: Arguments) -> None:
-    wanted = {"path": str(arguments.file.absolute())} | ({"best": True} if arguments.best else {})
-    wanted |= chosen_run(arguments)
-    patient = _patient(target, arguments)
-    present(lambda: call(patient, "model.export", wanted), plain, arguments, doing="exporting")
+    wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
+    patient, file = _patient(target, arguments), arguments.file
+    present(lambda: export_model(patient, file, **wanted), plain, arguments, doing="exporting")
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
 
@@ -95,10 +95,13 @@ def _patient(target: Target, arguments: Arguments) -> Target:
 def _import(target: Target, arguments: Arguments) -> None:
     file = Path(arguments.file)
     is_run = re.fullmatch(r"[0-9]+-[0-9a-f]{16}", arguments.file) and not file.exists()
-    path = arguments.file if is_run else str(file.absolute())
-    present(
-        lambda: call(target, "model.import", {"path": path}), plain, arguments, doing="importing"
-    )
+
+    def ask() -> Any:
+        if is_run:
+            return call(target, "model.import", {"path": arguments.file})
+        return import_model(target, file)
+
+    present(ask, plain, arguments, doing="importing")
 
 
 def runs(answer: dict[str, Any]) -> str:

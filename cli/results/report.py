@@ -9,6 +9,7 @@ from typing import Any
 
 from cli.control.command import Arguments, Commands, chosen_run, present, takes_run
 from cli.tables import size
+from cli.whole_files import written
 from gossipd.client import USAGE, ControlError, Target
 
 
@@ -32,7 +33,7 @@ def _report(target: Target, arguments: Arguments) -> None:
     from cli.report.content import report
     from cli.report.facts import gather
 
-    def written() -> dict[str, Any]:
+    def write() -> dict[str, Any]:
         facts = gather(target, **chosen_run(arguments))
         text = (markdown if arguments.markdown else page).write(report(facts, time.time()))
         if arguments.output == "-":
@@ -40,16 +41,17 @@ def _report(target: Target, arguments: Arguments) -> None:
         ending = "md" if arguments.markdown else "html"
         path = Path(arguments.output or f"report-{facts.run}.{ending}").absolute()
         try:
-            path.write_text(text, encoding="utf-8")
+            with written(path) as file:
+                file.write(text.encode())
         except OSError as error:
             reason = error.strerror or error
             raise ControlError(USAGE, f"cannot write {path}: {reason}; choose --output") from None
         return {"file": str(path), "size_bytes": len(text.encode())}
 
     if arguments.output == "-" and not arguments.json:
-        sys.stdout.write(written()["text"])
+        sys.stdout.write(write()["text"])
         return
-    present(written, shown, arguments, doing="collecting")
+    present(write, shown, arguments, doing="collecting")
 
 
 def shown(answer: dict[str, Any]) -> str:

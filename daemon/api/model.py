@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shutil
 import time
 from collections.abc import Iterator
@@ -108,7 +109,7 @@ class ModelApi(Subject):
         if not await trio.Path(target).is_dir() or not 1 <= moments <= 100:
             message = f"{folder!r} must be a folder that exists, and moments 1 to 100"
             raise RpcError(Code.BAD_PATH, message)
-        with _learner_errors():
+        with _learner_errors(), _file_errors():
             run = await self._run(NEXT_ROUND_S)
             return await self._gather(run, target, moments, neighbours=neighbours)
 
@@ -157,14 +158,22 @@ class ModelApi(Subject):
             "seconds": time.monotonic() - began,
         }
 
-    async def import_file(self, path: str) -> dict[str, Any]:
+    async def import_file(self, path: str, name: str = "") -> dict[str, Any]:
         """Continue from the model of a safetensors file or of a run.
 
-        `path` is an absolute path on the daemon's machine, or a run from model.list.
+        `path` is an absolute path on the daemon's machine, or a run from model.list. If the file
+        is a copy, `name` says what the result, events and errors call it.
         """
         target = await self._runs.newest(path) if is_run_name(path) else _absolute(path)
-        with _learner_errors(), _file_errors():
-            return asdict(await (await self._run()).import_model(str(target)))
+        try:
+            with _learner_errors(), _file_errors():
+                return asdict(await (await self._run()).import_model(str(target), name))
+        except RpcError as error:
+            if name:  # confined code reads another copy, whose name ends like this one's
+                data_dir = re.escape(str(self._node.config.data_dir))
+                copies = rf"{re.escape(str(target))}|{data_dir}/\S*{re.escape(target.name)}"
+                error.args = (re.sub(copies, lambda _: name, str(error)),)
+            raise
 
     async def runs(self) -> dict[str, Any]:
         """The runs with checkpoints at this peer, newest first, and their size on disk."""

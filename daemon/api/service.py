@@ -14,6 +14,7 @@ from daemon.control.access import Access, access_over_tcp, read_tokens
 from daemon.control.app import ControlApp, Gate
 from daemon.control.jsonrpc import Method
 from daemon.control.listener import Tls, serve
+from daemon.control.transfers import Transfers
 from daemon.dashboard.app import DashboardApp, PageGate
 from daemon.dashboard.sessions import Sessions
 from daemon.events import EventLog
@@ -49,8 +50,10 @@ class ControlApi:
             await self._listen(node.config)
 
     async def _listen(self, config: Config) -> None:
+        transfers = Transfers(config.data_dir)
+        await trio.to_thread.run_sync(transfers.delete_leftovers)
         unix = f"unix:{config.control_socket}"
-        self.binds.append(await self._nursery.start(serve, self._app(Access()), unix))
+        self.binds.append(await self._nursery.start(serve, self._app(Access(), transfers), unix))
         if not config.control.tcp:
             return
         host, port = split_address(config.control.tcp)
@@ -58,7 +61,7 @@ class ControlApi:
         access = access_over_tcp(host, names=config.control.hosts, tokens=tokens)
         tls = Tls(*config.control_tls) if config.control_tls else None
         bind = joined_address(host, port)
-        self.binds.append(await self._nursery.start(serve, self._app(access), bind, tls))
+        self.binds.append(await self._nursery.start(serve, self._app(access, transfers), bind, tls))
 
     async def _serve_dashboard(self, port: int) -> str:
         """Open a listener for the dashboard, unless there is one. Raises OSError."""
@@ -72,8 +75,8 @@ class ControlApi:
                 self._dashboards[port] = address
             return self._dashboards[port]
 
-    def _app(self, access: Gate) -> ControlApp:
-        return ControlApp(self, self.events, access=access)
+    def _app(self, access: Gate, transfers: Transfers | None = None) -> ControlApp:
+        return ControlApp(self, self.events, access=access, transfers=transfers)
 
     async def _current(self) -> Node:
         while self._node is None or self._node.wants_restart:

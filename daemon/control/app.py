@@ -1,7 +1,8 @@
 """The control API over HTTP and websocket, as an ASGI application.
 
-POST /rpc, websocket /rpc, GET /metrics, GET /healthz. /rpc/NAME is about another job than the one
-that this peer trains. `control.listener` serves it, `control.access` decides who may call.
+POST /rpc, websocket /rpc, GET /metrics, GET /healthz, and the paths of `control.transfers`.
+/rpc/NAME is about another job than the one that this peer trains. `control.listener` serves it,
+`control.access` decides who may call.
 
 Rules kept here:
 - access is decided by the request's headers;
@@ -21,6 +22,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import Clock
 from daemon.control.responses import Receive, Send, read_body, refuse, reply
+from daemon.control.transfers import PATHS, Transfers
 from daemon.events import EventLog
 
 MAX_WEBSOCKETS = 16
@@ -59,7 +61,10 @@ class ControlApp:
         events: EventLog,
         *,
         access: Gate,
+        transfers: Transfers | None = None,
     ) -> None:
+        """Without `transfers`, the listener has no paths for models."""
+        self._transfers = transfers
         self._service = service
         self._events = events
         self._access = access
@@ -78,6 +83,7 @@ class ControlApp:
             else:
                 await self._websocket(scope, receive, send, right)
         except NotAdmitted as refusal:
+            clock.start()  # Hypercorn waits for ever if a large body is left unread
             await refuse(scope, receive, send, refusal)
         finally:
             clock.start()
@@ -99,8 +105,15 @@ class ControlApp:
                 await reply(send, 200, "ok\n")
             case _, "/rpc":
                 await reply(send, 405, "POST a JSON-RPC request, or open a websocket\n")
+            case _ if path in PATHS and self._transfers is not None:
+                methods = await self._methods(job)
+                await self._transfers.serve(
+                    scope, receive, send, path=path, methods=methods, right=right
+                )
             case _:
-                await reply(send, 404, "the paths are /rpc, /metrics and /healthz\n")
+                await reply(
+                    send, 404, "the paths are /rpc, /model, /models, /metrics and /healthz\n"
+                )
 
     async def _websocket(
         self, scope: dict[str, Any], receive: Receive, send: Send, right: Right
@@ -146,8 +159,8 @@ class ControlApp:
 
 def _split(path: str) -> tuple[str, str]:
     """The path of the API, and the name of a job in it."""
-    is_job, job = path.startswith("/rpc/"), path.removeprefix("/rpc/")
-    return ("/rpc", job) if is_job and job else (path, "")
+    first, _, job = path[1:].partition("/")
+    return (f"/{first}", job) if job and f"/{first}" in ("/rpc", *PATHS) else (path, "")
 
 
 class Connection:

@@ -5,7 +5,8 @@ and how long each may last, is decided here, because Hypercorn's own server has 
 number, waits for ever for a client that does not read, and ends when one connection fails.
 
 Rules kept here:
-- a listener has at most MAX_CONNECTIONS connections; further ones are closed;
+- a listener has at most MAX_CONNECTIONS connections; MAX_REFUSED further ones are told so (503),
+  and the rest are closed;
 - a connection on which no admitted request is being served lasts HEAD_LIMIT_S: TLS handshake,
   request line and headers, the pause between two requests (slow loris). The application stops
   this clock while it serves a request;
@@ -25,14 +26,15 @@ from typing import Any
 import hypercorn
 import trio
 
-from daemon.control.access import check_private
+from daemon.control.access import NotAdmitted, check_private
 from daemon.control.hypercorn_connection import Connection, bound_socket
+from daemon.control.responses import MAX_BODY_BYTES, Receive, Send, refuse
 from overlay.addresses import joined_address
 
 log = logging.getLogger("gossipd.control")
 
 MAX_CONNECTIONS = 64
-MAX_BODY_BYTES = 1 << 22  # a job with 20,000 columns
+MAX_REFUSED = 16
 HEAD_LIMIT_S = 5.0
 SEND_LIMIT_S = 30.0
 # Small, because a compressed websocket frame grows a thousandfold before its size is known.
@@ -121,6 +123,15 @@ async def serve(
             connections.abort()
 
 
+async def _too_many(scope: dict[str, Any], receive: Receive, send: Send) -> None:
+    """The ASGI application of the connections beyond MAX_CONNECTIONS."""
+    reason = (
+        f"the daemon has too many connections ({MAX_CONNECTIONS} is the limit); end other clients"
+        " of its control API, and try again\n"
+    )
+    await refuse(scope, receive, send, NotAdmitted(503, reason))
+
+
 class _Connections:
     """The open connections of one listener."""
 
@@ -129,21 +140,24 @@ class _Connections:
         self._config = config
         self._context = context
         self._open: set[_BoundedStream] = set()
+        self._refused: set[_BoundedStream] = set()
         self._has_warned = False
 
     async def handle(self, socket_stream: trio.SocketStream) -> None:
         """Serve one connection until it ends."""
         stream = _BoundedStream(socket_stream)
-        if len(self._open) >= MAX_CONNECTIONS:
+        is_served = len(self._open) < MAX_CONNECTIONS
+        if not is_served and len(self._refused) >= MAX_REFUSED:
             await trio.aclose_forcefully(stream)
             return
-        self._open.add(stream)
+        counted = self._open if is_served else self._refused
+        counted.add(stream)
         try:
             with trio.CancelScope() as scope:
                 clock = Clock(scope)
                 clock.start()
                 await Connection(
-                    self._app,
+                    self._app if is_served else _too_many,
                     self._config,
                     self._secured(stream),
                     state={"clock": clock},
@@ -158,12 +172,12 @@ class _Connections:
             log.debug("its traceback", exc_info=errors)
             self._has_warned = True
         finally:
-            self._open.discard(stream)
+            counted.discard(stream)
             await trio.aclose_forcefully(stream)
 
     def abort(self) -> None:
         """Cancel all sends that block, which Hypercorn shields from cancellation."""
-        for stream in self._open:
+        for stream in self._open | self._refused:
             stream.abort()
 
     def _secured(self, stream: _BoundedStream) -> trio.abc.Stream:

@@ -13,8 +13,8 @@ from typing import Any
 import trio
 
 from daemon.control.access import NotAdmitted
-from daemon.control.listener import MAX_BODY_BYTES
 
+MAX_BODY_BYTES = 1 << 22  # a job with 20,000 columns
 BODY_LIMIT_S = 10.0
 LINGER_S = 1.0
 TEXT = "text/plain; charset=utf-8"

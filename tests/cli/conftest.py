@@ -40,6 +40,10 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
+    def do_OPTIONS(self):
+        """Like a daemon before 0.2.0, it has no paths for the files of models."""
+        self.send_error(404)
+
     def do_GET(self):
         """The websocket: a subscription is acknowledged, then the canned events are sent."""
         self.close_connection = True
@@ -173,7 +177,7 @@ def environment(monkeypatch, tmp_path_factory):
 @pytest.fixture
 def ctl(environment, capsys):
     """ctl(*arguments) runs gossipctl; its (exit code, standard output, standard error)."""
-    # The program takes SIGPIPE's default, with which a fake daemon's thread could end the tests.
+    # The program's handlers of signals would stay in the process of the tests.
     environment.setattr(gossipctl.signal, "signal", lambda number, handler: None)
 
     def run(*arguments):

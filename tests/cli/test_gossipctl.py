@@ -70,7 +70,6 @@ def answers(daemon, status, members, train_status, topology_answer):
         "privacy.confirm": {"declared": 2.0},
         "privacy.reset": {"taken": []},
         "model.evaluate": {"round": 7, "accuracy": 0.93, "test_loss": 0.2, "samples": 360},
-        "model.export": {"path": "/x", "size_bytes": 3},
         "model.import": {"path": "/x", "round": 7, "accuracy": 0.93, "test_loss": 0.2},
         "model.list": {
             "runs": [{
@@ -123,12 +122,6 @@ COMMANDS = [
     ("privacy reset --new-data", "privacy.reset", {}, "begins at 0"),
     ("model evaluate", "model.evaluate", {}, "0.93"),
     (f"model evaluate {RUN}", "model.evaluate", {"run": RUN}, "0.93"),
-    (
-        f"model export --best /tmp/m {RUN}",
-        "model.export",
-        {"path": "/tmp/m", "best": True, "run": RUN},
-        "size bytes",
-    ),
     ("model import /tmp/m", "model.import", {"path": "/tmp/m"}, "0.93"),
     (f"model import {RUN}", "model.import", {"path": RUN}, "0.93"),
     ("model list", "model.list", {}, "7.1 kB in total"),
@@ -325,7 +318,10 @@ def test_a_models_path_is_made_absolute(ctl, answers, data_dir, environment, tmp
     assert answers.calls[0] == (f"model.{action}", {"path": str(tmp_path / "m.safetensors")})
 
 
-def test_an_export_during_training_says_that_the_model_is_not_final(ctl, answers, data_dir):
+def test_an_export_during_training_says_that_the_model_is_not_final(
+    ctl, answers, data_dir, monkeypatch
+):
+    monkeypatch.setattr("cli.results.models.export_model", lambda *_: {"size_bytes": 3})
     code, out, err = ctl("--data-dir", data_dir, "model", "export", "/tmp/m")
     assert (code, "size bytes" in out) == (0, True)
     assert "training is not finished (round 7 of 100)" in err

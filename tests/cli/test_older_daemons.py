@@ -49,3 +49,25 @@ def test_a_missing_method_says_that_the_daemon_is_older(ctl, daemon, data_dir):
     assert "the running daemon is older than this gossipctl; restart it" in problem
     code, _, problem = ctl("--data-dir", data_dir, "rpc", "node.doctor")
     assert "older" not in problem  # the user may have mistyped it
+
+
+def test_an_older_daemon_writes_the_model_itself(ctl, daemon, data_dir, tmp_path):
+    file, answer = tmp_path / "m", daemon.answer
+    daemon.results = {"model.export": {"path": str(file), "size_bytes": 3}}
+    daemon.answer = lambda body: (file.write_text("new"), answer(body))[1]
+    code, shown, _ = ctl("--data-dir", data_dir, "model", "export", "--best", file, "3-ab")
+    assert (code, str(file) in shown) == (0, True)
+    assert daemon.calls == [("model.export", {"path": str(file), "best": True, "run": "3-ab"})]
+
+
+@pytest.mark.parametrize("is_there", [False, True])
+def test_a_model_that_an_older_daemon_wrote_elsewhere_is_no_success(
+    ctl, daemon, data_dir, tmp_path, is_there
+):
+    file = tmp_path / "m"
+    if is_there:
+        file.write_text("old")
+    daemon.results = {"model.export": {"path": str(file), "size_bytes": 3}}
+    code, shown, problem = ctl("--data-dir", data_dir, "model", "export", file)
+    assert (code, shown) == (1, "")
+    assert "the file is not here: the running daemon is older" in problem

@@ -150,7 +150,7 @@ async def test_an_invalid_model_path_is_refused(path, method):
     ],
 )
 async def test_a_failed_import_returns_the_reason(error, code, data):
-    async def fail(path):
+    async def fail(path, name):
         raise error
 
     session = SimpleNamespace(running=lambda: SimpleNamespace(import_model=fail))

@@ -166,8 +166,12 @@ async def test_connections_have_a_limit(serving, monkeypatch):
     monkeypatch.setattr(listener, "MAX_CONNECTIONS", 2)
     async with serving() as server:
         async with server.websocket(), server.websocket() as second:
-            async with await server.connect() as third:
-                assert await until_hung_up(third) == b""
+            third = await server.rpc(STATUS)
+            assert third.status == 503
+            assert b"too many connections (2 is the limit)" in third.body
+            monkeypatch.setattr(listener, "MAX_REFUSED", 0)
+            async with await server.connect() as fourth:
+                assert await until_hung_up(fourth) == b""
             await second.send_message(json.dumps(STATUS))
             assert await read(second) == RESULT
         with trio.fail_after(5):

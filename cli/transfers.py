@@ -1,0 +1,203 @@
+"""Move models between the files of this process and a daemon, which may see other files: as a
+service, in a container, or on another machine (`daemon.control.transfers` is the other end).
+
+Daemons before 0.2.0 can only be given a path. Then this module checks that the file has arrived.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+from urllib.parse import urlencode
+
+from cli.whole_files import written
+from gossipd.client import (
+    REFUSED,
+    ControlError,
+    Target,
+    call,
+    connection_errors,
+    request,
+    result_of,
+    text_of,
+)
+
+if TYPE_CHECKING:
+    from http.client import HTTPResponse
+
+PIECE_BYTES = 1 << 20
+METHOD_REFUSED = 422
+RESULT = "result.json"
+OLDER = (
+    "the running daemon is older than this gossipctl and uses the files that it sees itself, which"
+    " are others in a service, a container or over TCP; restart it with the installed version"
+)
+
+
+def export_model(target: Target, path: Path, **params: Any) -> dict[str, Any]:
+    """Write a model to a file; `params` and the result are those of model.export. Raises
+    ControlError."""
+    path = path.absolute()
+    if not _can_transfer(target):
+        return _export_by_path(target, path, params)
+    size = 0
+    with _write_errors(path), written(path) as file, _get(target, "/model", params) as body:
+        while piece := body.read(PIECE_BYTES):
+            size += file.write(piece)
+    return {"path": str(path), "size_bytes": size}
+
+
+def import_model(target: Target, path: Path) -> Any:
+    """Continue from the model of a file; the result is that of model.import. Raises
+    ControlError."""
+    path = path.absolute()
+    if not _can_transfer(target):
+        with _older_paths():
+            return call(target, "model.import", {"path": str(path)})
+    with _opened(path) as file:
+        size = os.fstat(file.fileno()).st_size
+        where = _address(target, "/model", {"name": str(path)})
+        headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
+        with request(target, "PUT", where, _pieces(file, size, path), headers) as response:
+            return result_of(text_of(target, response, also=METHOD_REFUSED))
+
+
+def gather_models(target: Target, folder: Path, **params: Any) -> Any:
+    """Write the files of model.gather into a folder, and return its result. Raises ControlError."""
+    import tarfile  # imported here: few commands need it
+
+    if not _can_transfer(target):
+        with _older_paths():
+            return call(target, "model.gather", {"folder": str(folder), **params})
+    with _write_errors(folder), _get(target, "/models", params) as body:
+        try:
+            with tarfile.open(fileobj=body, mode="r|") as archive:  # type: ignore[call-overload]
+                for member in archive:
+                    if not member.isreg() or "/" in member.name:
+                        raise tarfile.TarError(f"{member.name!r} is no plain file")
+                    source = archive.extractfile(member)
+                    with (folder / member.name).open("xb") as file:
+                        while piece := source.read(PIECE_BYTES):
+                            file.write(piece)
+        except tarfile.TarError as error:
+            raise ControlError(REFUSED, f"the daemon's models cannot be read: {error}") from None
+        # Confined code may write to the folder of the models, which is another one here.
+        about = json.loads((folder / "about.json").read_text())
+        if about["reach"] is not None:
+            about["reach"]["write"] = [str(folder)]
+            (folder / "about.json").write_text(json.dumps(about))
+        return json.loads((folder / RESULT).read_text())
+
+
+def _can_transfer(target: Target) -> bool:
+    """Whether the daemon has the paths for files. Raises ControlError, for example if the token
+    does not allow them."""
+    with request(target, "OPTIONS", _address(target, "/model", {})) as response:
+        text_of(target, response, also=404)  # for an unknown job, the next call says so
+        return response.status != 404
+
+
+def _address(target: Target, path: str, params: dict[str, Any]) -> str:
+    """The path for the target's job, with the parameters of a method."""
+    texts = {key: v if isinstance(v, str) else json.dumps(v) for key, v in params.items()}
+    query = urlencode(texts, errors="backslashreplace")
+    return path + target.path.removeprefix("/rpc") + (f"?{query}" if query else "")
+
+
+class _Body:
+    """The body of a response. Its errors are ControlErrors, so an OSError is one of a file."""
+
+    def __init__(self, target: Target, response: HTTPResponse) -> None:
+        self._target, self._response = target, response
+
+    def read(self, size: int) -> bytes:
+        """At most `size` bytes, none at the end."""
+        with connection_errors(self._target):
+            piece = self._response.read(size)
+            if not piece and self._response.length:  # http.client does not report this
+                raise ConnectionError(f"{self._response.length} bytes of the model are missing")
+        return piece
+
+
+@contextmanager
+def _get(target: Target, path: str, params: dict[str, Any]) -> Iterator[_Body]:
+    """The body of a download. Raises ControlError."""
+    with request(target, "GET", _address(target, path, params)) as response:
+        if response.status != 200:
+            result_of(text_of(target, response, also=METHOD_REFUSED))
+        yield _Body(target, response)
+
+
+def _opened(path: Path) -> BinaryIO:
+    """A model's file. Raises ControlError."""
+    try:
+        if not stat.S_ISREG(path.stat().st_mode):
+            raise _unreadable(f"{path} is a folder or a device, not a safetensors file")
+        return path.open("rb")
+    except FileNotFoundError:
+        raise _unreadable(f"{path}: there is no such file; check the path") from None
+    except OSError as error:
+        raise _unreadable(f"{path} cannot be read: {error.strerror}") from None
+
+
+def _pieces(file: BinaryIO, size: int, path: Path) -> Iterator[bytes]:
+    """The first `size` bytes of a file. Raises ControlError."""
+    while size:
+        try:
+            piece = file.read(min(size, PIECE_BYTES))
+        except OSError as error:
+            raise _unreadable(f"{path} cannot be read: {error.strerror}") from None
+        if not piece:
+            raise _unreadable(f"{path} has changed while it was read; try again")
+        size -= len(piece)
+        yield piece
+
+
+def _unreadable(message: str) -> ControlError:
+    """The error that model.import has for a file that cannot be read."""
+    return ControlError(REFUSED, message, {"kind": "learner_failed", "cause": "disk"})
+
+
+@contextmanager
+def _write_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        message = f"cannot write {path}: {error.strerror or error}; choose another place"
+        raise ControlError(REFUSED, message, {"kind": "bad_path"}) from None
+
+
+def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> dict[str, Any]:
+    """Let an older daemon write the file. Raises ControlError, also if it is not here then."""
+    before = _version_of(path)
+    with _older_paths():
+        result: dict[str, Any] = call(target, "model.export", {"path": str(path), **params})
+    if _version_of(path) in (None, before):
+        message = f"the daemon has written {path}, but the file is not here: {OLDER}"
+        raise ControlError(REFUSED, message, {"kind": "bad_path"})
+    return result
+
+
+def _version_of(path: Path) -> tuple[int, int, int] | None:
+    """What changes when a file is written; None if there is no file."""
+    with suppress(OSError):
+        found = path.stat()
+        return found.st_ino, found.st_ctime_ns, found.st_size
+    return None
+
+
+@contextmanager
+def _older_paths() -> Iterator[None]:
+    """Add to an older daemon's error about a path what may be its cause."""
+    try:
+        yield
+    except ControlError as error:
+        data = error.data if isinstance(error.data, dict) else {}
+        if data.get("kind") != "bad_path" and data.get("cause") != "disk":
+            raise
+        raise ControlError(error.exit_code, f"{error}\n{OLDER}", error.data) from None

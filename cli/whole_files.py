@@ -1,0 +1,38 @@
+"""Write a file for the user so that it is whole, or as it was before."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+
+@contextlib.contextmanager
+def written(path: Path) -> Iterator[BinaryIO]:
+    """A file that takes the place of `path` when the block ends without an exception. A link is
+    followed, an earlier file keeps its permissions, and a pipe or device is written directly.
+    Raises OSError."""
+    try:
+        before = path.stat()
+    except FileNotFoundError:
+        before = None
+    if before is not None and not stat.S_ISREG(before.st_mode):
+        with path.open("wb") as file:
+            yield file
+        return
+    target = path.resolve()
+    unfinished = target.with_name(f".gossipctl-{os.urandom(6).hex()}.part")
+    try:
+        with unfinished.open("xb") as file:
+            if before is not None:
+                with contextlib.suppress(OSError):  # some file systems have no permissions
+                    unfinished.chmod(stat.S_IMODE(before.st_mode))
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        unfinished.replace(target)
+    finally:
+        unfinished.unlink(missing_ok=True)

@@ -1,0 +1,257 @@
+"""Models as the bodies of HTTP messages, for clients that do not share the daemon's files.
+
+`GET /model` is `model.export`, `PUT /model` is `model.import`, and `GET /models` is `model.gather`
+as a tar archive. Each calls its method with a temporary path in the data directory.
+
+Rules kept here:
+- the caller needs the admin token, because a model tells about the records that trained it;
+- a file passes in pieces of PIECE_BYTES, and at most MAX_TRANSFERS at a time; others wait;
+- temporary files end with their request. After a crash, the next start deletes them;
+- a method's error is answered with its JSON-RPC error object and the status REFUSED.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import secrets
+import shutil
+import tarfile
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl
+
+import trio
+
+from daemon.control.access import NotAdmitted, Right
+from daemon.control.errors import Code, RpcError
+from daemon.control.jsonrpc import Method, answer
+from daemon.control.responses import Receive, Send, reply
+
+PATHS = ("/model", "/models")
+MAX_TRANSFERS = 4
+PIECE_BYTES = 1 << 18
+PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
+# An upload must leave this much of the disk to the database and the next checkpoint.
+RESERVE_BYTES = 100_000_000
+REFUSED = 422
+RESULT = "result.json"  # in the archive: the result of model.gather
+# Temporary names end in .part, which a backup leaves out.
+FOLDER, NAME = "transfers", "transfer-{}.part"
+# Confined code reads and writes beside its checkpoints only, so there are copies.
+COPIES = tuple(f"{job}checkpoints/*/*{NAME.format('*')}*" for job in ("", "jobs/*/"))
+
+Methods = Mapping[str, Method]
+
+
+class _Failed(Exception):
+    """A transfer has failed before its response began. `error` is a JSON-RPC error object."""
+
+    def __init__(self, error: dict[str, Any]) -> None:
+        self.error = error
+
+
+class Transfers:
+    """The transfers of all listeners of a daemon."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir, self._folder = data_dir, data_dir / FOLDER
+        self._places = trio.Semaphore(MAX_TRANSFERS)
+
+    def delete_leftovers(self) -> None:
+        """Delete the temporary files of a daemon that was killed."""
+        shutil.rmtree(self._folder, ignore_errors=True)
+        for pattern in COPIES:
+            for path in self._data_dir.glob(pattern):
+                with contextlib.suppress(OSError):  # a leftover file only uses disk space
+                    path.unlink()
+
+    async def serve(
+        self,
+        scope: dict[str, Any],
+        receive: Receive,
+        send: Send,
+        *,
+        path: str,
+        methods: Methods,
+        right: Right,
+    ) -> None:
+        """Answer a request for one of PATHS. Raises NotAdmitted."""
+        if right is not Right.ADMIN:
+            raise NotAdmitted(403, "moving a model needs the admin token; this one only reads\n")
+        query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
+        try:
+            match scope["method"], path:
+                case "OPTIONS", _:  # a client asks before it sends much
+                    await reply(send, 204, "")
+                case "GET", "/model":
+                    await self._export(methods, query, receive, send)
+                case "GET", "/models":
+                    await self._gather(methods, query, receive, send)
+                case "PUT", "/model":
+                    await self._import(methods, query, _length(scope), receive, send)
+                case _:
+                    raise NotAdmitted(405, "GET or PUT /model, or GET /models\n")
+        except _Failed as failure:
+            await reply(send, REFUSED, json.dumps({"error": failure.error}), "application/json")
+
+    async def _export(
+        self, methods: Methods, query: dict[str, str], receive: Receive, send: Send
+    ) -> None:
+        async with self._temporary() as file:
+            await _call(methods, "model.export", {**_typed(query), "path": str(file)})
+            await _send_parts([file], "application/octet-stream", receive, send)
+
+    async def _gather(
+        self, methods: Methods, query: dict[str, str], receive: Receive, send: Send
+    ) -> None:
+        async with self._temporary() as file:
+            folder = file.parent
+            result = await _call(methods, "model.gather", {**_typed(query), "folder": str(folder)})
+            with _disk_errors():
+                await trio.Path(folder / RESULT).write_text(json.dumps(result))
+                parts = await trio.to_thread.run_sync(_archive, folder)
+            await _send_parts(parts, "application/x-tar", receive, send)
+
+    async def _import(
+        self, methods: Methods, query: dict[str, str], size: int, receive: Receive, send: Send
+    ) -> None:
+        body = _Upload(receive)
+        try:
+            async with self._temporary() as file:
+                with _disk_errors():
+                    if size > shutil.disk_usage(file.parent).free - RESERVE_BYTES:
+                        raise OSError(errno.ENOSPC, f"its disk has no room for {size} bytes")
+                    async with await trio.open_file(file, "xb") as opened:
+                        while piece := await body.piece():
+                            await opened.write(piece)
+                if not body.is_whole:
+                    return  # the client has gone
+                named = {"name": "the uploaded file", **_typed(query), "path": str(file)}
+                result = await _call(methods, "model.import", named)
+        except _Failed:
+            while await body.piece():  # a client that is still sending would lose the reason
+                pass
+            raise
+        await reply(send, 200, json.dumps({"result": result}), "application/json")
+
+    @contextlib.asynccontextmanager
+    async def _temporary(self) -> AsyncIterator[Path]:
+        """The path for a file in a new folder, which ends with the block. Raises _Failed."""
+        name = NAME.format(secrets.token_hex(8))
+        folder = self._folder / name
+        async with self._places:
+            with _disk_errors():
+                folder.mkdir(mode=0o700, parents=True)
+            try:
+                yield folder / name
+            finally:
+                with trio.CancelScope(shield=True):  # in a thread: large files take long
+                    await trio.to_thread.run_sync(shutil.rmtree, folder, True)
+
+
+class _Upload:
+    """The body of a request, in pieces."""
+
+    def __init__(self, receive: Receive) -> None:
+        self._receive = receive
+        self._has_ended = False
+        self.is_whole = False
+
+    async def piece(self) -> bytearray:
+        """The next piece, empty at the end. Raises NotAdmitted if the client pauses for long."""
+        piece = bytearray()
+        while not self._has_ended and len(piece) < PIECE_BYTES:
+            with trio.move_on_after(PAUSE_LIMIT_S) as scope:
+                message = await self._receive()
+            if scope.cancelled_caught:
+                raise NotAdmitted(408, f"an upload must not pause for {PAUSE_LIMIT_S:g} s\n")
+            piece += message.get("body", b"")
+            self._has_ended = not message.get("more_body")
+            self.is_whole = self._has_ended and message["type"] == "http.request"
+        return piece
+
+
+def _length(scope: dict[str, Any]) -> int:
+    """The size of a request's body, which Hypercorn enforces. Raises NotAdmitted."""
+    headers = dict(scope["headers"])
+    if b"content-length" not in headers or b"transfer-encoding" in headers:
+        raise NotAdmitted(411, "send the header Content-Length\n")
+    return int(headers[b"content-length"])
+
+
+def _typed(query: dict[str, str]) -> dict[str, Any]:
+    """A method's parameters. What is not valid stays text, and the method's check reports it."""
+    typed: dict[str, Any] = dict(query)
+    for name in query.keys() - {"run", "name"}:
+        with contextlib.suppress(ValueError, RecursionError):
+            typed[name] = json.loads(query[name])
+    return typed
+
+
+async def _call(methods: Methods, method: str, params: dict[str, Any]) -> Any:
+    """The result of a method. Raises _Failed."""
+    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+    response = json.loads(await answer(json.dumps(request), methods))
+    if "error" in response:
+        raise _Failed(response["error"])
+    return response["result"]
+
+
+@contextlib.contextmanager
+def _disk_errors() -> Iterator[None]:
+    """Convert what goes wrong with a temporary file to _Failed."""
+    try:
+        yield
+    except OSError as error:
+        message = f"the daemon cannot store a temporary copy: {error.strerror or error}"
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        if is_full:
+            message += "; free some space (gossipctl model list, model delete)"
+        told = RpcError(Code.STORE_FAILED, message, kind="disk_full" if is_full else "store_failed")
+        raise _Failed({"code": told.code, "message": message, "data": told.data}) from None
+
+
+def _archive(folder: Path) -> list[bytes | Path]:
+    """The parts of a tar archive of a folder's files."""
+    parts: list[bytes | Path] = []
+    for file in sorted(folder.iterdir()):
+        member = tarfile.TarInfo(file.name)
+        member.size = file.stat().st_size
+        parts += [member.tobuf(), file, bytes(-member.size % tarfile.BLOCKSIZE)]
+    return [*parts, bytes(2 * tarfile.BLOCKSIZE)]
+
+
+def _size(part: bytes | Path) -> int:
+    return len(part) if isinstance(part, bytes) else part.stat().st_size
+
+
+async def _send_parts(
+    parts: Sequence[bytes | Path], content_type: str, receive: Receive, send: Send
+) -> None:
+    """Send bytes and files as one response, or until the client has gone."""
+    size = sum(map(_size, parts))
+    headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size)]
+    await send({"type": "http.response.start", "status": 200, "headers": headers})
+
+    async def watch(scope: trio.CancelScope) -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        scope.cancel()
+
+    is_whole = False
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch, nursery.cancel_scope)
+        for part in parts:
+            if isinstance(part, bytes):
+                await send({"type": "http.response.body", "body": part, "more_body": True})
+                continue
+            async with await trio.open_file(part, "rb") as file:
+                while piece := await file.read(PIECE_BYTES):
+                    await send({"type": "http.response.body", "body": piece, "more_body": True})
+        is_whole = True
+        nursery.cancel_scope.cancel()
+    if is_whole:
+        await send({"type": "http.response.body", "body": b""})
