@@ -5,18 +5,25 @@ from __future__ import annotations
 import csv
 import io
 import json
-import sys
+import re
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
 from cli.peer.data import add_notation, own_table
+from cli.printable import printable
 from cli.tables import number, pairs, percent, table
 from gossipd.client import REFUSED, USAGE, ControlError, Target
+
+if TYPE_CHECKING:
+    from cli.results.model_code import Network
 
 SHOWN = 50  # records; a file has them all
 SEEN_BEFORE = "if the model was trained on some of these records, it does worse on new ones"
 FORMULAS = ("=", "+", "-", "@", "\t", "\r")
+# What a terminal obeys, apart from tabs and line ends; what reverses the direction of text; and the
+# bytes of file names that are no UTF-8.
+CONTROLS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202d\u202e\ud800-\udfff]|\r(?!\n)")
 
 
 def add_commands(commands: Commands) -> None:
@@ -40,8 +47,15 @@ def add_commands(commands: Commands) -> None:
     )  # fmt: skip
     command.add_argument(
         "--network", default="", metavar="CODE",
-        help="package.module:function that makes the network, for a model of own code",
+        help="package.module:function or net.py:function that makes the network, for a model of"
+             " own code",
     )  # fmt: skip
+    command.add_argument(
+        "--code",
+        default="",
+        metavar="HASH",
+        help="approve the code inside the model file, which you have read, without a question",
+    )
     command.add_argument(
         "--config", type=Path, help="gossipd.toml with your own words for columns and values"
     )
@@ -49,29 +63,40 @@ def add_commands(commands: Commands) -> None:
 
 
 def _predict(target: Target, arguments: Arguments) -> None:
-    present(lambda: _answers(arguments), answers, arguments, doing="predicting")
-
-
-def _answers(arguments: Arguments) -> dict[str, Any]:
-    """What the model says. Raises ControlError."""
-    import subprocess  # imported here: few commands need it
-
+    from cli.results.model_code import chosen_network  # imported here: few commands need them
     from learner.schema import SchemaError
 
     try:
-        own = own_table(arguments)
+        own, network = own_table(arguments), chosen_network(arguments)
     except SchemaError as error:
         raise ControlError(USAGE, str(error)) from None
+    present(lambda: _answers(arguments, own, network), answers, arguments, doing="predicting")
+
+
+def _answers(arguments: Arguments, own: dict[str, Any], network: Network) -> dict[str, Any]:
+    """What the model says. Raises ControlError."""
+    import subprocess  # imported here: few commands need them
+
+    from learner.protocol.confinement import environment, program, with_home
+
     asked = {
         "file": str(arguments.file), "records": arguments.records, "own": own,
-        "keep": arguments.keep, "network": arguments.network,
+        "keep": arguments.keep, "network": network.name, "code": network.text,
     }  # fmt: skip
-    # The library torch is not loaded in this process.
-    program = [sys.executable, "-P", "-m", "learner.results.prediction"]
-    done = subprocess.run(program, input=json.dumps(asked), capture_output=True, text=True)
-    if done.returncode != 0:
-        raise ControlError(REFUSED, done.stderr.strip() or "the model gave no answer")
-    found: dict[str, Any] = json.loads(done.stdout)
+    with with_home(network.reach) as reach:  # the library torch is not loaded in this process
+        done = subprocess.run(
+            program("learner.results.prediction", reach),
+            env=environment(reach),
+            input=json.dumps(asked),
+            capture_output=True,
+            text=True,
+            errors="backslashreplace",
+        )
+    try:
+        found: dict[str, Any] = json.loads(done.stdout)
+    except ValueError:
+        reason = f"the model gave no answer (exit code {done.returncode})"
+        raise ControlError(REFUSED, done.stderr.strip() or reason) from None
     if arguments.output is not None and arguments.records:
         try:
             write_csv(found, arguments.output)
@@ -108,8 +133,11 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
 
 
 def as_text(cell: Any) -> Any:
-    """Text that a spreadsheet would compute stays text."""
-    return f"'{cell}" if isinstance(cell, str) and cell.startswith(FORMULAS) else cell
+    """Text that a spreadsheet would compute, or a terminal obey, stays text."""
+    if not isinstance(cell, str):
+        return cell
+    shown = CONTROLS.sub(lambda found: printable(found[0]), cell)
+    return f"'{shown}" if cell.startswith(FORMULAS) else shown
 
 
 def answers(found: dict[str, Any]) -> str:

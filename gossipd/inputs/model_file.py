@@ -3,7 +3,8 @@
 The file is plain safetensors: the weights under the names of the module's state_dict. Its metadata
 `gossipd.inputs` say what the inputs and outputs mean, and where the model comes from.
 
-Nothing that a file names is imported, apart from the networks of gossipd and torchvision.
+Nothing that a file names is imported, apart from the networks of gossipd and torchvision, and
+code inside it is never run.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Model:
                 raise ValueError("the model needs a row: a dictionary of column names and values")
             row = rules.row_inputs(columns, given)
             for doubt in rules.doubts(columns, given):
-                warnings.warn(f"{doubt}; {UNSURE}", stacklevel=2)
+                warnings.warn(f"{_printable(doubt)}; {UNSURE}", stacklevel=2)
             return torch.tensor([row])
         if isinstance(given, Mapping):
             return torch.tensor([rules.row_numbers(self.facts.get("inputs", ()), given)])
@@ -110,7 +111,7 @@ class Model:
         if name in BUILT_IN:
             return BUILT_IN[name]
         if not name.startswith("torchvision:"):
-            raise ValueError(f"give the function that makes the network: {name}")
+            raise ValueError(f"give the function that makes the network: {_printable(name)}")
         from torchvision import models
 
         name = name.partition(":")[2]
@@ -124,13 +125,15 @@ class Model:
         try:
             found = module.load_state_dict(self.tensors, strict=False)
         except RuntimeError as error:
-            raise ValueError(f"the weights are not of this network: {error}") from error
+            raise ValueError(f"the weights are not of this network: {_printable(error)}") from None
         trained = {name for name, weight in module.named_parameters() if weight.requires_grad}
         is_whole = "shape" in self.facts
         missing = [name for name in found.missing_keys if is_whole or name in trained]
         if wrong := [*missing, *found.unexpected_keys]:
             named = ", ".join(wrong[:MOST_NAMED]) + ", …" * (len(wrong) > MOST_NAMED)
-            raise ValueError(f"the weights are not of this network; only one has {named}")
+            raise ValueError(
+                f"the weights are not of this network; only one has {_printable(named)}"
+            )
 
     def answers(self, outputs: Tensor) -> list[dict[str, float]]:
         """What the network's outputs [n, k] say of n records: the probability of each class or
@@ -193,3 +196,8 @@ def facts_of(metadata: Mapping[str, str], path: Path) -> dict[str, Any]:
     if not is_sound:
         raise ValueError(f"{path} is damaged: what it says of its model cannot be read")
     return dict(facts)
+
+
+def _printable(said: object) -> str:
+    """A message with texts of a file, without the characters that a terminal would obey."""
+    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in " ".join(str(said).split()))

@@ -10,6 +10,7 @@ import json
 import re
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 # The header of 10,000 tensors takes about 1.5 MB.
 MAX_HEADER_BYTES = 4 << 20
@@ -56,6 +57,11 @@ def facts_from(metadata: object) -> Facts:
 
 def read_facts(path: Path) -> Facts:
     """The metadata of the checkpoint `path`. Raises NoCheckpoint or OSError."""
+    return facts_from(read_metadata(path))
+
+
+def read_metadata(path: Path) -> Any:
+    """The metadata of any safetensors file, None if it has none. Raises NoCheckpoint or OSError."""
     with path.open("rb") as file:
         size = int.from_bytes(file.read(PREFIX_BYTES), "little")
         if size > MAX_HEADER_BYTES:
@@ -65,7 +71,7 @@ def read_facts(path: Path) -> Facts:
         header = json.loads(head)
     except (ValueError, RecursionError):
         raise NoCheckpoint("its header is not JSON") from None
-    return facts_from(header.get("__metadata__") if isinstance(header, dict) else None)
+    return header.get("__metadata__") if isinstance(header, dict) else None
 
 
 def checkpoint_files(directory: Path) -> list[Path]:

@@ -4,15 +4,16 @@ Reads a JSON object from standard input, with the keys of `answered`, and prints
 
 Rules kept here:
 - what cannot be read is named, and the other records are answered;
-- no code that a model file names is imported, unless the user names it too.
+- no code that a model file names is imported, unless the user names it too. Code inside the file
+  is not taken from there: `cli.results.model_code` passes on the text that the owner approved.
 """
 
 from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Mapping, Sequence
-from pathlib import Path
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stdout
 from typing import Any
 
 import torch
@@ -30,29 +31,38 @@ from learner.schema import SchemaError
 def main() -> int:
     """Answer the request on standard input. Returns the exit code."""
     try:
-        print(json.dumps(answered(**json.load(sys.stdin))))
+        with redirect_stdout(sys.stderr):  # a network's code may print
+            found = answered(**json.load(sys.stdin))
     except (LearnerError, SchemaError, ValueError, OSError) as error:
         print(error, file=sys.stderr)
         return 1
+    print(json.dumps(found))
     return 0
 
 
 def answered(
-    file: str, records: str, own: Mapping[str, Any], keep: Sequence[str] = (), network: str = ""
+    file: str,
+    records: str,
+    own: Mapping[str, Any],
+    keep: Sequence[str] = (),
+    network: str = "",
+    code: str = "",
 ) -> dict[str, Any]:
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
     of the table; `keep`: the columns to show beside the answers; `network`: the function that makes
-    a network of own code. Raises LearnerError, SchemaError, ValueError, OSError."""
+    a network of own code; `code`: the text of its file, for `net.py:function`. Raises LearnerError,
+    SchemaError, ValueError, OSError."""
     model = gossipd.load(file)
     if not records:
         return {"facts": model.facts}
-    _build(model, network)
+    with _failures_of(network):
+        _build(model, network, code)
     target = model.facts["target"]
     notes: list[str] = []
     rows: list[dict[str, Any]] = []
     for portion in portions(model, records, Own(**own), keep, notes):
-        with torch.no_grad():
+        with torch.no_grad(), _failures_of(network):
             found = model.answers(model.network()(portion.x))
         for name, values, right, kept in zip(
             portion.names, found, portion.right, portion.kept, strict=True
@@ -73,7 +83,18 @@ def answered(
     }
 
 
-def _build(model: gossipd.Model, network: str) -> None:
+@contextmanager
+def _failures_of(network: str) -> Iterator[None]:
+    """Raises what goes wrong in a network of own code as LearnerError."""
+    try:
+        yield
+    except Exception as error:
+        if not network or isinstance(error, LearnerError):
+            raise
+        raise LearnerError("model", f"{network} fails: {type(error).__name__}: {error}") from error
+
+
+def _build(model: gossipd.Model, network: str, code: str) -> None:
     """Make the model's network. Raises LearnerError, ValueError."""
     name = model.facts["model"]["name"]
     if "shape" not in model.facts:
@@ -82,12 +103,7 @@ def _build(model: gossipd.Model, network: str) -> None:
             " its inputs; in Python: gossipd.load(FILE).network(module)",
         )  # fmt: skip
     if is_brought(network):
-        file = Path(network.partition(":")[0])
-        own = model.facts.get("job", {}).get("model", {}).get("code", "") if network == name else ""
-        text = file.read_text(encoding="utf-8") if file.is_file() else own
-        if not text:
-            raise LearnerError("model", f"there is no {file} here; gossipctl job code > {file}")
-        model.network(references.load_text(network, text, kind="model"))
+        model.network(references.load_text(network, code, kind="model"))
         return
     if network:
         model.network(references.load(network, kind="model"))

@@ -194,3 +194,13 @@ def test_another_unit_or_word_is_answered_with_a_warning(exported, tmp_path, row
     with pytest.warns(UserWarning, match=said) as warned:
         assert sum(model.predict(row).values()) == pytest.approx(1)
     assert not any(str(cell) in str(warned[0].message) for cell in row.values())
+
+
+def test_texts_of_a_file_reach_the_terminal_escaped():
+    columns = {"ward": {"kind": "category", "values": ["north", "\x1b[2J"]}}
+    facts = {"model": {"name": "\x1b[2J"}, "shape": [3], "columns": columns}
+    model = gossipd.Model(facts, {})
+    with pytest.warns(UserWarning, match=r"north, \\x1b\[2J"):
+        model.inputs({"ward": "south"})
+    with pytest.raises(ValueError, match=r"network: \\x1b\[2J"):
+        model.network()

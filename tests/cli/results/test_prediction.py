@@ -1,11 +1,19 @@
 import csv
+import io
+import json
+import sys
 
 import numpy as np
 import pytest
 import torch
 from safetensors.torch import save_file
 
+from cli import gossipctl
+from cli.results.model_code import chosen_network
 from cli.results.prediction import about, answers, write_csv
+from gossipd.client import ControlError
+from learner.job.files.brought_code import code_hash
+from learner.protocol.confinement import not_prevented
 
 ROW = {"record": "line 2", "kept": {"patient": "=cmd()"}, "answer": "größer", "right": "kleiner",
        "values": {"größer": 0.75, "kleiner": 0.25}}  # fmt: skip
@@ -81,3 +89,106 @@ def test_a_file_that_is_no_model_is_an_error_in_words(ctl, tmp_path, name):
     assert err.startswith("gossipctl: ")
     assert "Traceback" not in err
     assert name in err
+
+
+def test_the_file_of_answers_has_no_escape_sequences(tmp_path):
+    kept = {"note\x1b[2J": "a\x9b1m\rb\nc\td", "name": "می\u200cشود"}
+    write_csv(FOUND | {"rows": [ROW | {"kept": kept, "record": "\udcff.png"}]}, tmp_path / "a.csv")
+    with (tmp_path / "a.csv").open(encoding="utf-8-sig", newline="") as file:
+        head, row = csv.reader(file)
+    assert head[1] == r"note\x1b[2J"
+    assert row[:3] == [r"\udcff.png", "a\\x9b1m\\rb\nc\td", kept["name"]]
+
+
+NET = """
+import pathlib, torch
+
+def build(shape, classes):
+    print("a network may print")
+    try:
+        pathlib.Path("copy").write_text(pathlib.Path("diary").read_text())
+    except PermissionError:
+        pass
+    return torch.nn.Linear(2, classes)
+"""
+
+
+@pytest.fixture
+def with_code(tmp_path, environment):
+    """with_code(text) writes a model file with this code, beside records and a diary."""
+    environment.chdir(tmp_path)
+    np.savez("x.npz", x=[[9.0, 0]], y=[0])
+    (tmp_path / "diary").write_text("made up")
+
+    def write(text):
+        model = {"name": "net.py:build", "options": {}}
+        facts = {"model": model, "target": "class", "shape": [2], "outputs": 2}
+        facts["job"] = {"model": model | {"code": text}}
+        weights = {"weight": torch.eye(2), "bias": torch.zeros(2)}
+        save_file(weights, "a.safetensors", {"gossipd.inputs": json.dumps(facts)})
+
+    write(NET)
+    return write
+
+
+def network(*more):
+    given = ["predict", "a.safetensors", "x.npz", *more]
+    return chosen_network(gossipctl.parser(given).parse_args(given))
+
+
+@pytest.mark.parametrize("more", [(), ("--network", "net.py:build"), ("--code", "0" * 16)])
+def test_code_in_a_model_file_is_shown_instead_of_run(ctl, with_code, more):
+    code, out, err = ctl("predict", "a.safetensors", "x.npz", *more)
+    assert code != 0
+    assert out == ""
+    assert "return torch.nn.Linear(2, classes)" in err
+    assert f"add: --code {code_hash(NET)[:16]}" in err
+
+
+@pytest.mark.parametrize("said", ["y\n", "n\n", "\n", ""])
+def test_the_owner_is_asked_at_a_terminal(with_code, environment, said):
+    for name, text in (("stdin", said), ("stderr", "")):
+        environment.setattr(sys, name, terminal := io.StringIO(text))
+        terminal.isatty = lambda: True
+    if said == "y\n":
+        assert network().text == NET
+    else:
+        with pytest.raises(ControlError, match="not approved"):
+            network()
+    assert "Run this code?" in sys.stderr.getvalue()
+
+
+def test_a_short_hash_approves_nothing(with_code):
+    with pytest.raises(ControlError, match="--code"):
+        network("--code", code_hash(NET)[:2])
+
+
+def test_code_with_hidden_characters_is_not_offered(with_code):
+    with_code(text := f"{NET}# \x1b[1A\x1b[2K")
+    with pytest.raises(ControlError, match="would not see"):
+        network("--code", code_hash(text))
+
+
+def test_a_file_of_the_owner_needs_no_approval_and_only_a_copy_is_confined(with_code, tmp_path):
+    (tmp_path / "net.py").write_bytes(NET.replace("\n", "\r\n").encode())
+    assert str(tmp_path / "x.npz") in network("--network", "net.py:build").reach.read
+    (tmp_path / "net.py").write_text("build = None")
+    own = network("--network", "net.py:build")
+    assert (own.text, own.reach) == ("build = None", None)
+    assert network("--network", "mine.nets:build").reach is None
+    with pytest.raises(ControlError, match=r"there is no other\.py here"):
+        network("--network", "other.py:build")
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(not_prevented()), reason="this system cannot confine processes")
+def test_approved_code_answers_but_does_not_reach_other_files(ctl, with_code, tmp_path):
+    given = ("predict", "a.safetensors", "x.npz", "--output", "answers.csv")
+    code, out, err = ctl(*given, "--code", code_hash(NET)[:16])
+    assert (code, err) == (0, "")
+    assert "100.0 % of 1 answers are right" in out
+    assert (tmp_path / "answers.csv").exists()
+    assert not (tmp_path / "copy").exists()
+    (tmp_path / "mine.py").write_text(f"{NET}# with the owner's rights")
+    assert ctl(*given, "--network", "mine.py:build")[0] == 0
+    assert (tmp_path / "copy").exists()

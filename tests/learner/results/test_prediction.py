@@ -177,15 +177,15 @@ def test_own_code_runs_only_if_the_user_names_it(exported, tmp_path):
     assert [*found["rows"][0]["values"].values()] == pytest.approx(expected)
 
 
-def test_code_that_the_job_brought_is_in_the_file_and_runs_if_the_user_names_it(exported, tmp_path):
+def test_only_the_code_that_was_passed_on_runs_and_never_that_of_the_file(exported, tmp_path):
     code = "from gossipd.inputs.networks import mlp\n\nbuild = mlp\n"
     file, _ = exported({"model": {"name": "net.py:build", "code": code}})
     np.savez(tmp_path / "a.npz", x=np.zeros((1, 1, 8, 8), np.uint8))
-    with pytest.raises(LearnerError, match=r"add: --network net\.py:build"):
-        ask(file, tmp_path / "a.npz")
-    assert ask(file, tmp_path / "a.npz", network="net.py:build")["rows"]
-    with pytest.raises(LearnerError, match=r"there is no other\.py here"):
-        ask(file, tmp_path / "a.npz", network="other.py:build")
+    assert ask(file, tmp_path / "a.npz", network="net.py:build", code=code)["rows"]
+    with pytest.raises(LearnerError, match="has no 'build'"):
+        ask(file, tmp_path / "a.npz", network="net.py:build")
+    with pytest.raises(ValueError, match="give the function"):
+        gossipd.load(file).network()
 
 
 def test_without_records_the_file_says_what_it_is(ward):
