@@ -22,6 +22,14 @@ from learner.schema import Problem, SchemaError, parse, settable, suggestion
 
 # How people write a yes or no in an environment variable.
 YES, NO = ("true", "yes", "on", "1"), ("false", "no", "off", "0")
+# What Kubernetes sets in a pod for each Service, such as "gossipd" or "gossipd-alice": the name,
+# and the value where a mistyped setting could have that name
+# (https://kubernetes.io/docs/concepts/services-networking/service/#environment-variables).
+OF_A_SERVICE = re.compile(
+    r"\w+_SERVICE_(HOST|PORT|PORT_\w+)=.*"
+    r"|\w+_PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*"
+    r"|\w+_PORT=(tcp|udp|sctp)://.*"
+)
 # Configuration keys that SIGHUP puts into force.
 RELOADED = (
     "node.log_level",
@@ -101,11 +109,13 @@ def _read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[s
     # For gossipctl and for load_config itself.
     others = {
         "GOSSIPD_CONFIG", "GOSSIPD_URL", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE", "GOSSIPD_TIMEOUT",
-        "GOSSIPD_ALONE", "GOSSIPD_FIGURES", "GOSSIPD_SUPERVISED",
+        "GOSSIPD_JOB", "GOSSIPD_ALONE", "GOSSIPD_FIGURES", "GOSSIPD_SUPERVISED",
     }  # fmt: skip
     table: dict[str, Any] = {}
     for name, text in environ.items():
         if not name.startswith("GOSSIPD_") or name in others:
+            continue
+        if OF_A_SERVICE.fullmatch(f"{name}={text}"):
             continue
         if short.get(name, name) not in known:
             hint = suggestion(name, [*known, *short])
