@@ -18,7 +18,14 @@ from collections.abc import Iterator
 
 import trio
 
-from daemon.advice.doctor import Finding, certificate, exclusion, training
+from daemon.advice.doctor import (
+    Finding,
+    certificate,
+    duplicate,
+    exclusion,
+    other_learners,
+    training,
+)
 from daemon.advice.headline import cut_off
 from daemon.config.settings import OCCASIONS
 from daemon.node import Node
@@ -35,6 +42,8 @@ def occasions(node: Node) -> Iterator[tuple[str, Finding]]:
         yield LEFT_OUT, excluded
     elif found.state == "problem":
         yield APPROVE if node.local.progress.told == APPROVAL else LEFT_OUT, found
+    elif (other := duplicate(node) or next(other_learners(node), None)) is not None:
+        yield LEFT_OUT, other
     if (separated := cut_off(node)) is not None:
         yield CUT_OFF, Finding("network", "problem", separated.sentence, separated.advice)
     if worse := node.local.progress.worse:

@@ -8,11 +8,13 @@ import shlex
 import shutil
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import metadata
 from typing import Literal
 
 from daemon.advice.clock_watch import look_at_clock
+from daemon.advice.identity_watch import other_daemon
+from daemon.exchange.progress import Progress
 from daemon.identity.joining import NEW_TICKET
 from daemon.node import Node
 from daemon.storage.kept import kept_copies
@@ -23,6 +25,7 @@ State = Literal["ok", "note", "problem"]
 
 FREE_BYTES = 2_000_000_000
 CERTIFICATE_S = 2 * 86400.0
+AT_REST = ("off", "idle", "stopped", "finished", "finished alone")  # no learner has work
 CHANGE_JOB = "you have submitted the job, and can change it: gossipctl job submit FILE"
 SEE_REACH = "see docs/operations.md"
 SEE_OPERATIONS = "see docs/operations.md"
@@ -43,7 +46,10 @@ def examine(node: Node) -> Iterator[Finding]:
     if (excluded := exclusion(node)) is not None:
         yield excluded
         return
+    if (found := duplicate(node)) is not None:
+        yield found
     yield training(node)
+    yield from other_learners(node)
     yield _members(node)
     yield from left_out(node)
     for conflict in node.overlay.version_conflicts():
@@ -70,12 +76,36 @@ def exclusion(node: Node) -> Finding | None:
     return Finding("network", "problem", found, remedy)
 
 
+def duplicate(node: Node) -> Finding | None:
+    """Whether another daemon runs with a copy of this peer's data directory."""
+    text = other_daemon(node)
+    found, stop, remedy = text.rpartition(". Stop ")  # the other daemon's name may be any text
+    return Finding("identity", "problem", found, f"{stop[2:]}{remedy}") if text else None
+
+
+def failing_learner(progress: Progress) -> Finding | None:
+    """Whether a job's learner ends again and again, also while the next one runs."""
+    if not progress.failing or progress.state in AT_REST:
+        return None
+    found, _, remedy = progress.failing.partition("); ")
+    return Finding("training", "problem", f"{found})", remedy)
+
+
+def other_learners(node: Node) -> Iterator[Finding]:
+    """The same for the added jobs."""
+    for added in node.catalogue.shown():
+        if added.local is not node.local and (one := failing_learner(added.local.progress)):
+            yield replace(one, subject="other jobs", found=f"in {added.name!r}, {one.found}")
+
+
 def training(node: Node) -> Finding:
     """Whether this peer takes part in the job."""
     progress = node.local.progress
     if node.session.jobs.board.unapproved:
         found = "the job waits for your approval"
         return Finding("training", "problem", found, "look at it: gossipctl job approve")
+    if (failing := failing_learner(progress)) is not None:
+        return failing
     if progress.state in ("failed", "no script"):
         found, _, remedy = progress.reason.partition("; ")
         return Finding("training", "problem", found, remedy)

@@ -8,15 +8,14 @@ from dataclasses import dataclass
 from typing import Literal
 
 from daemon.advice.absences import Absence, absences
-from daemon.advice.doctor import examine, exclusion, left_out
-from daemon.advice.identity_watch import other_daemon
+from daemon.advice.doctor import duplicate, examine, exclusion, failing_learner, left_out
 from daemon.evaluation.evaluator import harmful
 from daemon.node import Node
 
 Tone = Literal["good", "quiet", "attention"]
 
 # Findings of the doctor that concern the owner also while training goes on.
-SERIOUS = ("clock", "disk", "database", "certificate", "versions")
+SERIOUS = ("clock", "disk", "database", "certificate", "versions", "other jobs")
 NAMED = 2  # absent members
 CALL_THEM = "Ask their owners to start gossipd again."
 CHECK_LINE = (
@@ -50,9 +49,9 @@ def _problems(node: Node) -> Iterator[Headline]:
     if (excluded := exclusion(node)) is not None:
         yield Headline("attention", _sentence(excluded.found), _sentence(excluded.remedy))
         return
-    if text := other_daemon(node):
-        found, _, remedy = text.partition(". ")
-        yield Headline("attention", _sentence(found), _sentence(remedy))
+    for urgent in (duplicate(node), failing_learner(node.local.progress)):
+        if urgent is not None:
+            yield Headline("attention", _sentence(urgent.found), _sentence(urgent.remedy))
     for finding in examine(node):
         if finding.state == "problem" and finding.subject in SERIOUS:
             found = f"{finding.subject}: {finding.found}"

@@ -31,6 +31,7 @@ class Progress:
     told: str = ""  # the reason for others: learner.job.reasons
     slow: str = ""  # the same, if this peer trains but is slow
     worse: str = ""  # how much the model has got worse, '' if it has not
+    failing: str = ""  # "what; what to do" while the learner ends again and again (`failures`)
     author: str = ""  # the name of the job's author, '' for this peer's owner
     round: int = 0
     rounds: int = 0
@@ -65,6 +66,7 @@ class Progress:
     def begin_run(self, run: str, author: str = "") -> None:
         """Another job begins: reset the figures of the last one."""
         self.run, self.author, self.slow, self.worse = run, author, "", ""
+        self.failing = ""
         if self.state != "off":
             self.state, self.reason = "idle", "a new job has arrived"
         self.round = self.rounds = self.earlier = self.samples = self.step = self.steps = 0
@@ -111,6 +113,7 @@ class Progress:
             "merged": self.merged,
             "best": self.best,
             "learner_pid": self.learner_pid,
+            "learner_problem": self.failing,
             "checkpoint_round": self.checkpoint_round,
             "checkpoint_error": self.checkpoint_error,
             **{name: self.figures.get(name) for name in FIGURES},

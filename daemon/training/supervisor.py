@@ -3,7 +3,7 @@
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
   is not affected. Most errors are temporary: a stale file handle, too little memory for a moment, a
-  batch that diverged;
+  batch that diverged. If they repeat, the owner is told (`failures`);
 - only an error in the job or its configuration waits until the job is stopped or replaced;
 - a job that the owner stopped stays stopped after a restart. The learner saves a checkpoint before
   it ends, however long this takes.
@@ -37,6 +37,7 @@ from daemon.training.checkpoint_folders import (
     trained_before,
 )
 from daemon.training.data_part import PartImpossible, claim_part, configured_part
+from daemon.training.failures import Failures
 from daemon.training.pace import REMEMBERED_ROUNDS
 from daemon.training.places import Places
 from daemon.training.round import TOGETHER
@@ -91,6 +92,7 @@ class Supervisor:
         self._stopped = False
         self._is_configured = False  # whether the learner could load the job
         self._failing_run = ""  # which the learner could not load; it is tried again
+        self._failures = Failures(local, config.data_dir / "learner.log")
         self._job_scope: trio.CancelScope | None = None
 
     async def restore(self) -> None:
@@ -170,9 +172,16 @@ class Supervisor:
             with trio.CancelScope() as self._job_scope:
                 if (error := await self._run_until_failure(posted)) is None:
                     continue
-                if trio.current_time() - began > STABLE_S:
+                if (lived_s := trio.current_time() - began) > STABLE_S:
                     wait_s = FIRST_RESTART_S
+                # A job that cannot be loaded and a missing script have states that last anyway.
                 is_failing = isinstance(error, LearnerFailed) and not self._is_configured
+                is_script = isinstance(error, LearnerFailed) and error.kind == "script"
+                if is_script or (is_failing and not self._failures.have_begun):
+                    self._failures.forget()
+                else:
+                    self._failures.add(posted.run, error, lived_s=lived_s)
+                    is_failing = is_failing or bool(self._local.progress.failing)
                 self._failing_run = posted.run if is_failing else ""
                 self._report_retry(error, wait_s)
                 await trio.sleep(wait_s)
@@ -183,7 +192,10 @@ class Supervisor:
         local = self._local
         if isinstance(error, LearnerDied):
             local.report("learner.died", {"reason": str(error), "restart_in_s": wait_s})
-            local.enter("starting", f"the learner died: {error}", reasons.FAILED)
+            if local.progress.failing:
+                local.enter("failed", local.progress.failing, reasons.FAILED)
+            else:
+                local.enter("starting", f"the learner died: {error}", reasons.FAILED)
             return
         kind, told = (
             (error.kind, _told(error)) if isinstance(error, LearnerFailed) else ("data", "")
@@ -259,6 +271,7 @@ class Supervisor:
             reach = reach_of(self._config, posted.job, self._folder(posted))
             async with self._start_learner(reach) as learner, trio.open_nursery() as nursery:
                 nursery.start_soon(_watch, learner)
+                nursery.start_soon(self._failures.await_recovery)
                 progress.learner_pid = learner.pid
                 try:
                     self._is_configured = False
