@@ -12,6 +12,7 @@ from typing import Annotated
 
 import msgspec
 
+from gossipd.inputs.preparation import AS_SEEN, AS_STORED
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
 from overlay.wire.codec import Codec, Packed, since
 
@@ -21,6 +22,7 @@ MAX_NOTICE = 32_768
 LENIENT = "~"
 MERGES_SINCE = 15  # the protocol version
 JOBS_SINCE = 17
+PREPARATION_SINCE = 18
 STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
@@ -74,7 +76,9 @@ class TrainState(Packed, frozen=True, tag="train"):
     runs included; in the state `starting` it is that of the model that is being loaded. `company`
     is how many peers have trained together lately (`exchange.progress`), 0 if the sender does not
     tell. `facts` is a digest of what the model's inputs are, '' if the job says it; it begins with
-    LENIENT in runs that began before peers compared them."""
+    LENIENT in runs that began before peers compared them. `preparation` is the version of the
+    preparation of the sender's data, 0 while it is not known; `depends_on_preparation` says whether
+    another version would give other inputs, None if the sender does not tell."""
 
     run: str
     state: str
@@ -85,11 +89,15 @@ class TrainState(Packed, frozen=True, tag="train"):
     trained: int = 0
     company: Annotated[float, since(13)] = 0.0
     facts: Annotated[str, since(13)] = ""
+    preparation: Annotated[int, since(PREPARATION_SINCE)] = 0
+    depends_on_preparation: Annotated[bool | None, since(PREPARATION_SINCE)] = None
 
     def __post_init__(self) -> None:
         if self.state not in STATES:
             raise ValueError("unknown training state")
-        if not all(0 <= n < 2**53 for n in (self.round, self.samples, self.trained)):
+        if not all(
+            0 <= n < 2**53 for n in (self.round, self.samples, self.trained, self.preparation)
+        ):
             raise ValueError("number out of range")
         if not 0 <= self.company < 2**32:  # also refuses NaN
             raise ValueError("number out of range")
@@ -99,7 +107,31 @@ class TrainState(Packed, frozen=True, tag="train"):
     def fits(self, other: TrainState) -> bool:
         """Whether the models of two peers can be mixed."""
         is_lenient = LENIENT in (self.facts[:1], other.facts[:1])
-        return self.layout == other.layout and (is_lenient or self.has_facts_of(other))
+        has_same_inputs = (is_lenient or self.has_facts_of(other)) and self.prepares_like(other)
+        return self.layout == other.layout and has_same_inputs
+
+    def prepares_like(self, other: TrainState) -> bool:
+        """Whether the versions of the preparation are equal, or make no known difference."""
+        differ = len({self.preparation, other.preparation} - {0}) > 1
+        return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
+
+    def from_version(self, version: int) -> TrainState:
+        """With the preparation of a sender whose protocol `version` has only one."""
+        if version >= PREPARATION_SINCE:
+            return self
+        return msgspec.structs.replace(self, preparation=_only_preparation(version))
+
+    def for_version(self, version: int) -> TrainState:
+        """For a receiver of this protocol `version`. One that cannot compare preparations gets
+        another layout if it has another preparation, so that it does not take the trained model
+        and tells its owner the difference."""
+        is_other = version < PREPARATION_SINCE and self.preparation != _only_preparation(version)
+        if not (is_other and self.depends_on_preparation and self.trained):
+            return self
+        text = f"data of preparation {self.preparation} (upgrade gossipd), {self.layout_text}"
+        return msgspec.structs.replace(
+            self, layout=f"{self.layout}/{self.preparation}", layout_text=text[:128]
+        )
 
     def has_facts_of(self, other: TrainState) -> bool:
         """Whether the inputs of both models are the same, as far as they are known."""
@@ -249,6 +281,10 @@ Note = (
 )  # fmt: skip
 
 NOTES = Codec(Note, max_bytes=MAX_NOTE_BYTES)
+
+
+def _only_preparation(protocol_version: int) -> int:
+    return AS_STORED if protocol_version <= 12 else AS_SEEN
 
 
 def _check_round(run: str, number: int) -> None:

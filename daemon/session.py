@@ -147,6 +147,12 @@ class Session:
         await self._supervisor.stop(stopped)
         self.local.paused = False
 
+    async def load_again(self) -> None:
+        """Save a checkpoint and start a new learner, which reads the data again."""
+        with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
+            await self._supervisor.save()
+            self._supervisor.restart()
+
     async def block(self, peer: str, blocked: bool) -> None:
         """Exclude a peer from this peer's training, or include it again. Raises StoreFailed."""
         await self.local.trust.block(peer, blocked)
@@ -224,7 +230,9 @@ class Session:
                         self.notices.on_linked(peer)
             case TrainState():
                 self._check_round(note)
-                if local.view.on_state(peer, note, now):
+                if local.view.on_state(
+                    peer, note.from_version(local.overlay.version_of(peer)), now
+                ):
                     for exchange in self._exchanges:
                         exchange.on_restarted(peer)
             case Shared():

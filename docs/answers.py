@@ -101,6 +101,7 @@ def _answers(one: LocalPeer, other: LocalPeer, root: Path) -> Iterator[tuple[str
     _wait(one, lambda train: train["learner_pid"] is None)
     yield from _called(
         one,
+        ("train.prepare", {"version": 2}),
         ("privacy.confirm", {"epsilon": 0.0}), ("privacy.reset", {}), ("train.start", {}),
         ("train.block", {"peer": other.peer_id}), ("train.unblock", {"peer": other.peer_id}),
         ("network.cancel", {"ticket": one.call("network.tickets")[0]["id"]}),

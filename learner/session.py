@@ -142,9 +142,12 @@ class Session:
             notes=self._data.notes,
             merge_bytes=self._merging.message_bytes,
             start="" if self._exchange.copies is None else self._exchange.copies.start_digest,
+            depends_on_preparation=self._data.depends_on_preparation,
         )
-        classes = {"classes": self._data.class_names}
-        return reply, memoryview(tensors.encode(self._layout.shapes, {**classes, **self._facts}))
+        facts = {"classes": self._data.class_names, **self._facts}
+        if self._data.depends_on_preparation:  # earlier releases show it as the difference
+            facts["data.preparation"] = (f"version {self._data.preparation}",)
+        return reply, memoryview(tensors.encode(self._layout.shapes, facts))
 
     @property
     def _facts(self) -> dict[str, tuple[str, ...]]:
@@ -508,7 +511,7 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     found |= {
         "target": job.data.target,
         "shape": data.input_shape, "outputs": data.classes, "classes": data.class_names,
-        "have_pixels": data.have_pixels,
+        "have_pixels": data.have_pixels, "preparation": data.preparation,
     }  # fmt: skip
     if job.data.columns:
         return {**found, "columns": job.data.columns}
@@ -518,7 +521,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
         return {**found, "inputs": data.inputs, "predicts": predicts}
     if data.look is None:
         return found
-    return {**found, "images": dataclasses.asdict(data.look), "normal": data.normal}
+    look = {"size": data.look.size, "white": data.look.white, "colours": data.look.colours}
+    return {**found, "images": look, "normal": data.normal}
 
 
 def _job(command: messages.Configure) -> Job:

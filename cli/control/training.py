@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.control.command import SHORT, Commands, plain, shows
+from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.tables import DASH, number, pairs, percent, table
 
 # What the answers of the first release lack.
 LATER: dict[str, Any] = {
     "warnings": (), "earlier_rounds": 0, "step": 0, "steps": 0, "test_loss": None, "reported": None,
-    "merged": None, "best": None,
+    "merged": None, "best": None, "preparation": None,
 }  # fmt: skip
 
 
@@ -49,6 +49,14 @@ def add_commands(commands: Commands) -> None:
         ("resume", "continue after pause", resumed),
     ):
         train.add(name, help, shows(f"train.{name}", view), f"gossipctl train {name}")
+    command = train.add(
+        "prepare",
+        "choose how a run of an earlier release prepares this peer's data",
+        shows("train.prepare", plain, "version"),
+        "gossipctl train prepare 1",
+    )
+    command.add_argument("version", type=int, help="of the preparation (docs/data.md)")
+    takes_run(command)
 
 
 def resumed(answer: dict[str, Any]) -> str:
@@ -90,6 +98,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         ("round", _round(train) if train["rounds"] else None),
         ("merge", _merge(train["merged"]) if train["merged"] else None),
         ("model", train["model"]),
+        ("preparation", f"version {train['preparation']}" if train["preparation"] else None),
         ("data part", train["part"]),
         ("samples", train["samples"] or None),
         ("loss", number(train["loss"])),

@@ -86,6 +86,7 @@ def _handlers(
         "train.stop": (train.stop, False),
         "train.pause": (train.pause, False),
         "train.resume": (train.resume, False),
+        "train.prepare": (train.prepare, False),
         "train.block": (trust.block, False),
         "train.unblock": (trust.unblock, False),
         "train.allow": (trust.allow, False),

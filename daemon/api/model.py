@@ -139,6 +139,7 @@ class ModelApi(Subject):
             names[peer] = name if name not in names.values() else f"{name} {short(peer)}"
             await _write(folder / f"peer.{peer}", donation.model)
         job = await node.session.attachments.whole(posted.job, lambda reason: None)
+        job = job.prepared_by(local.progress.preparation)
         reach = reach_of(node.config, job, folder)
         about = {
             "job": await trio.to_thread.run_sync(job.to_json),

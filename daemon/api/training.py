@@ -22,6 +22,9 @@ from daemon.node import Node
 from daemon.processes.reach import reach_of, reach_to_read
 from daemon.results.stored_runs import StoredRuns
 from daemon.subject import Subject
+from daemon.training import preparation
+from gossipd.inputs.preparation import VERSIONS
+from learner.job import reasons
 from learner.job.combinations import weakness
 from learner.job.files.brought_code import code_hash
 from learner.job.reading import job_from_table, job_from_toml
@@ -217,6 +220,26 @@ class TrainApi(Subject):
         self._node.session.pause(False)
         for_all = local.paused_for_all or local.stopped_for_all
         return {"paused": False, "state": local.progress.state, "still": for_all}
+
+    async def prepare(self, version: int, run: str = "") -> dict[str, Any]:
+        """Choose the version of the preparation by which a run reads this peer's data.
+
+        For the current run, or one from model.list, if its job names none (data.preparation)."""
+        node, posted = self._node, self._posted
+        if version not in VERSIONS:
+            raise refused(f"the versions of the preparation are {', '.join(map(str, VERSIONS))}")
+        if posted is not None and run in ("", posted.run):
+            run, job = posted.run, posted.job
+        else:
+            job = await StoredRuns(node).job(run)
+        if job.data.preparation:
+            named = f"the job names its own (data.preparation = {job.data.preparation})"
+            raise refused(f"{named}; to change that, submit it with another one")
+        await node.store.in_thread(preparation.remember, node.store, run, version)
+        # The current run may wait for the answer about the one that it goes on with.
+        if run == node.local.progress.run or node.local.progress.told == reasons.PREPARATION:
+            await node.session.load_again()
+        return {"run": run, "preparation": version}
 
     def _needs_learner(self) -> None:
         if not self._node.config.learner.enabled:

@@ -129,7 +129,10 @@ class LocalPeer:
         jobs."""
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
             return
-        self.overlay.send_note(peer, NOTES.encode(note, self.overlay.version_of(peer)))
+        version = self.overlay.version_of(peer)
+        if isinstance(note, TrainState):
+            note = note.for_version(version)
+        self.overlay.send_note(peer, NOTES.encode(note, version))
 
     def enter(self, state: str, reason: str = "", told: str = "") -> None:
         """Enter a state of training, and tell the neighbours if it changed. `told`: the
@@ -176,6 +179,8 @@ class LocalPeer:
             progress.round + progress.earlier,
             progress.company,
             progress.facts,
+            progress.preparation,
+            progress.depends_on_preparation,
         )
 
     # The store.

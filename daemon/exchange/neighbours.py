@@ -312,6 +312,15 @@ class View:
             and mine.fits(state)
         )
 
+    def prepare_otherwise(self, mine: TrainState) -> dict[str, int]:
+        """The neighbours of this run whose models are not mixed because they prepare their data by
+        another version, with that version."""
+        return {
+            peer: state.preparation
+            for peer, state in self.states().items()
+            if state.run == mine.run and state.layout and not mine.prepares_like(state)
+        }
+
     def _takes_part(self, peer: str, mine: TrainState, lead: float) -> bool:
         neighbour = self._reports[peer]
         assert neighbour.state is not None
@@ -354,19 +363,16 @@ class View:
                 found[peer] = round
         return found
 
-    def donors(
-        self, run: str, layout: str, at_least: int, *, trained: bool = True, facts: str = ""
-    ) -> tuple[str, ...]:
-        """The neighbours that have completed `at_least` rounds and can give a model with this
-        layout and these `facts`; a `trained` one may come from an earlier run."""
-        mine = TrainState(run, "training", 0, layout, "", 0, facts=facts)
+    def donors(self, mine: TrainState, at_least: int, *, trained: bool = True) -> tuple[str, ...]:
+        """The neighbours that have completed `at_least` rounds and can give a model that fits this
+        peer's; a `trained` one may come from an earlier run."""
         return tuple(
             peer
             for peer, neighbour in sorted(self._neighbours.items())
             if neighbour.state is not None
             and neighbour.state.state in DONOR_STATES
             and mine.fits(neighbour.state)
-            and (progress := neighbour.progress(run)) >= at_least
+            and (progress := neighbour.progress(mine.run)) >= at_least
             and progress + neighbour.earlier >= trained
         )
 

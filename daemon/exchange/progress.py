@@ -49,7 +49,9 @@ class Progress:
     layout: str = ""
     layout_text: str = ""
     model_bytes: int = 0  # of a whole model, 0 if it is not known yet
-    facts: str = ""  # see messages.TrainState
+    facts: str = ""  # see messages.TrainState, also for the next two
+    preparation: int = 0
+    depends_on_preparation: bool = False
     notes: tuple[str, ...] = ()  # on this peer's data
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
     # whether all peers have the same.
@@ -74,6 +76,7 @@ class Progress:
         self.was_joint = False
         self.ends_at = self.last_round = 0
         self.layout = self.layout_text = self.facts = ""
+        self.preparation, self.depends_on_preparation = 0, False
         self.model_bytes = 0
         self.notes, self.merged, self.best = (), None, None
         self.warnings, self.alone_rounds = [], 0
@@ -109,6 +112,7 @@ class Progress:
             "samples": self.samples,
             "layout": self.layout,
             "model": self.layout_text,
+            "preparation": self.preparation or None,
             "data_notes": list(self.notes),
             "merged": self.merged,
             "best": self.best,

@@ -201,7 +201,9 @@ class JobBoard:
     def is_approved(self, posted: PostedJob) -> bool:
         """Whether this peer's owner has submitted or approved this job, or all that are like it."""
         is_same = posted.text == self.approval.text or posted.run == self.approval.run
-        return is_same or (bool(self.approval.kind) and self.approval.kind == kind_of(posted.job))
+        # Not by the stored digest, which changes with every new setting.
+        last = self.approved_job if self.approval.kind and not is_same else None
+        return is_same or (last is not None and kind_of(last) == kind_of(posted.job))
 
     @property
     def approved_job(self) -> Job | None:

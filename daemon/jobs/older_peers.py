@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from daemon.messages import MERGES_SINCE
+from daemon.messages import MERGES_SINCE, PREPARATION_SINCE
 from learner.job.combinations import added_in_13
 from learner.job.settings import Job
 from learner.schema import as_table
@@ -21,6 +21,7 @@ ADDED_IN: dict[str, int] = dict.fromkeys(
     ("data.image_white", "data.image_colours", "data.columns", "data.attached", "data.source=own"),
     13,
 ) | {
+    "data.preparation": PREPARATION_SINCE,
     "model.code": 17,
     "model.attached": 17,
     "training.merge": MERGES_SINCE,

@@ -16,6 +16,7 @@ import trio
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
 from daemon.processes.reach import reach_of, written_for
+from daemon.training import preparation
 from daemon.training.checkpoint_folders import SavedRun, saved_runs
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
@@ -88,10 +89,14 @@ class StoredRuns:
                 job = await self._node.session.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
+        store = self._node.store
+        version = await store.in_thread(preparation.of_saved_run, store, saved)
+        job = job.prepared_by(version)
         question = {
             "folder": str(saved.folder),
             "job": await trio.to_thread.run_sync(job.to_json),
             "export": export,
+            "unknown_preparation": "" if version else preparation.QUESTION.format(run=saved.run),
             "nice": config.learner.nice,
             "source": config.data.source,
             "data_dir": str(config.datasets),

@@ -317,6 +317,15 @@ class Store:
         )
         return _rounds(rows[::-1])
 
+    def first_and_last_round(self, job: str) -> list[dict[str, Any]]:
+        """The metrics of a run's oldest and newest stored round."""
+        rows = self._read(
+            "SELECT at, round, data FROM rounds WHERE id IN (SELECT min(id) FROM rounds WHERE"
+            " job = ? UNION SELECT max(id) FROM rounds WHERE job = ?) ORDER BY id",
+            (job, job),
+        )
+        return _rounds(rows)
+
     def overview(self, job: str, points: int) -> list[dict[str, Any]]:
         """The metrics of `points` rounds, evenly spread over all stored ones, oldest first: where
         possible of rounds with an accuracy."""

@@ -29,6 +29,7 @@ from daemon.exchange.trust import WRONG_ROUND
 from daemon.exchange.waiting import Transfer, max_duration_s
 from daemon.messages import TrainState
 from daemon.processes.learner_process import Learner, LearnerFailed
+from daemon.training import preparation
 from learner.job import reasons
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
@@ -180,6 +181,7 @@ class Bootstrapper:
         self._tensors = tensors
         self._liars = job.robust.liars if job.robust.active else 0
         self._rounds, self._parts = job.training.rounds, model_parts(job)
+        self._names_preparation = bool(job.data.preparation) or job.trains_script
         self._is_async = job.training.mode == "async"
 
     async def wait_for_neighbours(self, mine: TrainState) -> None:
@@ -200,8 +202,13 @@ class Bootstrapper:
     async def check_layout(self, mine: TrainState) -> None:
         """Raises LearnerFailed (layout) if a peer at round 0 has another layout than its
         neighbours. Of two peers that begin at the same time, the one with the higher id has to
-        change."""
+        change. A peer without a trained model first takes over its neighbours' preparation of the
+        data, and raises LearnerFailed (anew) to load them again."""
         me, liars = self._local.overlay.my_id, self._liars
+        if not mine.trained and not self._names_preparation:
+            states, store = self._local.view.states().values(), self._local.store
+            if version := preparation.of_neighbours(mine, states, liars=liars):
+                await store.in_thread(preparation.change, store, self._run, version)
         if mine.round == 0 and (other := of_other_layout(self._local.view, mine, me, liars=liars)):
             found = await self._difference_to(other)
             raise LearnerFailed("layout", found, told=reasons.MODEL)
@@ -209,6 +216,9 @@ class Bootstrapper:
     async def _difference_to(self, peer: str) -> str:
         """How this peer's model differs from a neighbour's, for the user."""
         where = f"at {self._local.name_of(peer)}"
+        if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
+            mine = self._local.progress.preparation
+            return "; ".join(preparation.difference(self._local.name_of(peer), version, mine))
         try:
             with trio.fail_after(STATES_S):
                 _, theirs = await self._local.overlay.fetch(
@@ -264,10 +274,9 @@ class Bootstrapper:
 
         With possible Byzantine neighbours, no peer's weights are taken; the scripts then have to
         start from the same ones by themselves."""
-        until, layout = trio.current_time() + FIRST_WEIGHTS_S, self._ready.layout
+        until = trio.current_time() + FIRST_WEIGHTS_S
         while not self._liars:
-            facts = self._local.progress.facts
-            begun = self._local.view.donors(self._run, layout, 0, trained=False, facts=facts)
+            begun = self._local.view.donors(self._local.train_state(), 0, trained=False)
             if begun and await self.start_from(begun[:1]) is not None:
                 return
             if not self._is_someone_first(is_late=trio.current_time() > until):
@@ -360,8 +369,7 @@ class Bootstrapper:
 
     def _donors(self, at_least: int) -> tuple[str, ...]:
         """The neighbours that have completed `at_least` rounds and have a model of this layout."""
-        facts = self._local.progress.facts
-        return self._local.view.donors(self._run, self._ready.layout, at_least, facts=facts)
+        return self._local.view.donors(self._local.train_state(), at_least)
 
 
 def model_parts(job: Job) -> tuple[int, ...]:

@@ -42,6 +42,7 @@ from daemon.merging.merge import MergeAtEnd
 from daemon.privacy.ledger import Ledger
 from daemon.processes.learner_process import Between, Learner, LearnerDied, LearnerFailed, run_in
 from daemon.processes.reach import readable, written_for
+from daemon.training import preparation
 from daemon.training.bootstrap import (
     TENSORS,
     Bootstrapper,
@@ -81,6 +82,7 @@ Exchanges = tuple[Exchange | MergeExchange, ...]
 NOT_SERVING = ("starting", "bootstrapping", "failed")
 # Rounds without a partner after which a training script's layers are compared with the others'.
 MISSED_ROUNDS = 2
+PREPARATION = "preparation"  # a kind of warning
 OTHER_LAYERS = (
     "this peer's script trains other layers than that of {}, so their models are not mixed."
     " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
@@ -271,6 +273,7 @@ class Run:
         """In the first round, peers may have begun at the same time with different models. Later, a
         training script may have unfrozen layers that the others do not train."""
         local = self._local
+        await self._warn_of_preparation()
         if local.progress.round == 0:
             async with self._layout_errors():
                 await bootstrapper.check_layout(local.train_state())
@@ -278,6 +281,16 @@ class Run:
             mine, me = local.train_state(), local.overlay.my_id
             if (other := of_other_layout(local.view, mine, me)) is not None:
                 await self._rounds.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
+
+    async def _warn_of_preparation(self) -> None:
+        """Warn while a neighbour prepares its data by another version."""
+        local, mine = self._local, self._local.train_state()
+        others = local.view.prepare_otherwise(mine) if mine.trained else {}
+        if (peer := next(iter(others), None)) is None:
+            self._rounds.pace.warnings.pop(PREPARATION, None)
+            return
+        found = preparation.difference(local.name_of(peer), others[peer], mine.preparation)
+        await self._rounds.warn(PREPARATION, "; ".join(found))
 
     @asynccontextmanager
     async def _layout_errors(self) -> AsyncIterator[None]:
@@ -453,7 +466,7 @@ class Run:
     async def fetch_models(self) -> dict[str, Donation]:
         """The newest models of all neighbours that have one, by peer."""
         ready, local = self._ready, self._local
-        donors = local.view.donors(self.run, ready.layout, 0, facts=local.progress.facts)
+        donors = local.view.donors(local.train_state(), 0)
         return await ModelDownloads(
             local.overlay,
             donors,

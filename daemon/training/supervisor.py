@@ -40,6 +40,7 @@ from daemon.training.data_part import PartImpossible, claim_part, configured_par
 from daemon.training.failures import Failures
 from daemon.training.pace import REMEMBERED_ROUNDS
 from daemon.training.places import Places
+from daemon.training.preparation import Choice
 from daemon.training.round import TOGETHER
 from daemon.training.run import Run
 from learner.job import reasons
@@ -265,6 +266,7 @@ class Supervisor:
         on_private = await self._remember_private_data(posted)
         continuable = [run for run in runs if self._may_go_on(posted, run, on_private)]
         progress.earlier = trained_before(posted.job, continuable, run=posted.run)
+        choice = await self._store.in_thread(Choice, self._store, posted, continuable)
         if self._failing_run != posted.run:  # else the reason stays until the job can be loaded
             local.enter("starting")  # the neighbours wait for a peer that loads a trained model
         try:
@@ -275,11 +277,12 @@ class Supervisor:
                 progress.learner_pid = learner.pid
                 try:
                     self._is_configured = False
-                    command = await self._configuration(posted, continuable)
+                    command = await self._configuration(posted, continuable, choice.version)
                     ready, tensors = await learner.call(
                         command, Configured, between=self._await_script
                     )
                     self._is_configured = True
+                    ready = await self._prepared(ready, choice)
                     if ready.device and not ready.device_warning:
                         local.remember({"device": ready.device})
                     local.enter("starting")  # a training script is there
@@ -312,6 +315,15 @@ class Supervisor:
                     self.current, progress.is_ready = None, False
         finally:
             progress.learner_pid = None
+
+    async def _prepared(self, ready: Configured, choice: Choice) -> Configured:
+        """The learner's reply, once its data are prepared as the run needs. Raises
+        LearnerFailed."""
+        notes = await self._store.in_thread(choice.confirm, ready)
+        progress = self._local.progress
+        progress.preparation = choice.version
+        progress.depends_on_preparation = ready.depends_on_preparation
+        return dataclasses.replace(ready, notes=(*ready.notes, *notes))
 
     async def _await_script(self, working: Working) -> None:
         """The learner waits for a training script."""
@@ -354,7 +366,9 @@ class Supervisor:
         """Where the run's checkpoints are."""
         return checkpoint_dir(self._config.data_dir, posted.run)
 
-    async def _configuration(self, posted: PostedJob, runs: list[SavedRun]) -> Configure:
+    async def _configuration(
+        self, posted: PostedJob, runs: list[SavedRun], preparation: int
+    ) -> Configure:
         config = self._config
         try:
             job = await self._attachments.whole(
@@ -362,6 +376,7 @@ class Supervisor:
             )
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
+        job = job.prepared_by(preparation)
         if config.data.source:
             # This peer's own data set is not partitioned.
             job = dataclasses.replace(

@@ -23,6 +23,7 @@ from torch import Tensor, nn
 from gossipd.inputs import columns as rules
 from gossipd.inputs.networks import BUILT_IN, of_torchvision
 from gossipd.inputs.pictures import pixels
+from gossipd.inputs.preparation import UNNAMED
 
 METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
@@ -67,7 +68,8 @@ class Model:
             if not look:
                 raise ValueError("the model does not know how pictures become its inputs: give an"
                                  " array like those of the training data")  # fmt: skip
-            return self._normal(torch.from_numpy(pixels(given, **look))[None].float() / 255)
+            seen = pixels(given, **look, preparation=self.preparation)
+            return self._normal(torch.from_numpy(seen)[None].float() / 255)
         # A copy, because torch does not accept arrays that cannot be written to, as of pictures.
         x = given if isinstance(given, Tensor) else torch.from_numpy(numpy.array(given))
         are_pixels = x.dtype == torch.uint8 or self.facts.get("have_pixels")
@@ -79,6 +81,11 @@ class Model:
         if x.shape != shape:
             raise ValueError(f"the model needs an input of shape {shape}, not {tuple(x.shape)}")
         return x[None].float()
+
+    @property
+    def preparation(self) -> int:
+        """The version of the preparation with which the model was trained."""
+        return int(self.facts.get("preparation", UNNAMED))
 
     def _normal(self, x: Tensor) -> Tensor:
         """Pixels from 0 to 1 as the network was trained on them."""

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from gossipd.inputs.preparation import AS_SEEN, UNNAMED
 from learner import seeds
 from learner.data import sources
 from learner.data.augmentation import Augmented
@@ -54,6 +56,10 @@ class Dataset:
     """Whether numbers of images, up to 255, were scaled to 1."""
     notes: tuple[str, ...] = ()
     """What the owner should know about the data."""
+    preparation: int = UNNAMED
+    """The version of the preparation."""
+    depends_on_preparation: bool = False
+    """Whether another version would give other inputs."""
 
     @property
     def input_shape(self) -> tuple[int, ...]:
@@ -90,7 +96,11 @@ def load(
     raw = sources.read(source, data, data_dir, seed, own)
     # Also for the test samples, which may all be dark.
     have_pixels = arrays.have_pixels(raw.x, source)
-    x, y = samples(raw.x, raw.y, source, data.target, have_pixels=have_pixels)
+    preparation = data.preparation or UNNAMED
+    prepared = partial(
+        samples, target=data.target, have_pixels=have_pixels, preparation=preparation
+    )
+    x, y = prepared(raw.x, raw.y, source)
     if raw.x_test is None or raw.y_test is None:
         share, chosen_seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
         if not isinstance(x, Tensor):
@@ -102,24 +112,35 @@ def load(
         x_test, y_test = select(x, held_out), y[held_out]
         x, y = select(x, chosen), y[chosen]
     else:
-        x_test, y_test = samples(
-            raw.x_test, raw.y_test, f"{source} (test samples)", data.target, have_pixels=have_pixels
-        )
+        x_test, y_test = prepared(raw.x_test, raw.y_test, f"{source} (test samples)")
     made = _dataset(x, y, x_test, y_test, source, data, data.classes or raw.names, seed)
+    depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
     return replace(
-        made, inputs=raw.inputs, notes=raw.notes, look=raw.look, normal=raw.normal,
-        have_pixels=have_pixels,
-    )  # fmt: skip
+        made,
+        inputs=raw.inputs,
+        notes=raw.notes,
+        look=raw.look,
+        normal=raw.normal,
+        have_pixels=have_pixels and preparation >= AS_SEEN,
+        preparation=preparation,
+        depends_on_preparation=depends,
+    )
 
 
 def samples(
-    x: Any, y: Any, source: str, target: str = "class", *, have_pixels: bool = False
+    x: Any,
+    y: Any,
+    source: str,
+    target: str = "class",
+    *,
+    have_pixels: bool = False,
+    preparation: int = UNNAMED,
 ) -> tuple[Inputs, Tensor]:
     """Arrays, tensors or a reader as (x float32 [n, …], y), see `arrays`. Raises LearnerError
     (data)."""
     inputs: Inputs = x
     if not hasattr(x, "read"):
-        inputs = arrays.inputs(x, source, have_pixels=have_pixels)
+        inputs = arrays.inputs(x, source, have_pixels=have_pixels, preparation=preparation)
     targets = arrays.targets(y, target, source)
     if inputs.shape[0] != len(targets):
         raise LearnerError(

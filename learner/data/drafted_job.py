@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
+from gossipd.inputs.preparation import NEWEST
 from learner.errors import LearnerError
 from learner.job.tables.columns import Own, target_of
 from learner.schema import toml_value
@@ -19,6 +20,7 @@ TRAINING = """\
 [training]
 min_peers = {owners}  # training waits until so many owners are there
 """
+PREPARATION = f"preparation = {NEWEST}  # the version of the rules by which files become inputs\n"
 FEWEST_PIXELS, MOST_PIXELS = 16, 64  # of a side, in a first model
 GREY = ("1", "L", "LA", "I", "F", "I;16", "I;16B", "I;16L")  # Pillow's modes
 HEADS = {"class": "", "value": "lr = 0.02\n", "labels": ""}
@@ -53,7 +55,7 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own) -> str:
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
     optimizer = f"[optimizer]\n{HEADS[target]}\n" if HEADS[target] else ""
-    return f'[model]\nname = "mlp"\n\n{optimizer}{COLUMNS}{as_toml(drafted)}'
+    return f'[model]\nname = "mlp"\n\n{optimizer}[data]\n{PREPARATION}\n{COLUMNS}{as_toml(drafted)}'
 
 
 def _of_images(path: Path) -> str:
@@ -68,7 +70,7 @@ def _of_images(path: Path) -> str:
     size, colours = _form([file for _, files in found for file in files[:: len(files) // 20 + 1]])
     return (
         '[model]\nname = "cnn"\n\n[data]\nsource = "own"  # each owner\'s images\n'
-        f"classes = {toml_value(classes)}  # list those of all owners\n"
+        f"{PREPARATION}classes = {toml_value(classes)}  # list those of all owners\n"
         f"image_size = {size}\n"
         f'image_colours = "{colours}"  # rgb or grey\n'
         "image_white = 0  # the number of white in images of more than 8 bits, such as 4095\n"

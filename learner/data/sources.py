@@ -11,17 +11,17 @@ from __future__ import annotations
 import functools
 import importlib.util
 from dataclasses import dataclass, replace
-from functools import cache
 from pathlib import Path
 from typing import Any
 
 import numpy
 import torch
 
+from gossipd.inputs.preparation import UNNAMED
 from learner import imports
 from learner.data.disk import archives, folders
 from learner.data.disk.processes import InProcesses, call_factory
-from learner.data.disk.readers import FromDataset, Reader
+from learner.data.disk.readers import FromDataset, Mapped, Reader
 from learner.errors import LearnerError
 from learner.job import reasons, references
 from learner.job import settings as job
@@ -45,7 +45,8 @@ class Raw:
     `holdout` with a fixed seed if it is given, else the job's `data.holdout`. `names` are those of
     the classes, `inputs` those of the inputs if the job does not have them. `look`: how a picture
     becomes such a sample; `normal`: the mean and the deviation that pixels from 0 to 1 were
-    normalised with."""
+    normalised with. `depends_on_preparation`: the reader has found that another version of the
+    preparation would give other inputs."""
 
     x: Any
     y: Any
@@ -57,12 +58,14 @@ class Raw:
     notes: tuple[str, ...] = ()
     look: folders.Look | None = None
     normal: tuple[float, float] | None = None
+    depends_on_preparation: bool = False
 
 
 def read(source: str, data: job.Data, data_dir: str, seed: int = 0, own: Own | None = None) -> Raw:
     """The arrays of `source` (see `job.Data.source`); `seed` is for the random transforms of a
     torch Dataset, `own` what the owner says of a table. Raises LearnerError (data)."""
     kind, _, path = source.partition(":")
+    preparation = data.preparation or UNNAMED
     if source == OWN:
         raise LearnerError("data", NO_DATA, reasons.NO_DATA)
     if data.columns and kind != "csv":
@@ -74,16 +77,21 @@ def read(source: str, data: job.Data, data_dir: str, seed: int = 0, own: Own | N
     if source == "mnist":
         return _mnist(data_dir, download=data.download)
     if kind == "npz":
-        return _npz(Path(path).expanduser())
+        return _npz(Path(path).expanduser(), preparation)
     if kind == "csv":
         return _table(path, data, own or Own())
     if kind == "folder":
-        look = folders.Look(data.image_size, data.image_white, data.image_colours)
-        found = folders.read(Path(path).expanduser(), data.classes, look)
-        return Raw(found.x, found.y, found.x_test, found.y_test, names=found.names, look=look)
+        look = folders.Look(data.image_size, data.image_white, data.image_colours, preparation)
+        return _folder(Path(path).expanduser(), data.classes, look)
     if references.is_code_reference(source):
-        return _code(source, data.options, seed)
+        return _code(source, data.options, seed, preparation)
     raise LearnerError("data", check_source(source) or f"{source!r} is no data source")
+
+
+def _folder(path: Path, classes: tuple[str, ...], look: folders.Look) -> Raw:
+    found = folders.read(path, classes, look)
+    raw = Raw(found.x, found.y, found.x_test, found.y_test, names=found.names, look=look)
+    return replace(raw, depends_on_preparation=found.depends_on_preparation)
 
 
 def _table(path: str, data: job.Data, own: Own) -> Raw:
@@ -92,7 +100,7 @@ def _table(path: str, data: job.Data, own: Own) -> Raw:
     if data.columns:
         found = tables.by_columns(path, data.columns, own)
     else:
-        found = tables.of_numbers(path, data.options, data.target, own)
+        found = tables.of_numbers(path, data, own)
     # Without a copy, because the memory is its own.
     x, y = (torch.from_numpy(array) for array in (found.x, found.y))
     return Raw(x, y, names=found.classes, inputs=found.inputs, notes=found.notes)
@@ -137,7 +145,6 @@ def _two_moons(options: dict[str, Any]) -> Raw:
 
 
 @functools.cache
-@cache
 def _digits_table() -> Any:
     """float64 [1797, 65]: 64 pixels and the label, as `sklearn.datasets.load_digits` reads it.
 
@@ -179,9 +186,12 @@ def _mnist_pixels(pixels: torch.Tensor) -> torch.Tensor:
     return ((pixels.float() / 255 - MNIST_MEAN) / MNIST_STD).unsqueeze(1)
 
 
-def _npz(path: Path) -> Raw:
+def _npz(path: Path, preparation: int) -> Raw:
     """Arrays x, y, and optionally x_test, y_test, and the names of the `columns` of x."""
-    arrays = archives.read(path)
+    arrays: dict[str, Any] = {
+        name: array.prepared_by(preparation) if isinstance(array, Mapped) else array
+        for name, array in archives.read(path).items()
+    }
     inputs = tuple(map(str, arrays.pop("columns", ())))
     missing = {"x", "y"} - arrays.keys()
     if arrays.keys() & {"x_test", "y_test"}:
@@ -194,13 +204,27 @@ def _npz(path: Path) -> Raw:
     return Raw(arrays["x"], arrays["y"], arrays.get("x_test"), arrays.get("y_test"), inputs=inputs)
 
 
-def _code(reference: str, options: dict[str, Any], seed: int) -> Raw:
+def _code(reference: str, options: dict[str, Any], seed: int, preparation: int) -> Raw:
     """The arrays that a factory returns, or its one or two torch Datasets (training, test)."""
     made = call_factory(reference, options)
     both = made if isinstance(made, (tuple, list)) else (made,)
     if len(both) in (1, 2) and all(isinstance(one, torch.utils.data.Dataset) for one in both):
-        pairs = [_dataset(one, reference, options, n, seed) for n, one in enumerate(both)]
-        return Raw(*pairs[0], *(pairs[1] if len(pairs) == 2 else (None, None)))
+        readers = [FromDataset(one, reference, seed, preparation) for one in both]
+        found: list[Any] = []
+        for number, (one, reader) in enumerate(zip(both, readers, strict=True)):
+            x: Reader = reader
+            if workers := getattr(one, "workers", 0):  # the processes that read it
+                x = InProcesses(
+                    reference,
+                    options,
+                    number,
+                    seed=seed,
+                    workers=workers,
+                    shape=x.shape,
+                    preparation=preparation,
+                )
+            found += [x, reader.targets()]
+        return replace(Raw(*found), depends_on_preparation=readers[0].has_channels_last)
     if not isinstance(made, (tuple, list)) or len(made) not in (2, 4):
         raise LearnerError(
             "data", f"{reference}() must return (x, y) or (x, y, x_test, y_test), or a torch"
@@ -208,16 +232,3 @@ def _code(reference: str, options: dict[str, Any], seed: int) -> Raw:
         )  # fmt: skip
     names = tuple(map(str, getattr(made[0], "columns", ())))  # of a pandas DataFrame
     return replace(Raw(*made), inputs=names)
-
-
-def _dataset(
-    dataset: Any, reference: str, options: dict[str, Any], number: int, seed: int
-) -> tuple[Reader, Any]:
-    """x and y of a torch Dataset, the factory's data set `number`. Its attribute `workers` is the
-    number of processes that read it."""
-    here = FromDataset(dataset, reference, seed)
-    workers = getattr(dataset, "workers", 0)
-    if not workers:
-        return here, here.targets()
-    there = InProcesses(reference, options, number, seed=seed, workers=workers, shape=here.shape)
-    return there, here.targets()

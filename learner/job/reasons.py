@@ -10,7 +10,7 @@ from collections.abc import Container, Iterable
 
 APPROVAL, STOPPED, PAUSED, CODE, PRIVACY = "approval", "stopped", "paused", "code", "privacy"
 FAILED, NO_SCRIPT, NO_PART, ENDED, TURN = "failed", "no-script", "no-part", "ended", "turn"
-NO_DATA, UNREADABLE, MODEL = "no-data", "unreadable", "model"
+NO_DATA, UNREADABLE, MODEL, PREPARATION = "no-data", "unreadable", "model", "preparation"
 NO_COLUMN, EMPTY, UNIT, VALUES, KIND, UNCLEAR = (
     "no-column", "empty", "unit", "values", "kind", "unclear",
 )  # fmt: skip
@@ -28,6 +28,7 @@ TEXTS = {
     NO_DATA: "it has no data for this job",
     UNREADABLE: "its data cannot be read",
     MODEL: "its model or its data have another form",
+    PREPARATION: "its owner has to choose how its data are prepared",
     NO_COLUMN: "its table has no column {column}",
     EMPTY: "its column {column} is empty",
     UNIT: "its column {column} has another unit",

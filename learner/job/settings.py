@@ -10,10 +10,11 @@ from __future__ import annotations
 import functools
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from gossipd.inputs import preparation as preparations
 from learner.job.algorithms import ALGORITHMS, SEND_TRAINED, Traits, those, traits_of
 from learner.job.data_sources import DOWNLOAD, is_local
 from learner.job.files.brought_code import is_brought
@@ -52,7 +53,7 @@ LATER = (
     "data.augment",
     "data.image_white", "data.image_colours", "data.columns", "data.attached", "gossip.wire",
     "gossip.fraction", "gossip.fragments", "model.trained", "model.personal", "model.code",
-    "model.attached",
+    "model.attached", "data.preparation",
     "privacy.mechanism", "privacy.epsilon", "privacy.delta", "privacy.clip", "privacy.settle",
 )  # fmt: skip
 
@@ -165,6 +166,13 @@ class Data:
         'random changes of training images, as in ["flip", "crop"]: flip (left and right), crop'
         " (move by up to an eighth), brightness (by up to 20 %)",
         choices=AUGMENTATIONS,
+    )
+    preparation: int = setting(
+        0,
+        "the version of the rules by which files become inputs (docs/data.md); 0: that of the"
+        " model which the job goes on with, or else 2",
+        minimum=0,
+        maximum=preparations.NEWEST,
     )
 
 
@@ -590,6 +598,10 @@ class Job:
                 if not table[section]:
                     del table[section]
         return json.dumps(table, sort_keys=True, separators=(",", ":"))
+
+    def prepared_by(self, version: int) -> Job:
+        """The job with this version of the preparation of its data."""
+        return replace(self, data=replace(self.data, preparation=version))
 
     def is_same_training(self, other: Job) -> bool:
         """Whether the jobs differ only in settings in NOT_THE_TRAINING."""

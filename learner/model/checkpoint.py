@@ -33,6 +33,7 @@ from gossipd.inputs.model_file import METADATA
 from learner.errors import LearnerError
 from learner.model.trained_part import own_state
 from learner.protocol.checkpoint_facts import (
+    MEANING,
     PREFIX_BYTES,
     Facts,
     checkpoint_files,
@@ -42,9 +43,6 @@ from learner.protocol.checkpoint_facts import (
 
 KEPT = 2
 METADATA_KEY = '"__metadata__":'
-# In a checkpoint's metadata: what an exported file says of its model, without the columns, which
-# the job has. With it, an earlier run's model is exported without its data.
-MEANING = "gossipd.meaning"
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 

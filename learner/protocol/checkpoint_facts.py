@@ -16,6 +16,9 @@ from typing import Any
 MAX_HEADER_BYTES = 4 << 20
 PREFIX_BYTES = 8
 MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
+# In a checkpoint's metadata: what an exported file says of its model, without the columns, which
+# the job has. With it, an earlier run's model is exported without its data.
+MEANING = "gossipd.meaning"
 _NAME = re.compile(r"checkpoint-(\d{8,})\.safetensors")
 
 
@@ -58,6 +61,15 @@ def facts_from(metadata: object) -> Facts:
 def read_facts(path: Path) -> Facts:
     """The metadata of the checkpoint `path`. Raises NoCheckpoint or OSError."""
     return facts_from(read_metadata(path))
+
+
+def read_meaning(path: Path) -> dict[str, Any]:
+    """What the inputs and outputs of the checkpoint's model mean, {} in files of protocol version
+    12 and earlier. Raises NoCheckpoint or OSError."""
+    try:
+        return {**json.loads(read_metadata(path).get(MEANING, "{}"))}
+    except (ValueError, TypeError, AttributeError, RecursionError):
+        raise NoCheckpoint("its metadata are no checkpoint's") from None
 
 
 def read_metadata(path: Path) -> Any:

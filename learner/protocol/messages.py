@@ -66,7 +66,8 @@ class Configured:
     owner, and so are the `notes` on the data. `facts`: a digest of what the inputs are, if the job
     does not say it. `start`: a digest of the initial model if the copies of messages begin with it
     (gossip.wire sparse). `fragment_values`: the length of a part of the model that joining peers
-    fetch (`Snapshot.fragment`). Payload: the model's tensors and these facts (`tensors`).
+    fetch (`Snapshot.fragment`). `depends_on_preparation`: another version of the preparation
+    would give other inputs. Payload: the model's tensors and these facts (`tensors`).
     """
 
     layout: str
@@ -88,6 +89,7 @@ class Configured:
     merge_bytes: int = 0
     start: str = ""
     fragment_values: int = 0
+    depends_on_preparation: bool = False
 
 
 @dataclass(frozen=True, slots=True)

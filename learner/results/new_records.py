@@ -112,7 +112,10 @@ def _arrays(model: Model, path: Path) -> Iterator[Portion]:
         raise LearnerError("data", f"{path} has no array x")
     x, target = found["x"], model.facts["target"]
     if not hasattr(x, "read"):
-        x = arrays.inputs(x, str(path), have_pixels=model.facts.get("have_pixels", False))
+        have_pixels = model.facts.get("have_pixels", False)
+        x = arrays.inputs(x, str(path), have_pixels=have_pixels, preparation=model.preparation)
+    else:
+        x = x.prepared_by(model.preparation)
     if [*x.shape[1:]] != [*model.facts["shape"]]:
         raise LearnerError("data", f"{path}: x is {[*x.shape]}; give {_wanted(model)}")
     y = arrays.targets(found["y"], target, str(path)) if "y" in found else None

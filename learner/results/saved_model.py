@@ -23,6 +23,7 @@ from typing import Any
 import torch
 from torch import nn
 
+from gossipd.inputs.preparation import AS_STORED
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -44,7 +45,8 @@ from learner.training.objective import Objective
 class Question:
     """`folder` has the run's checkpoints, `job` is its job as JSON. `export`: the file to write, ''
     to evaluate the model. `nice`: the setting learner.nice. The others are this peer's data, as in
-    `messages.Configure`."""
+    `messages.Configure`. `unknown_preparation`: what to ask the owner if the version of the
+    preparation matters, '' if the job has it."""
 
     folder: str
     job: str
@@ -53,6 +55,7 @@ class Question:
     source: str = ""
     data_dir: str = ""
     own: dict[str, Any] = field(default_factory=dict)
+    unknown_preparation: str = ""
 
 
 def main() -> int:
@@ -83,11 +86,13 @@ def answer(question: Question) -> dict[str, Any]:
             "script", "only its training script can evaluate this model: export it with gossipctl"
             " model export FILE RUN, and load the file there",
         )  # fmt: skip
+    if question.unknown_preparation:
+        _check_preparation(job, question)
     if question.export:
         if job.trains_script:
             meaning, module = found.meaning, _script_model(folder, found)
         else:
-            meaning = found.meaning or meaning_of(job, _data(job, question)) | origin(
+            meaning = _meaning(job, found) or meaning_of(job, _data(job, question)) | origin(
                 job, run=folder.name, round=found.facts.round, trained=found.facts.trained,
                 figures={},
             )  # fmt: skip
@@ -106,6 +111,25 @@ def answer(question: Question) -> dict[str, Any]:
         "round": found.facts.round, "accuracy": seen.accuracy, "test_loss": seen.loss,
         "samples": seen.samples, "seconds": time.perf_counter() - began, "figures": seen.figures,
     }  # fmt: skip
+
+
+def _check_preparation(job: Job, question: Question) -> None:
+    """Raises LearnerError with the question to the owner if its answer matters. A model whose data
+    are gone is taken as its checkpoint describes it."""
+    try:
+        depends = _data(job, question).depends_on_preparation
+    except LearnerError:
+        return
+    if depends:
+        raise LearnerError("job", question.unknown_preparation)
+
+
+def _meaning(job: Job, found: Checkpoint) -> dict[str, Any]:
+    """What a checkpoint says of its model. One release saved the models of the release before it
+    as if they had its own preparation."""
+    if found.meaning and job.data.preparation == AS_STORED:
+        return found.meaning | {"preparation": AS_STORED, "have_pixels": False}
+    return found.meaning
 
 
 def _data(job: Job, question: Question) -> Dataset:

@@ -2,8 +2,9 @@
 
 Rules kept here:
 - inputs become float32 [n, features] or [n, channels, height, width]; images without a channel axis
-  get one, and those with the channels last are turned;
-- pixels are scaled to [0, 1]: uint8 values, and images of whole numbers up to 255 of any type;
+  get one; uint8 values are pixels and are scaled to [0, 1];
+- from version 2 of the preparation on, images of whole numbers up to 255 are pixels in any type,
+  and images with the channels last are turned;
 - targets become what the job's `data.target` needs (`learner.training.objective`);
 - unusable values (NaN, labels that are not class numbers, wrong shapes) are refused with the
   reason.
@@ -17,6 +18,7 @@ import numpy
 import torch
 from torch import Tensor
 
+from gossipd.inputs.preparation import AS_SEEN, UNNAMED
 from learner.errors import LearnerError
 
 # Labels with more classes are probably regression targets or identifiers.
@@ -37,7 +39,17 @@ def have_pixels(values: Any, source: str) -> bool:
     return is_whole and MOST_PIECES < float(x.max()) <= 255 and float(x.min()) >= 0
 
 
-def inputs(values: Any, source: str, *, have_pixels: bool = False) -> Tensor:
+def has_channels_last(values: Any) -> bool:
+    """Whether images are stored as [n, height, width, channels]."""
+    if hasattr(values, "read"):
+        return bool(getattr(values, "has_channels_last", False))
+    shape = values.shape if hasattr(values, "shape") else numpy.shape(values)
+    return len(shape) == 4 and shape[1] not in CHANNELS and shape[3] in CHANNELS
+
+
+def inputs(
+    values: Any, source: str, *, have_pixels: bool = False, preparation: int = UNNAMED
+) -> Tensor:
     """x as float32 [n, …], n ≥ 1. `have_pixels`: 255 is white. Raises LearnerError (data)."""
     x = _tensor(values, source, "x")
     if x.ndim not in (2, 3, 4) or not x.numel():
@@ -47,8 +59,9 @@ def inputs(values: Any, source: str, *, have_pixels: bool = False) -> Tensor:
         )  # fmt: skip
     if x.is_complex():
         raise LearnerError("data", f"{source}: x must be real numbers, not {x.dtype}")
-    x = x.float() / 255 if x.dtype == torch.uint8 or have_pixels else x.float()
-    if x.ndim == 4 and x.shape[1] not in CHANNELS and x.shape[3] in CHANNELS:
+    is_scaled = x.dtype == torch.uint8 or (have_pixels and preparation >= AS_SEEN)
+    x = x.float() / 255 if is_scaled else x.float()
+    if preparation >= AS_SEEN and has_channels_last(x):
         x = x.permute(0, 3, 1, 2).contiguous()
     finite = torch.isfinite(x).flatten(1).all(1)
     if not finite.all():

@@ -2,7 +2,8 @@
 
 Rules kept here:
 - the class names may come from the job's author, and must not lead out of the folder;
-- what operating systems and scanners leave beside the images is skipped;
+- which files count is a part of the preparation, because it decides which images are held out.
+  From version 2 on, what operating systems and scanners leave beside the images is skipped;
 - `gossipd.inputs.pictures` prepares each image.
 """
 
@@ -17,7 +18,8 @@ import numpy
 import torch
 from torch import Tensor
 
-from gossipd.inputs.pictures import PictureDamaged, Pixels, pixels
+from gossipd.inputs.pictures import PictureDamaged, Pixels, depends_on_preparation, pixels
+from gossipd.inputs.preparation import AS_STORED, UNNAMED
 from learner.data.disk.readers import Inputs, fits_in_memory
 from learner.errors import LearnerError
 
@@ -28,7 +30,10 @@ IMAGE_SUFFIXES = (
 # Folders beside the classes that hold no images; like those that begin with a dot.
 NO_CLASSES = ("__macosx", "@eadir", "$recycle.bin", "system volume information", "lost+found")
 TRAINING, HELD_OUT = ("train", "training"), ("test", "val", "valid", "validation")
+LATER_SUFFIXES = (".jpe", ".jfif", ".pnm")  # not in version 1
 MAX_NAMED = 20  # damaged files in a message
+# So many images from all over a folder tell whether it depends on the version of the preparation.
+SAMPLED = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +45,7 @@ class Folder:
     y: Tensor
     x_test: Inputs | None = None
     y_test: Tensor | None = None
+    depends_on_preparation: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +55,7 @@ class Look:
     size: int
     white: float = 0.0
     colours: str = "rgb"
+    preparation: int = UNNAMED
 
 
 class ImageFiles:
@@ -92,22 +99,31 @@ def read(path: Path, names: tuple[str, ...], look: Look) -> Folder:
     if not path.is_dir():
         raise LearnerError("data", f"{path}: there is no such folder; check the path")
     _refuse_paths(names)
-    train, test = _part(path, TRAINING), _part(path, HELD_OUT)
-    if train is None or test is None:
-        classes = names or _class_names(path)
-        return Folder(classes, *_images(path, classes, look))
-    classes = names or _class_names(train)
-    parts = (_images(part, classes, look) for part in (train, test))
-    return Folder(classes, *next(parts), *next(parts))
+    version = look.preparation
+    train, test = _parts(path, version)
+    classes = names or _class_names(train, version)
+    files, y = _files(train, classes, version)
+    depends = any(map(depends_on_preparation, files[:: len(files) // SAMPLED + 1]))
+    if test is None:
+        return Folder(classes, _images(files, look), y, depends_on_preparation=depends)
+    held_out, y_test = _files(test, classes, version)
+    return Folder(classes, _images(files, look), y, _images(held_out, look), y_test, depends)
 
 
-def found_images(path: Path) -> Iterator[tuple[bool, str, list[Path]]]:
+def found_images(path: Path, preparation: int = UNNAMED) -> Iterator[tuple[bool, str, list[Path]]]:
     """For each class folder: whether its images are held out, its name, and its images."""
+    for held_out, part in zip((False, True), _parts(path, preparation), strict=True):
+        for name, folder in _class_folders(part, preparation).items() if part else ():
+            yield held_out, name, _images_in(folder, preparation)
+
+
+def _parts(path: Path, preparation: int) -> tuple[Path, Path | None]:
+    """The folder with the classes for training, and that with the held-out ones if there is one."""
+    if preparation == AS_STORED:
+        is_split = (path / "train").is_dir() and (path / "test").is_dir()
+        return (path / "train", path / "test") if is_split else (path, None)
     train, test = _part(path, TRAINING), _part(path, HELD_OUT)
-    parts = [(False, path)] if train is None or test is None else [(False, train), (True, test)]
-    for held_out, part in parts:
-        for name, folder in _class_folders(part).items():
-            yield held_out, name, sorted(filter(is_image, folder.rglob("*")))
+    return (path, None) if train is None or test is None else (train, test)
 
 
 def _part(path: Path, names: Sequence[str]) -> Path | None:
@@ -116,17 +132,23 @@ def _part(path: Path, names: Sequence[str]) -> Path | None:
     return next((found[name] for name in names if name in found), None)
 
 
-def _class_folders(path: Path) -> dict[str, Path]:
-    """By class name. macOS writes "é" as two characters, other systems as one."""
+def _class_folders(path: Path, preparation: int) -> dict[str, Path]:
+    """By class name."""
+    skipped = () if preparation == AS_STORED else NO_CLASSES
     return {
-        unicodedata.normalize("NFC", entry.name): entry
+        _class_name(entry.name, preparation): entry
         for entry in sorted(path.iterdir())
-        if entry.is_dir() and entry.name[0] != "." and entry.name.lower() not in NO_CLASSES
+        if entry.is_dir() and entry.name[0] != "." and entry.name.lower() not in skipped
     }
 
 
-def _class_names(path: Path) -> tuple[str, ...]:
-    names = sorted(_class_folders(path))
+def _class_name(written: str, preparation: int) -> str:
+    """macOS writes "é" as two characters, other systems as one."""
+    return written if preparation == AS_STORED else unicodedata.normalize("NFC", written)
+
+
+def _class_names(path: Path, preparation: int) -> tuple[str, ...]:
+    names = sorted(_class_folders(path, preparation))
     if len(names) < 2:
         raise LearnerError(
             "data", f"{path}: a folder per class is needed (at least two), found {len(names)};"
@@ -147,11 +169,10 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
         )  # fmt: skip
 
 
-def _images(path: Path, names: tuple[str, ...], look: Look) -> tuple[Inputs, Tensor]:
-    """x uint8 [n, channels, size, size], or a reader if that is too large for the memory, and y
-    int64 [n]; a label is the index of the class in `names`."""
-    folders = _class_folders(path)
-    known = {unicodedata.normalize("NFC", name): label for label, name in enumerate(names)}
+def _files(path: Path, names: tuple[str, ...], preparation: int) -> tuple[list[Path], Tensor]:
+    """The images, and y int64 [n]; a label is the index of the class in `names`."""
+    folders = _class_folders(path, preparation)
+    known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
         raise LearnerError(
             "data", f"{path}: {', '.join(sorted(extra))} is not one of the classes"
@@ -161,7 +182,7 @@ def _images(path: Path, names: tuple[str, ...], look: Look) -> tuple[Inputs, Ten
     for name, label in known.items():
         if (folder := folders.get(name)) is None:
             continue  # a test set or a peer may lack a class
-        found = sorted(filter(is_image, folder.rglob("*")))
+        found = _images_in(folder, preparation)
         if not found:
             raise LearnerError(
                 "data", f"{folder}: there are no images of this class; add some, or remove"
@@ -171,10 +192,22 @@ def _images(path: Path, names: tuple[str, ...], look: Look) -> tuple[Inputs, Ten
         labels += [label] * len(found)
     if not files:
         raise LearnerError("data", f"{path}: there is no folder of any class; check the path")
-    images, y = ImageFiles(files, look), torch.tensor(labels)
+    return files, torch.tensor(labels)
+
+
+def _images(files: Sequence[Path], look: Look) -> Inputs:
+    """x uint8 [n, channels, size, size], or a reader if that is too large for the memory."""
+    images = ImageFiles(files, look)
     if fits_in_memory(images.shape):
-        return torch.from_numpy(images.pixels(range(len(files)))), y
-    return images, y
+        return torch.from_numpy(images.pixels(range(len(files))))
+    return images
+
+
+def _images_in(folder: Path, preparation: int) -> list[Path]:
+    if preparation == AS_STORED:
+        known = {*IMAGE_SUFFIXES} - {*LATER_SUFFIXES}
+        return sorted(file for file in folder.rglob("*") if file.suffix.lower() in known)
+    return sorted(filter(is_image, folder.rglob("*")))
 
 
 def is_image(file: Path) -> bool:

@@ -23,6 +23,7 @@ import torch
 from torch import Tensor
 from torch.utils.data import DataLoader
 
+from gossipd.inputs.preparation import UNNAMED
 from learner.data.disk.readers import FromDataset
 from learner.errors import LearnerError
 from learner.job import references
@@ -44,10 +45,11 @@ class InProcesses:
         seed: int,
         workers: int,
         shape: tuple[int, ...],
+        preparation: int = UNNAMED,
     ) -> None:
         """Data set `number` of those that the factory returns (0 if it is one)."""
         self.shape, self._reference = shape, reference
-        self._arguments = reference, options, number, seed
+        self._arguments = reference, options, number, seed, preparation
         # The pipes of idle processes. None stands for one that starts when it is needed.
         self._idle = queue.LifoQueue[Connection | None](workers)
         for _ in range(workers):
@@ -117,7 +119,12 @@ def _adapt_data_loaders() -> None:
 
 
 def _serve(
-    pipe: Connection, reference: str, options: dict[str, Any], number: int, seed: int
+    pipe: Connection,
+    reference: str,
+    options: dict[str, Any],
+    number: int,
+    seed: int,
+    preparation: int,
 ) -> None:
     """Answer each request with the samples, or with the exception to raise."""
     threading.Thread(target=_end_with_parent, daemon=True).start()
@@ -130,7 +137,7 @@ def _serve(
                 if reader is None:
                     made = call_factory(reference, options)
                     dataset = made[number] if isinstance(made, (tuple, list)) else made
-                    reader = FromDataset(dataset, reference, seed)
+                    reader = FromDataset(dataset, reference, seed, preparation)
                 answer: object = reader.read(torch.from_numpy(chosen), epoch).numpy()
             except Exception as error:
                 answer = error

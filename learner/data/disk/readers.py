@@ -20,6 +20,7 @@ import numpy
 import torch
 from torch import Tensor
 
+from gossipd.inputs.preparation import UNNAMED
 from learner import seeds
 from learner.data.disk import arrays
 from learner.errors import LearnerError
@@ -71,16 +72,28 @@ class Mapped:
 
     thread_safe = True
 
-    def __init__(self, array: numpy.ndarray[Any, Any], source: str) -> None:
-        self._array, self._source = array, source
+    def __init__(
+        self, array: numpy.ndarray[Any, Any], source: str, preparation: int = UNNAMED
+    ) -> None:
+        self._array, self._source, self._preparation = array, source, preparation
         # Decided once, by images from everywhere in the file.
         some = array[:: max(1, len(array) // SAMPLED)]
         self.have_pixels = arrays.have_pixels(some[:SAMPLED], source)
-        self.shape: tuple[int, ...] = (len(array), *arrays.inputs(array[:1], source).shape[1:])
+        self.has_channels_last = arrays.has_channels_last(array)
+        first = arrays.inputs(array[:1], source, preparation=preparation)
+        self.shape: tuple[int, ...] = (len(array), *first.shape[1:])
+
+    def prepared_by(self, preparation: int) -> Mapped:
+        """The same array with this version of the preparation."""
+        return Mapped(self._array, self._source, preparation)
 
     def read(self, chosen: Tensor, epoch: int) -> Tensor:
-        chosen_array = self._array[chosen.numpy()]
-        return arrays.inputs(chosen_array, self._source, have_pixels=self.have_pixels)
+        return arrays.inputs(
+            self._array[chosen.numpy()],
+            self._source,
+            have_pixels=self.have_pixels,
+            preparation=self._preparation,
+        )
 
 
 class FromDataset:
@@ -92,15 +105,17 @@ class FromDataset:
 
     thread_safe = False
 
-    def __init__(self, dataset: Any, source: str, seed: int) -> None:
+    def __init__(self, dataset: Any, source: str, seed: int, preparation: int = UNNAMED) -> None:
         self._dataset, self._source, self._seed = dataset, source, seed
-        first = self.read(torch.zeros(1, dtype=torch.long), 0)
+        self._preparation = preparation
+        stored = self._x(0, 0)[None]
+        self.has_channels_last = arrays.has_channels_last(stored)
+        first = arrays.inputs(stored, source, preparation=preparation)
         self.shape: tuple[int, ...] = (len(dataset), *first.shape[1:])
 
     def read(self, chosen: Tensor, epoch: int) -> Tensor:
-        return arrays.inputs(
-            torch.stack([self._x(i, epoch) for i in chosen.tolist()]), self._source
-        )
+        stored = torch.stack([self._x(i, epoch) for i in chosen.tolist()])
+        return arrays.inputs(stored, self._source, preparation=self._preparation)
 
     def targets(self) -> Any:
         """The y of all samples: the data set's attribute `targets`, else every sample is read."""

@@ -4,17 +4,20 @@ none."""
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy
 
 from gossipd.inputs.columns import plain
+from gossipd.inputs.preparation import AS_STORED
+from learner.data.tables import plain_numbers
 from learner.data.tables.matching import Fit, Problem, fit, samples
 from learner.data.tables.notation import Unclear, named
 from learner.data.tables.reading import Table, missing, read
 from learner.errors import LearnerError
 from learner.job.reasons import UNREADABLE, joined, reason
+from learner.job.settings import Data
 from learner.job.tables import columns as meaning
 from learner.job.tables.columns import Own
 from learner.schema import suggestion
@@ -85,12 +88,36 @@ def opened(source: str, own: Own) -> Table:
         raise LearnerError("data", _with_place(f"{source}: {error}", own), UNREADABLE) from error
 
 
-def of_numbers(source: str, options: Mapping[str, Any], target: str, own: Own) -> TableSamples:
+def of_numbers(source: str, data: Data, own: Own) -> TableSamples:
     """The samples of a table of plain numbers. The columns in the option `target` are y, the others
-    x, in the file's order. Raises LearnerError (data)."""
-    table = opened(source, own)
-    wanted = options.get("target", "")
+    x, in the file's order. Raises LearnerError (data).
+
+    Two readers may take a file. The one that came with the job's version of the preparation goes
+    first, so that a run keeps its rows; the other one reads what that refuses."""
+    wanted = data.options.get("target", "")
     names = [wanted] if isinstance(wanted, str) else list(wanted)
+    is_first = data.preparation == AS_STORED
+    found = _as_written(source, names) if is_first else None
+    try:
+        found = found or _interpreted(source, names, data.target, own)
+    except LearnerError:
+        if is_first or (found := _as_written(source, names)) is None:
+            raise
+    if data.target != "class" or data.classes or found.classes or is_first:
+        return found
+    return replace(found, notes=_on_class_numbers(source, names[0], found.y))
+
+
+def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
+    if (found := plain_numbers.read(source, names)) is None:
+        return None
+    y = found.y[:, 0] if len(names) == 1 else found.y
+    inputs = [name.removeprefix("#").strip() for name in found.inputs]
+    return TableSamples(found.x, y, (), _compared(inputs))
+
+
+def _interpreted(source: str, names: Sequence[str], target: str, own: Own) -> TableSamples:
+    table = opened(source, own)
     if not names or not set(names) < table.columns.keys():
         wrong = next((name for name in names if name and name not in table.columns), "")
         hint = f"{wrong!r} is no column ({suggestion(wrong, table.columns)})" if wrong else (
@@ -111,8 +138,6 @@ def of_numbers(source: str, options: Mapping[str, Any], target: str, own: Own) -
         labels = y.converted({text: float(place) for place, text in enumerate(classes)}.get)
         return TableSamples(x, labels.astype(numpy.int64), classes, _compared(inputs))
     values = numpy.stack([_numbers(source, table, name) for name in names], 1)
-    if target == "class":
-        _check_classes(source, names[0], values)
     return TableSamples(x, values[:, 0] if len(names) == 1 else values, (), _compared(inputs))
 
 
@@ -141,11 +166,16 @@ def _gap(source: str, table: Table, name: str) -> LearnerError:
     )  # fmt: skip
 
 
-def _check_classes(source: str, name: str, values: Any) -> None:
-    """Prices are no classes. Raises LearnerError (data)."""
+def _on_class_numbers(source: str, name: str, values: Any) -> tuple[str, ...]:
+    """A note if most class numbers up to the largest do not occur. Raises LearnerError (data) if
+    hardly any occurs twice: prices are no classes."""
     different = numpy.unique(values)
-    if len(different) and different[-1] >= max(MOST_CLASSES, 2 * len(different)):
-        raise LearnerError(
-            "data", f"{source}: {name} has whole numbers up to {different[-1]:g}, and only"
-            f' {len(different)} of them occur; to predict an amount set data.target = "value"',
-        )  # fmt: skip
+    if not len(different) or different[-1] < max(MOST_CLASSES, 2 * len(different)):
+        return ()
+    found = (
+        f"{name} has whole numbers up to {different[-1]:g}, and only {len(different)} of them"
+        ' occur; to predict an amount set data.target = "value"'
+    )
+    if 2 * len(different) > len(values):
+        raise LearnerError("data", f"{source}: {found}")
+    return (found,)

@@ -151,7 +151,7 @@ def test_neighbours_are_early_if_more_than_half_of_them_have_announced(view):
 )
 def test_donors_have_a_model_and_enough_rounds_of_the_same_run(view, theirs, gives):
     view.on_state(A, theirs)
-    assert (view.donors(RUN, LAYOUT, 4) == (A,)) is gives
+    assert (view.donors(MINE, 4) == (A,)) is gives
 
 
 def trained(number, all_in_all, name="waiting"):
@@ -161,8 +161,8 @@ def trained(number, all_in_all, name="waiting"):
 def test_a_peer_that_continues_an_earlier_run_has_a_model_at_round_0(view):
     view.on_state(A, trained(0, 0))
     view.on_state(B, trained(0, 7))
-    assert view.donors(RUN, LAYOUT, 0) == (B,)
-    assert view.donors(RUN, LAYOUT, 1) == ()
+    assert view.donors(MINE, 0) == (B,)
+    assert view.donors(MINE, 1) == ()
     assert (view.earlier(A), view.earlier(B), view.earlier(C)) == (0, 7, 0)
 
 
@@ -190,7 +190,7 @@ def test_an_announcement_counts_as_progress(view):
     assert view.progress(RUN) == 0
     view.on_announce(A, announce(9, NOTHING))
     assert view.progress(RUN) == 8
-    assert view.donors(RUN, LAYOUT, 8) == (A,)
+    assert view.donors(MINE, 8) == (A,)
     assert view.progress("2-other") == -1
     assert View().progress(RUN) == -1
 
@@ -360,7 +360,7 @@ def test_reports_of_a_blocked_peer_are_recorded_but_hidden():
             view.state(A) is not None,
             A in view.states(),
             view.partners(MINE, [A, B], lead=1),
-            view.donors(RUN, LAYOUT, 1),
+            view.donors(MINE, 1),
             view.announced(A, 5) is not None,
             view.offers(A, 5),
             view.is_ready(A),

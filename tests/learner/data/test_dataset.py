@@ -333,8 +333,11 @@ def test_texts_to_predict_are_classes_and_prices_are_not(tmp_path):
     path.write_text("age,outcome\n" + "".join(f"{i},{'AB'[i % 2]}\n" for i in rows))
     assert load(f"csv:{path}", options={"target": "outcome"}).class_names == ("A", "B")
     path.write_text("age,price\n" + "".join(f"{i},{900 + i % 3}\n" for i in rows))
+    (note,) = load(f"csv:{path}", options={"target": "price"}).notes  # they may be class numbers
+    assert "price has whole numbers up to 902" in note
+    path.write_text("age,price\n" + "".join(f"{i},{900 + i}\n" for i in rows))
     message = failure(f"csv:{path}", options={"target": "price"})
-    assert "price has whole numbers up to 902" in message
+    assert "price has whole numbers up to 911" in message
     assert 'set data.target = "value"' in message
 
 

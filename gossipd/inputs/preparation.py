@@ -1,0 +1,19 @@
+"""The versions of the preparation of data: how files become the inputs of a model.
+
+A model is of no use with other inputs than those it was trained on. So a version never changes once
+it is released; a new way of reading gets a new number, and `tests/releases` compares each version
+with the release that brought it.
+"""
+
+from __future__ import annotations
+
+AS_STORED, AS_SEEN = 1, 2
+VERSIONS = {
+    AS_STORED: "only uint8 is divided by 255, and axes and pictures are taken as they are stored",
+    AS_SEEN: "images of whole numbers are divided by 255, channels are moved to the front, and"
+    " pictures are turned upright and scaled by their bit depth",
+}
+NEWEST = max(VERSIONS)
+# Of jobs and exported models that name none. Peers of protocol version 17 cannot name one and
+# prepare like this, so this never changes.
+UNNAMED = AS_SEEN

@@ -1,0 +1,46 @@
+"""A table of plain numbers: a line of names, then numbers with commas between them.
+
+This is the only table that version 1 of the preparation knows. Nothing is interpreted: `#` begins a
+comment, and names may be equal, empty or numbers.
+"""
+
+from __future__ import annotations
+
+import csv
+import warnings
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy
+
+from learner.data.tables.text_form import MOST_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class PlainNumbers:
+    """x float64 [n, inputs] with the names `inputs`, and y float64 [n, targets]."""
+
+    inputs: tuple[str, ...]
+    x: Any
+    y: Any
+
+
+def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
+    """None if the file is no such table, or lacks one of the `targets`."""
+    try:
+        with Path(source).expanduser().open(encoding="utf-8-sig", newline="") as file:
+            lines = iter(lambda: file.readline(MOST_BYTES), "")
+            header = [name.strip() for name in next(csv.reader(lines), [])]
+            if not targets or not set(targets) < set(header):
+                return None
+            with warnings.catch_warnings(action="ignore"):  # of a file without rows
+                table = numpy.loadtxt(lines, delimiter=",", ndmin=2, quotechar='"')
+    except (OSError, ValueError, csv.Error):
+        return None
+    if not len(table) or table.shape[1] != len(header) or not numpy.isfinite(table).all():
+        return None
+    chosen = [header.index(name) for name in targets]
+    inputs = tuple(name for place, name in enumerate(header) if place not in chosen)
+    return PlainNumbers(inputs, numpy.delete(table, chosen, axis=1), table[:, chosen])
