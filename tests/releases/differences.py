@@ -17,4 +17,12 @@ class Corrected:
     reason: str
 
 
-CORRECTED: tuple[Corrected, ...] = ()
+CORRECTED: tuple[Corrected, ...] = (
+    Corrected(
+        "new tables",
+        "tables: amounts as classes",
+        ("10f101a",),
+        "Amounts of which hardly any occurs twice became a thousand classes without samples. A new"
+        " run refuses them and names data.target; a run of 10f101a goes on.",
+    ),
+)

@@ -1,39 +1,26 @@
 """Peers of the version before, taken from the git history, train with peers of this version."""
 
-import io
-import subprocess
-import tarfile
 from contextlib import ExitStack
 from itertools import groupby, pairwise
-from pathlib import Path
 
+import numpy
 import pytest
+from sklearn.datasets import load_digits
 
 from cli.local.daemons import distance_of_exports, end_process, is_finished, local_peer
+from tests.releases.programs import source_of
 from tests.system.conftest import JOB
 from tests.system.waiting import wait_until
 
-# The commit of the version before.
-BEFORE = "10f101a"
-ROOT = Path(__file__).parents[2]
-PACKAGES = ("cli", "daemon", "gossipd", "learner", "overlay", "pyproject.toml")
 NEW, START_S, ALONE_S = "", 40, 1.0
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 
 
-@pytest.fixture(scope="session")
-def before(tmp_path_factory):
-    """A folder with the program of the version before."""
-    archive = subprocess.run(
-        ["git", "-C", ROOT, "archive", BEFORE, *PACKAGES], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip(f"no git history with {BEFORE}: {archive.stderr.decode()[:200].strip()}")
-    folder = tmp_path_factory.mktemp("before")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
-        tar.extractall(folder, filter="data")
-    return folder
+@pytest.fixture
+def before():
+    """A folder with the oldest program that trains with this one."""
+    return source_of("10f101a")
 
 
 class Upgrades:
@@ -137,3 +124,48 @@ def test_an_old_and_a_new_peer_train_without_waiting(upgrades, before, algorithm
         assert sum(row["mixed"] for row in rows) > len(rows) / 5, name
         assert peer.call("train.status")["accuracy_after"] > 0.85
     assert upgrades.distance() < 0.2
+
+
+ON_ARRAYS = """
+algorithm = "dpsgd"
+[model]
+name = "linear"
+[optimizer]
+lr = {rate}
+[training]
+rounds = 100000
+local_steps = 10
+min_peers = 3
+"""
+
+
+def arrays_of(name, folder):
+    """The flag for one of three owners' digits, as whole numbers up to 16."""
+    digits, part = load_digits(), slice("abc".index(name), 1400, 3)
+    x, y = digits.images, digits.target
+    numpy.savez(folder / f"{name}.npz", x=x[part], y=y[part], x_test=x[1400:], y_test=y[1400:])
+    return "--data", f"npz:{folder / name}.npz"
+
+
+@pytest.mark.parametrize(("commit", "rate", "version"), [("10f101a", 0.002, 1), ("0396abb", 3, 2)])
+def test_a_model_of_arrays_stays_as_good_during_an_upgrade(upgrades, commit, rate, version):
+    job = upgrades.folder / "job.toml"
+    job.write_text(ON_ARRAYS.format(rate=rate))
+    data = {name: arrays_of(name, upgrades.folder) for name in "abc"}
+    ticket = upgrades.start("a", source_of(commit), "--job", str(job), *data["a"]).ticket
+    for name in "bc":
+        upgrades.start(name, source_of(commit), "--join", ticket, "--approve", *data[name])
+    upgrades.trains_with_others("a", rounds=60)
+    good, first = (upgrades["a"].call("model.evaluate")[key] for key in ("accuracy", "round"))
+    assert good > 0.85
+    for name in "cba":
+        upgrades.start(name, NEW, *data[name])
+        upgrades.trains_with_others(name)
+        assert upgrades[name].call("train.status")["preparation"] == version
+    for name, peer in upgrades.peers.items():
+        # With another scale the accuracy can stay, but not the loss.
+        rows = [row for row in upgrades.history(name) if row["test_loss"] is not None]
+        losses = [row["test_loss"] for row in rows if row["round"] >= first - 10]
+        assert max(losses) < 1.5 * losses[0], name
+        assert peer.call("model.evaluate")["accuracy"] > good - 0.02, name
+    assert upgrades.distance() < 0.05
