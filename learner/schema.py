@@ -14,6 +14,7 @@ import dataclasses
 import difflib
 import functools
 import json
+import math
 import re
 import textwrap
 import types
@@ -23,6 +24,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar, get_args, get_origin
 
 T = TypeVar("T")
+MAX_PROBLEMS = 100  # that are reported; a wrong file may have a million
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +42,13 @@ class Problem:
 
 
 class SchemaError(ValueError):
-    """A table that does not match its schema; `problems` lists every mistake found."""
+    """A table that does not match its schema; `problems` lists the mistakes found, and says
+    so if there are more than MAX_PROBLEMS."""
 
     def __init__(self, problems: list[Problem]) -> None:
+        if len(problems) > MAX_PROBLEMS:
+            more = Problem(problems[0].source, "", "has more mistakes; correct these first")
+            problems = [*problems[:MAX_PROBLEMS], more]
         super().__init__("\n".join(str(problem) for problem in problems))
         self.problems = problems
 
@@ -188,9 +194,11 @@ def _parse_table(
     hints = _hints(cls)
     values: dict[str, Any] = {}
     for key, raw in table.items():
+        if len(problems) > MAX_PROBLEMS:
+            break
         name = f"{prefix}{key}"
         if key not in fields:
-            problems.append(Problem(source, name, "unknown key", suggestion(key, fields)))
+            problems.append(Problem(source, name, "unknown key", suggestion(key[:100], fields)))
         elif dataclasses.is_dataclass(hints[key]):
             if isinstance(raw, dict):
                 inner = typing.cast("type[Any]", hints[key])
@@ -226,20 +234,22 @@ def _convert(hint: Any, raw: Any, source: str, name: str, problems: list[Problem
         return _convert(inner, raw, source, name, problems)
     if origin is tuple:
         if not isinstance(raw, (list, tuple)):
-            problems.append(Problem(source, name, f"must be a list, not {raw!r}"))
+            problems.append(Problem(source, name, f"must be a list, not {raw!r:.200}"))
             return ()
         inner = get_args(hint)[0]
         return tuple(
-            _convert(inner, item, source, f"{name}[{i}]", problems) for i, item in enumerate(raw)
+            _convert(inner, item, source, f"{name}[{i}]", problems)
+            for i, item in enumerate(raw)
+            if len(problems) <= MAX_PROBLEMS
         )
     if origin is dict:
         hint = dict
     if hint is float and isinstance(raw, int) and not isinstance(raw, bool):
-        return float(raw)
+        return float(raw) if raw.bit_length() < 1024 else math.inf if raw > 0 else -math.inf
     if type(raw) is not hint:
         words = {bool: "true or false", int: "a whole number", float: "a number", str: "a string"}
         wanted = words.get(hint, "a table")
-        problems.append(Problem(source, name, f"must be {wanted}, not {raw!r}"))
+        problems.append(Problem(source, name, f"must be {wanted}, not {raw!r:.200}"))
     return raw
 
 
@@ -250,9 +260,11 @@ def _check_bounds(
     minimum, maximum = field.metadata.get("minimum"), field.metadata.get("maximum")
     form, is_possible = field.metadata.get("also") or ("", lambda value: False)
     for item in value if isinstance(value, tuple) else (value,):
+        if len(problems) > MAX_PROBLEMS:
+            break
         if choices and item not in choices and not is_possible(str(item)):
-            hint = suggestion(str(item), choices) + (f" or write {form}" if form else "")
-            problems.append(Problem(source, name, f"{item!r} is not possible", hint))
+            hint = suggestion(str(item)[:100], choices) + (f" or write {form}" if form else "")
+            problems.append(Problem(source, name, f"{item!r:.200} is not possible", hint))
     if value is None or not isinstance(value, (int, float)):
         return
     if value != value or (minimum is not None and value < minimum):

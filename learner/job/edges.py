@@ -17,10 +17,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from gossipd.inputs.limits import amount
 from learner.schema import Problem, SchemaError
 
 FORM = '"A B", "A B WEIGHT" or "A -> B WEIGHT"'
 SUM_TOLERANCE = 1e-9
+MAX_NETWORK_BYTES = 1 << 20  # the edges that fit into a job take a fifth of it
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,13 +104,16 @@ NETWORK_FORM = '{"nodes": [{"id": "a", "neighbors": [{"id": "b", "weight": 0.3}]
 def edges_of(text: str, *, source: str) -> tuple[str, ...]:
     """The edges in a network file, in a job's form: undirected if both weights are equal, else one
     directed edge per weight. Raises SchemaError."""
+    if len(text) > MAX_NETWORK_BYTES:
+        limit = f"is larger than {amount(MAX_NETWORK_BYTES)}, which is the limit"
+        raise _problem(source, limit, "for so many peers take a built-in gossip.topology")
     try:
         network = json.loads(text)
         network = network.get("network", network)
         rows = {_id(node): _neighbours(node) for node in network["nodes"]}
     except (ValueError, RecursionError) as error:
         raise _problem(source, f"is not valid JSON: {error}") from None
-    except (KeyError, TypeError, AttributeError):
+    except (KeyError, TypeError, AttributeError, OverflowError):
         raise _problem(source, "is not a network", f"write {NETWORK_FORM}") from None
     if len(rows) < len(network["nodes"]):
         raise _problem(source, "a node is listed twice")

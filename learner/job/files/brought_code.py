@@ -47,7 +47,8 @@ def beside(folder: Path, source: str) -> Callable[[str], str]:
 
     def read(name: str) -> str:
         try:
-            return (folder / name).read_text(encoding="utf-8")
+            with (folder / name).open(encoding="utf-8") as file:
+                return file.read(MAX_CODE + 1)  # `check_code` refuses a longer one
         except (OSError, UnicodeDecodeError) as error:
             reason = getattr(error, "strerror", None) or "it is no UTF-8 text"
             hint = "put it beside the job file"
@@ -73,7 +74,8 @@ def check_code(name: str, code: str, attached: str, source: str) -> list[Problem
         hint = f"gossipctl job submit reads {file} in the folder of the job file"
         return [Problem(source, "model.code", f"the text of {file} is missing", hint)]
     if len(code) > MAX_CODE:
-        return [Problem(source, "model.code", f"has more than {MAX_CODE:,} characters")]
+        hint = "install it at each site as a package, and name it as package.module:factory"
+        return [Problem(source, "model.code", f"has more than {MAX_CODE:,} characters", hint)]
     for number, line in enumerate(code.split("\n"), 1):
         text = line.removesuffix("\r").replace("\t", " ")
         if not text.isprintable():

@@ -2,24 +2,49 @@
 
 They may have a byte-order mark or be in UTF-16. Mistakes that word processors and decimal commas
 make get an error that names the line and what to write.
+
+tomllib has no limits: it needs a kilobyte for each table, memory by the square of a key's parts,
+and the stack for nesting. So the text is measured before it is parsed.
 """
 
 from __future__ import annotations
 
 import codecs
+import itertools
 import re
 import tomllib
 from pathlib import Path
 from typing import Any
 
+from gossipd.inputs.limits import amount
 from learner.schema import Problem, SchemaError
 
 FENCE = re.compile(r"^```.*$", re.MULTILINE)  # copied from a page in Markdown
-SECTION = re.compile(r"\s*\[+([^\]]+)\]")
-ENTRY = re.compile(r"\s*([^=#]+?)\s*=\s*(.*)")
+SECTION = re.compile(r"\s*+\[++([^\]]+)\]")
+ENTRY = re.compile(r"\s*+([^=#]+)=\s*+(.*)")
 DECIMAL_COMMA = re.compile(r"([+-]?\d+),(\d+)\s*(#.*)?")
 LINE = re.compile(r"at line (\d+)")
 TYPOGRAPHIC = "“”„‟«»‘’"
+
+# The largest job, with 4 MiB of columns, has about 60,000 tables and 300,000 values.
+MAX_FILE_BYTES = 8 << 20
+MAX_TABLES, MAX_VALUES = 200_000, 1_000_000
+MAX_LEVELS = 32  # a job has five
+MAX_WORD = 500  # characters of a number, or of a key without quotes
+# A comment or a string. An open one ends with its line or with the text, so no text is read twice.
+QUOTED = re.compile(
+    r"#.*"
+    r'|"""(?:[^"\\]++|\\[\s\S]|"(?!""))*+"{0,5}'
+    r"|'''(?:[^']++|'(?!''))*+'{0,5}"
+    r'|"(?:[^"\\\n]++|\\.)*+"?'
+    r"|'[^'\n]*+'?"
+)
+KEY_DOT = re.compile(r"\.(?=[\w \t-]*+[.=\]])")
+DEEP_KEY = re.compile(rf"\.(?:[\w \t-]*+\.){{{MAX_LEVELS - 1}}}")
+LONG_WORD = re.compile(rf"(?<!\w)\w{{{MAX_WORD + 1}}}")
+BRACKET = re.compile(r"[][{}]")
+TOO_DEEP = f"is nested more than {MAX_LEVELS} levels deep, which is the limit"
+CHECK_FILE = "check that this is the right file"
 
 
 def read_toml(path: Path) -> dict[str, Any]:
@@ -29,7 +54,11 @@ def read_toml(path: Path) -> dict[str, Any]:
 
 def read_text(path: Path) -> str:
     """The text of a file. Raises SchemaError, OSError."""
-    raw, source = path.read_bytes(), str(path)
+    with path.open("rb") as file:
+        raw, source = file.read(MAX_FILE_BYTES + 1), str(path)
+    if len(raw) > MAX_FILE_BYTES:
+        message = f"is larger than {amount(MAX_FILE_BYTES)}, which is the limit"
+        raise SchemaError([Problem(source, "", message, CHECK_FILE)])
     is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         return raw.decode("utf-16" if is_wide else "utf-8-sig")
@@ -44,20 +73,48 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
     """The table in a text. Raises SchemaError."""
     text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\xa0", " ")
     text = FENCE.sub("", text)
+    if excess := _excess(text):
+        raise SchemaError([Problem(source, "", *excess)])
     try:
-        return tomllib.loads(text)
+        table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise SchemaError([_problem(text.splitlines(), str(error), source)]) from None
+        raise SchemaError([_problem(text, str(error), source)]) from None
+    level: list[Any] = [table]
+    for _ in range(MAX_LEVELS):  # headers, dotted keys and brackets add up
+        inner = (one.values() if isinstance(one, dict) else one for one in level)
+        level = [one for one in itertools.chain(*inner) if isinstance(one, (dict, list))]
+    if level:
+        raise SchemaError([Problem(source, "", TOO_DEEP, "use fewer brackets and dots in keys")])
+    return table
 
 
-def _problem(lines: list[str], error: str, source: str) -> Problem:
+def _excess(text: str) -> tuple[str, str] | None:
+    """Which limit a text is beyond, and what to do."""
+    bare, quoted = QUOTED.subn("_", text, count=2 * MAX_VALUES)
+    if quoted == 2 * MAX_VALUES or sum(map(bare.count, "=,")) > MAX_VALUES:
+        return f"has more than {MAX_VALUES:,} values, which is the limit", CHECK_FILE
+    dots = KEY_DOT.subn("", bare, count=MAX_TABLES + 1)[1]  # each opens a table
+    if dots + max(sum(map(bare.count, marks)) for marks in ("[{", "]}")) > MAX_TABLES:
+        return f"has more than {MAX_TABLES:,} tables and lists, which is the limit", CHECK_FILE
+    steps = (1 if bracket in "[{" else -1 for bracket in BRACKET.findall(bare))
+    if max(itertools.accumulate(steps), default=0) > MAX_LEVELS or DEEP_KEY.search(bare):
+        return TOO_DEEP, "use fewer brackets and dots in keys"
+    if LONG_WORD.search(bare):
+        message = f"has a number or key of more than {MAX_WORD} characters, which is the limit"
+        return message, "put texts in quotes"
+    return None
+
+
+def _problem(text: str, error: str, source: str) -> Problem:
     """What to write instead, if the line shows it."""
     found = LINE.search(error)
+    lines = text.split("\n", int(found[1])) if found else []
     number = min(int(found[1]), len(lines)) if found else 0
     line = lines[number - 1] if number else ""
     if entry := ENTRY.fullmatch(line):
-        sections = [header[1].strip() for text in lines[:number] if (header := SECTION.match(text))]
-        key, where = ".".join([*sections[-1:], entry[1]]), f"{source}:{number}"
+        sections = filter(None, map(SECTION.match, filter(None, reversed(lines[:number]))))
+        section = [header[1].strip() for header in itertools.islice(sections, 1)]
+        key, where = ".".join([*section, entry[1].strip()]), f"{source}:{number}"
         if comma := DECIMAL_COMMA.fullmatch(entry[2]):
             return Problem(where, key, f"write {comma[1]}.{comma[2]} with a point")
         if any(mark in entry[2] for mark in TYPOGRAPHIC):

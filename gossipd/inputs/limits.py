@@ -1,0 +1,85 @@
+"""The limits that several kinds of input share. docs/reference/limits.md lists all limits.
+
+Rules kept here:
+- a size is checked before memory is taken for it;
+- what grows with an owner's data is limited by this machine's memory, not by a fixed number;
+- a small file cannot ask for all of that memory: see `unpacked_limit`.
+
+A check returns the reason as words, or '', because each caller has its own type of error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+from pathlib import Path, PurePosixPath
+
+# Any file may unpack to so much; a larger one to EXPANSION times its size. Tables of measurements
+# are compressed 3 to 30 times, a file of one repeated line 300 to 1,000 times.
+UNPACKED_BYTES = 256 << 20
+EXPANSION = 200
+# Of a model file's header, which has the meaning of all columns with every default written out.
+MAX_MODEL_HEADER_BYTES = 32 << 20
+# Where version 2 and version 1 of Linux's control groups keep the limit of a container or service.
+CGROUPS = (("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"))
+
+
+def unpacked_limit(size_bytes: int) -> int:
+    """The bytes to which a file of this size may unpack."""
+    return max(UNPACKED_BYTES, EXPANSION * size_bytes)
+
+
+def beyond_expansion(unpacked_bytes: int, size_bytes: int) -> str:
+    """Says that a file of `size_bytes` unpacks to too much, or ''."""
+    if unpacked_bytes <= unpacked_limit(size_bytes):
+        return ""
+    return (
+        f"unpacks to more than {amount(UNPACKED_BYTES)} and {EXPANSION} times its size, which is"
+        " the limit"
+    )
+
+
+def beyond_memory(needed_bytes: int) -> str:
+    """Says that this machine has less memory, or ''."""
+    if needed_bytes <= memory_bytes():
+        return ""
+    return f"at least {amount(needed_bytes)} of memory, and there are {amount(memory_bytes())}"
+
+
+@functools.cache
+def memory_bytes() -> int:
+    """The memory of this machine, or the lower limit of this process's container or service."""
+    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    groups = {PurePosixPath("/")}
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/self/cgroup").read_text().splitlines():
+            _, controllers, name = line.split(":", 2)
+            if controllers in ("", "memory"):
+                groups |= {PurePosixPath(name), *PurePosixPath(name).parents}
+    for root, file in CGROUPS:
+        for group in groups:
+            with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
+                found.append(int(Path(f"{root}{group}", file).read_text()))
+    return min(found)
+
+
+def check_model_header(path: Path) -> None:
+    """Refuse a safetensors file whose header is too large to parse. Raises ValueError, OSError."""
+    with path.open("rb") as file:
+        claimed = int.from_bytes(file.read(8), "little")
+    # A header beyond the file's end is no safetensors file, which its library says.
+    if MAX_MODEL_HEADER_BYTES < claimed < path.stat().st_size:
+        raise ValueError(
+            f"{path} has a header of {amount(claimed)}, and the limit is"
+            f" {amount(MAX_MODEL_HEADER_BYTES)}; export the model again with gossipctl"
+        )
+
+
+def amount(size_bytes: int) -> str:
+    """'256 MiB', '1.5 GiB'."""
+    units = ("bytes", "KiB", "MiB", "GiB", "TiB", "PiB")
+    power = min(max(size_bytes.bit_length() - 1, 0) // 10, len(units) - 1)
+    if size_bytes >> 10 * len(units):  # a claimed size may be too large for a float
+        return "1,024 PiB"
+    return f"{size_bytes / 1024**power:,.1f}".removesuffix(".0") + f" {units[power]}"
