@@ -79,15 +79,15 @@ def _of_images(path: Path) -> str:
 
 def _form(files: Sequence[Path]) -> tuple[int, str]:
     """The size and colours for a model of such images, from the readable ones."""
-    from PIL import Image
+    from gossipd.inputs.pictures import PictureDamaged, opened
 
     sizes, is_grey = [], True
     for file in files:
         try:
-            with Image.open(file) as image:
+            with opened(file) as image:
                 sizes.append(min(image.size))
                 is_grey = is_grey and image.mode in GREY
-        except OSError:  # `gossipd data check` names them
+        except (OSError, PictureDamaged):  # `gossipd data check` names them
             continue
     usual = sorted(sizes)[len(sizes) // 2] if sizes else MOST_PIXELS
     return min(MOST_PIXELS, max(FEWEST_PIXELS, usual)), "grey" if sizes and is_grey else "rgb"
