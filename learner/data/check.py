@@ -9,6 +9,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.pictures import WHITE, PictureDamaged, pixels
+from learner.data.disk import array_headers
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.job.tables.columns import Own, read
@@ -29,6 +30,8 @@ def check(source: str, job: Job | None, own: Own) -> tuple[bool, list[str]]:
         return report.compare(table, name, read(job.data.columns), own)
     if kind == "folder" and job is None:
         return _folder(Path(path).expanduser())
+    if kind == "npz":
+        array_headers.checked(Path(path).expanduser())  # refuses before PyTorch is imported
     return True, _loaded(source, job or Job(), own)
 
 

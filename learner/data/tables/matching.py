@@ -19,9 +19,11 @@ from typing import Any
 import numpy
 
 from gossipd.inputs import columns as rules
+from gossipd.inputs.limits import beyond_memory
 from learner.data.tables.cells import Cells, Mask, Numbers, number_text
 from learner.data.tables.notation import MOSTLY, named
 from learner.data.tables.reading import NO_NAME, Table, missing
+from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.tables.columns import Column, Own
 from learner.schema import toml_value
@@ -265,9 +267,15 @@ def samples(found: Fit) -> Samples:
 
 def inputs(found: Fit, usable: Mask) -> Any:
     """The model's inputs for the `usable` rows, float32 [n, inputs]. It takes the values out of
-    `found`."""
+    `found`. Raises LearnerError (data)."""
     tables = {name: as_rule(column) for name, column in found.columns.items()}
     width = sum(1 for _ in rules.input_names(tables))
+    if lack := beyond_memory(4 * width * int(usable.sum())):
+        raise LearnerError(
+            "data",
+            f"{int(usable.sum()):,} rows of {width:,} inputs need {lack}; each value of a category"
+            ' is an input: set kind = "left out" for columns with many values, or use fewer rows',
+        )
     # A column is in one piece: writing every 20th number of a large table takes much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
     begin, are_all = 0, bool(usable.all())

@@ -4,12 +4,12 @@ Rules kept here:
 - the contents of a file tell what it is, not its name;
 - texts are rewritten as `notation` says; a column that can be read in two ways keeps its question,
   and the others can be used;
+- a table beyond the limits in `sizes` is refused before it is read;
 - empty rows, a row with sums below the table, and repeated lines of names are left out.
 """
 
 from __future__ import annotations
 
-import datetime
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import NONE, is_missing
-from learner.data.tables import text_files
+from learner.data.tables import sizes, text_files, workbooks
 from learner.data.tables.cells import Cells, Mask, Places, number_text, of_places, of_texts
 from learner.data.tables.notation import (
     Unclear,
@@ -70,7 +70,13 @@ class Table:
 
 def read(source: str, own: Own | None = None) -> Table:
     """The table in a file; PATH#SHEET is one sheet of a workbook. Raises Unclear, OSError."""
-    own = own or Own()
+    try:
+        return _read(source, own or Own())
+    except MemoryError:
+        raise Unclear(f"does not fit into the memory; {sizes.SMALLER}") from None
+
+
+def _read(source: str, own: Own) -> Table:
     path, sheet = Path(source).expanduser(), ""
     if not path.exists() and "#" in source:
         name, _, sheet = source.rpartition("#")
@@ -96,48 +102,28 @@ def read(source: str, own: Own | None = None) -> Table:
 
 
 def _workbook(path: Path, wanted: str, own: Own) -> Table:
-    from python_calamine import CalamineError, CalamineWorkbook
-
     try:
-        with path.open("rb") as file:
-            book = CalamineWorkbook.from_filelike(file)
-            names = [wanted] if wanted else book.sheet_names
-            sheets = {
-                name: book.get_sheet_by_name(name).to_python(skip_empty_area=False)
-                for name in names
-            }
-    except CalamineError as error:
-        raise Unclear(f"is no readable workbook ({error}); save it as .csv") from error
-    filled = {name: rows for name, rows in sheets.items() if len(rows) > 1}
-    if len(filled) != 1:
-        example = next(iter(filled), "SHEET")
-        raise Unclear(
-            f"{len(filled)} sheets have rows; name one of them, as in {path.name}#{example}"
-        )
-    (rows,) = filled.values()
-    found = table_rows([[_text(cell) for cell in row] for row in rows])
-    columns = [
-        _sheet_column([rows[number][place] for number in found.places])
-        for place in range(len(found.names))
-    ]
+        filled = workbooks.filled_rows(path, wanted)
+    except workbooks.WorkbookRefused as error:
+        raise Unclear(str(error)) from None
+    rows = dict(filled)
+    found = table_rows((number, [*map(_text, cells)]) for number, cells in filled)
+    below = [rows[line] for line in found.lines]
+    columns = [_sheet_column([row[place] for row in below]) for place in range(len(found.names))]
     texts = [text for column in columns for text in column.texts]
     return _finished(
         found.names, columns, list(found.notes), lambda: own.decimal or decimal_mark(texts, ""),
         own,
-        lambda places: [found.places[place] + 1 for place in places],
+        lambda places: [found.lines[place] for place in places],
     )  # fmt: skip
 
 
-def _text(cell: Any) -> str:
-    if isinstance(cell, float):
-        return number_text(cell)
-    if isinstance(cell, datetime.datetime):
-        return cell.date().isoformat()
-    return "" if cell is None else tidy(str(cell))
+def _text(cell: float | str) -> str:
+    return number_text(cell) if isinstance(cell, float) else tidy(str(cell))
 
 
 def _sheet_column(cells: Sequence[Any]) -> Cells:
-    if all(type(cell) in (float, int) or cell in ("", None) for cell in cells):
+    if all(type(cell) in (float, int) or cell == "" for cell in cells):
         numbers = [cell if type(cell) in (float, int) else numpy.nan for cell in cells]
         return Cells(numpy.array(numbers, numpy.float64))
     return of_texts([_text(cell) for cell in cells])
@@ -145,25 +131,52 @@ def _sheet_column(cells: Sequence[Any]) -> Cells:
 
 def _parquet(path: Path, own: Own) -> Table:
     import pyarrow
-    from pyarrow import parquet
 
     try:
-        table = parquet.read_table(path)
+        fields, table = _parquet_columns(path)
+    except Unclear:
+        raise
     except (pyarrow.ArrowException, ValueError) as error:
         raise Unclear(f"is no readable Parquet file ({error})") from error
     names, columns, notes = [], [], []
-    for name, column in zip(table.column_names, table.columns, strict=True):
-        if name.startswith("__index_level_"):
+    for name, kind in fields:
+        left_out = f"{name}: {kind} is no single value in each row: left out"
+        if pyarrow.types.is_nested(kind):
+            notes.append(left_out)
             continue
         try:
-            columns.append(_arrow_column(column))
+            columns.append(_arrow_column(table.pop()))
             names.append(tidy(name))
         except pyarrow.ArrowException:
-            notes.append(f"{name}: {column.type} is no single value in each row: left out")
+            notes.append(left_out)
     return _finished(
         names, columns, notes, lambda: own.decimal or ".", own,
         lambda rows: [row + 1 for row in rows],
     )  # fmt: skip
+
+
+def _parquet_columns(path: Path) -> tuple[list[tuple[str, Any]], list[Any]]:
+    """The name and type of each column, and the cells of those that are not nested, the last one
+    first. Raises Unclear, ArrowException."""
+    from pyarrow import parquet, types
+
+    sizes.check_parquet_footer(path)
+    with parquet.ParquetFile(path) as file:
+        facts, schema = file.metadata, file.schema_arrow
+    fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
+    plain = {name: kind for name, kind in fields if not types.is_nested(kind)}
+    sizes.check_parquet(facts, [*plain.values()], path.stat().st_size)
+    leaves = range(facts.num_columns)
+    # As dictionaries, so that a long text is in memory once, however many rows have it.
+    with parquet.ParquetFile(path, metadata=facts, read_dictionary=leaves) as file:
+        table = file.read([*plain])
+    # A name may occur twice, and "a" also selects the parts of a nested column "a".
+    named = zip(table.schema, table.columns, strict=True)
+    found: dict[str, list[Any]] = {}
+    for column, cells in named:
+        if not types.is_nested(column.type):
+            found.setdefault(column.name, []).append(cells)
+    return fields, [found[name].pop() for name, kind in fields[::-1] if not types.is_nested(kind)]
 
 
 def _arrow_column(column: Any) -> Cells:
@@ -181,7 +194,10 @@ def _arrow_column(column: Any) -> Cells:
         column = column.cast(pyarrow.string()).dictionary_encode()
     whole = column.unify_dictionaries().combine_chunks()
     chunk = whole.chunk(0) if isinstance(whole, pyarrow.ChunkedArray) else whole
-    texts = ["", *(tidy(str(text)) for text in chunk.dictionary.to_pylist())]
+    values = chunk.dictionary
+    if types.is_binary(values.type) or types.is_large_binary(values.type):
+        values = values.cast(pyarrow.string())
+    texts = ["", *(tidy(str(text)) for text in values.to_pylist())]
     places = numpy.nan_to_num(text_files.numbers_of(chunk.indices), nan=-1).astype(numpy.int64)
     return of_places(texts, places + 1)
 

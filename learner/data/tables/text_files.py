@@ -18,12 +18,15 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import MISSING, NONE
+from gossipd.inputs.limits import amount
+from learner.data.tables import sizes
 from learner.data.tables.cells import Cells
 from learner.data.tables.notation import Unclear, tidy
 from learner.data.tables.text_form import WINDOWS, Form, find_form
 
 # Rows that are no rows of the table, such as "Source: …" below it.
 MOST_REMARKS = 20
+MOST_REJECTED = 10_000  # lines with another number of cells; then the reading ends
 # After so many columns that are no numbers after all, all others are read as text as well.
 MOST_SURPRISES = 3
 # With one processor, pyarrow also names the row.
@@ -51,9 +54,13 @@ def read(path: Path, decimal: str = "") -> TextTable:
     rejected: list[str]
     while True:
         try:
-            columns, rejected = _read_rows(path, form)
+            columns = _read_rows(path, form, rejected := [])
             break
+        except Unclear:
+            raise
         except ValueError as error:  # pyarrow.ArrowInvalid
+            if len(rejected) >= MOST_REJECTED:
+                _remarks(path, form, rejected)
             form, surprises = _other_form(form, str(error)), surprises + 1
             if surprises > MOST_SURPRISES:
                 form = replace(form, types=("text",) * len(form.types))
@@ -65,16 +72,15 @@ def read(path: Path, decimal: str = "") -> TextTable:
     return TextTable(form, form.names, columns, notes)
 
 
-def _read_rows(path: Path, form: Form) -> tuple[list[Cells], list[str]]:
-    """The columns, and the lines with another number of cells. Raises ArrowInvalid."""
+def _read_rows(path: Path, form: Form, rejected: list[str]) -> list[Cells]:
+    """The columns; lines with another number of cells are added to `rejected`. Raises ArrowInvalid,
+    Unclear."""
     import pyarrow
     from pyarrow import csv as arrow
 
-    rejected: list[str] = []
-
     def reject(row: Any) -> str:
         rejected.append(row.text)
-        return "skip"
+        return "skip" if len(rejected) < MOST_REJECTED else "error"
 
     known = {
         "int64": pyarrow.int64(), "double": pyarrow.float64(),
@@ -107,10 +113,14 @@ def _read_rows(path: Path, form: Form) -> tuple[list[Cells], list[str]]:
             ),
         ) as blocks,
     ):
-        for block in blocks:
+        rows, size = 0, path.stat().st_size
+        for number, block in enumerate(blocks):
+            rows += block.num_rows
+            sizes.check_unpacked(number * form.block_bytes, size)
+            sizes.check_cells(rows * len(columns))
             for column, cells in zip(columns, block.columns, strict=True):
                 column.add(cells)
-    return [column.cells() for column in columns], rejected
+    return [column.cells() for column in columns]
 
 
 def numbers_of(block: Any) -> Any:
@@ -129,7 +139,7 @@ class Numbers:
     """Collects the blocks of a column of numbers in one array that grows."""
 
     def __init__(self) -> None:
-        self._array, self._length = numpy.empty(1 << 10), 0
+        self._array, self._length = numpy.empty(0), 0
 
     def add(self, block: Any) -> None:
         """Append a pyarrow array."""
@@ -169,6 +179,11 @@ def _other_form(form: Form, error: str) -> Form:
     """The form after pyarrow's error. Raises Unclear."""
     if "invalid UTF8" in error and form.encoding != WINDOWS:
         return replace(form, encoding=WINDOWS)
+    if "straddl" in error:  # pyarrow's word for a row that is longer than a block
+        raise Unclear(
+            f"has a row of more than {amount(form.block_bytes)}, which is the limit after such"
+            " short first rows; look for a quote that is not closed"
+        ) from None
     if (found := NOT_A_TYPE.search(error)) is None:
         raise Unclear(f"cannot be read: {error}") from None
     types = list(form.types)
@@ -188,8 +203,9 @@ def _remarks(path: Path, form: Form, rejected: Sequence[str]) -> list[str]:
         return [f"left out: {line.strip():.80}" for line in remarks if line.strip()]
     wrong = [line for line in rejected if len(cells(line)) > 1] or remarks
     places = lines_with(path, form, wrong[:5])
+    count = f"{len(wrong)}{' or more' * (len(rejected) >= MOST_REJECTED)}"
     raise Unclear(
-        f"{len(wrong)} lines have another number of cells than the {len(form.names)} names"
+        f"{count} lines have another number of cells than the {len(form.names)} names"
         f" (line {', '.join(map(str, places))}); put cells with {form.separator!r} in quotes"
     )
 

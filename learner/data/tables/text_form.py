@@ -9,24 +9,31 @@ import io
 import itertools
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from gossipd.inputs.columns import NONE, NUMBER, is_missing
+from gossipd.inputs.limits import amount
+from learner.data.tables import sizes
 from learner.data.tables.notation import Unclear, decimal_mark, named, tidy
 
 SAMPLE_BYTES, SAMPLE_LINES, MOST_BYTES = 1 << 18, 20, 1 << 26
+MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
 # So many cells of the sample tell the columns' types.
 TELLING_CELLS = 400_000
 LINE_END = re.compile(rb"\r\n|\r|\n")
 csv.field_size_limit(MOST_BYTES)  # with a wrong separator, a long line is one cell
 SEPARATORS = ";\t|, "
-BLOCK_BYTES, LINES_IN_BLOCK = 1 << 20, 64
+BLOCK_BYTES, LINES_IN_BLOCK, MOST_BLOCK_BYTES = 1 << 20, 64, 1 << 28
 # Windows' encoding for most of Europe and America, if a file is not Unicode.
 WINDOWS = "cp1252"
 MOST_TITLES = 50
 NO_TEXT = "is not a text file with a table"
+LONG_LINE = (
+    f"has a line of more than {amount(MAX_LINE_BYTES)}, which is the limit; check its line breaks,"
+    " or save the numbers as an .npz file"
+)
 CONTROL = re.compile(r"[\x00-\x08\x0e-\x1a]")
 
 
@@ -46,14 +53,8 @@ class Form:
 
 def find_form(path: Path, decimal: str = "") -> Form:
     """How the file is written, from its beginning. Raises Unclear, OSError."""
-    import pyarrow
-
-    with pyarrow.input_stream(str(path)) as file:
-        raw: bytes = file.read(SAMPLE_BYTES)
-        is_whole = len(raw) < SAMPLE_BYTES
-        while not is_whole and len(LINE_END.findall(raw)) < SAMPLE_LINES and len(raw) < MOST_BYTES:
-            more: bytes = file.read(len(raw))  # thousands of columns make long lines
-            is_whole, raw = len(more) < len(raw), raw + more
+    sizes.check_beginning(path)
+    raw, is_whole, longest = _sample(path)
     text, encoding = _decoded(raw)
     notes = [] if encoding != WINDOWS else [
         f"line {_line_of_other_text(raw)} is not UTF-8: read as Windows text; check its accents"
@@ -68,6 +69,8 @@ def find_form(path: Path, decimal: str = "") -> Form:
     if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
         notes.append(f"the column names are in line {rows[place].begin}; what is above is left out")
     body = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
+    if sizes.compression(path) is None:
+        sizes.check_cells(len(body) * len(names) * path.stat().st_size // len(raw))
     body = body[: max(SAMPLE_LINES, TELLING_CELLS // len(names))]
     cells = [tidy(cell) for row in body for cell in row]
     try:
@@ -77,8 +80,35 @@ def find_form(path: Path, decimal: str = "") -> Form:
         mark, is_sure = "", False
     types = tuple(_type([tidy(row[n]) for row in body], mark, is_sure=is_sure)
                   for n in range(len(names)))  # fmt: skip
-    block = max(BLOCK_BYTES, LINES_IN_BLOCK * max(map(len, LINE_END.split(raw))))
+    block = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest), MOST_BLOCK_BYTES)
     return Form(encoding, separator, names, rows[place].end, mark, types, block, tuple(notes))
+
+
+def _sample(path: Path) -> tuple[bytes, bool, int]:
+    """The beginning of a file, whether that is all of it, and the bytes of its longest line. Raises
+    Unclear, OSError."""
+    import pyarrow
+
+    with pyarrow.input_stream(str(path)) as file:
+        pieces: list[bytes] = []
+        last = b""  # the line that is not complete yet
+        lines = longest = 0
+        wanted = 1
+        while len(pieces) < wanted and lines < SAMPLE_BYTES:
+            pieces.append(file.read(SAMPLE_BYTES))
+            first, *others = pieces[-1].replace(b"\r\n", b"\n").replace(b"\r", b"\n").split(b"\n")
+            found = [last + first, *others]
+            last, lines = found[-1], lines + len(others)
+            longest = max(longest, *map(len, found))
+            if longest > MAX_LINE_BYTES:
+                raise Unclear(LONG_LINE)
+            if others or len(pieces[-1]) < SAMPLE_BYTES:
+                sizes.check_columns(1 + max(found[0].count(mark) for mark in SEPARATORS.encode()))
+            if len(pieces[-1]) < SAMPLE_BYTES:
+                return b"".join(pieces), True, longest
+            if len(pieces) == wanted < MOST_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
+                wanted *= 2  # thousands of columns make long lines
+    return b"".join(pieces), False, longest
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,21 +213,21 @@ def _header(rows: Sequence[Row]) -> tuple[int, tuple[str, ...]]:
 
 @dataclass(frozen=True, slots=True)
 class SheetRows:
-    """Of a sheet: the column names, and the places (from 0) of the rows below them."""
+    """Of a sheet: the column names, and the numbers (from 1) of the rows below them."""
 
     names: tuple[str, ...]
-    places: tuple[int, ...]
+    lines: tuple[int, ...]
     notes: tuple[str, ...]
 
 
-def table_rows(sheet: Sequence[Sequence[str]]) -> SheetRows:
-    """Where the table is in a sheet, whose cells are texts. Raises Unclear."""
-    rows = [Row([*cells], number, number) for number, cells in enumerate(sheet, 1) if any(cells)]
+def table_rows(sheet: Iterable[tuple[int, list[str]]]) -> SheetRows:
+    """Where the table is in a sheet, given each row's number and texts. Raises Unclear."""
+    rows = [Row(cells, number, number) for number, cells in sheet if any(cells)]
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
     place, names = _header(rows)
     note = f"the column names are in line {rows[place].begin}; what is above is left out"
-    below = tuple(row.begin - 1 for row in rows[place + 1 :])
+    below = tuple(row.begin for row in rows[place + 1 :])
     return SheetRows(names, below, (note,) if place else ())
 
 

@@ -1,0 +1,127 @@
+"""What an .npz file says of its arrays, checked before any of them is read. No torch.
+
+numpy takes the memory that a header claims, and only then looks whether the numbers are there.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import tokenize
+import zipfile
+import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy
+from numpy.lib import format as npy
+
+from gossipd.inputs.limits import amount, beyond_memory
+from learner.data.disk.zip_files import open_zip
+from learner.errors import LearnerError
+
+# Any file may have arrays of so many bytes in memory; a larger one ARRAY_EXPANSION times its size.
+# These are higher than for other files, because a byte becomes a float32, and masks compress well.
+ARRAY_BYTES, ARRAY_EXPANSION = 1 << 30, 500
+FLOAT_BYTES = 4
+HEADER_BYTES = 1 << 14  # numpy refuses headers above 10,000
+MAY_STAY_ON_DISK = ("x.npy", "x_test.npy")
+# zipfile raises RuntimeError for a password, and for methods of compression that it lacks.
+OF_ZIP = (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error)
+OF_NUMPY = (ValueError, AttributeError, TypeError, OverflowError, SyntaxError, tokenize.TokenError)
+DAMAGED = OF_ZIP + OF_NUMPY
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """An array in an archive; its numbers begin `size_bytes` after the beginning of its part."""
+
+    part: zipfile.ZipInfo
+    shape: tuple[int, ...]
+    is_fortran: bool
+    dtype: numpy.dtype[Any]
+    size_bytes: int
+
+    @property
+    def may_stay_on_disk(self) -> bool:
+        """Whether it can be mapped into memory."""
+        is_stored = self.part.compress_type == zipfile.ZIP_STORED
+        return is_stored and self.part.filename in MAY_STAY_ON_DISK and not self.dtype.hasobject
+
+    @property
+    def memory_bytes(self) -> int:
+        """What it takes at least as inputs or targets. Empty rows count, because each is looked
+        at."""
+        values = math.prod(max(size, 1) for size in self.shape)
+        return values * max(self.dtype.itemsize, FLOAT_BYTES)
+
+
+@contextmanager
+def explained(path: Path) -> Iterator[None]:
+    """Turns what goes wrong while the file is read into LearnerError (data)."""
+    try:
+        yield
+    except FileNotFoundError:
+        raise LearnerError("data", f"{path}: there is no such file; check the path") from None
+    except MemoryError:
+        raise _too_large(path, "do not fit into the memory") from None
+    except DAMAGED as error:
+        raise LearnerError(
+            "data",
+            f"{path} is not a readable .npz file of plain arrays ({error!s:.300}); write it with"
+            " numpy.savez(path, x=…, y=…), without object arrays",
+        ) from error
+
+
+def checked(path: Path) -> dict[str, Header]:
+    """The headers by the arrays' names. Raises LearnerError (data) if the file is damaged, or its
+    arrays are beyond a limit."""
+    headers, needed = {}, 0
+    with explained(path), path.open("rb") as file, open_zip(file) as archive:
+        size = path.stat().st_size
+        for part in archive.infolist():
+            if (header := _header(archive, part, size)) is None:
+                needed += part.file_size  # numpy reads it as bytes
+                continue
+            headers[part.filename.removesuffix(".npy")] = header
+            is_on_disk = header.may_stay_on_disk and 0 not in header.shape
+            needed += 0 if is_on_disk else header.memory_bytes
+    if needed > (allowed := max(ARRAY_BYTES, ARRAY_EXPANSION * size)):
+        limit = f"the limit for a file of {amount(size)} is {amount(allowed)}"
+        raise _too_large(path, f"need {amount(needed)} of memory, and {limit}")
+    if lack := beyond_memory(needed):
+        raise _too_large(path, f"need {lack}")
+    return headers
+
+
+def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int) -> Header | None:
+    """None if the part is no array. Raises one of DAMAGED."""
+    if part.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+        # zipfile unpacks the other methods without a bound, however little is read.
+        raise ValueError(f"{part.filename} is compressed in another way than numpy's")
+    with archive.open(part) as file:
+        start = io.BytesIO(file.read(HEADER_BYTES))
+    if not start.getvalue().startswith(npy.MAGIC_PREFIX):
+        return None
+    version = npy.read_magic(start)
+    read = npy.read_array_header_1_0 if version == (1, 0) else npy.read_array_header_2_0
+    shape, is_fortran, dtype = read(start)
+    is_stored = part.compress_type == zipfile.ZIP_STORED
+    there = (min(part.file_size, archive_bytes) if is_stored else part.file_size) - start.tell()
+    claimed = math.prod(shape) * dtype.itemsize
+    if min(shape, default=0) < 0:
+        raise ValueError(f"{part.filename} has the shape {shape}")
+    if claimed > there and not dtype.hasobject:
+        raise ValueError(f"{part.filename} claims {amount(claimed)} and has {amount(there)}")
+    return Header(part, shape, is_fortran, dtype, start.tell())
+
+
+def _too_large(path: Path, reason: str) -> LearnerError:
+    return LearnerError(
+        "data",
+        f"{path}: its arrays {reason}; write it with numpy.savez instead of savez_compressed, so"
+        " that x stays on disk",
+    )

@@ -1,0 +1,51 @@
+"""Open zip archives, which .npz files and most workbooks are, within limits. No numpy."""
+
+from __future__ import annotations
+
+import os
+import zipfile
+from typing import IO, Any, cast
+
+from gossipd.inputs.limits import amount
+
+# Of an archive's list of its files: about 15,000 of them. zipfile makes an object for each.
+MAX_LIST_BYTES = 1 << 20
+
+
+class ZipRefused(ValueError):
+    """The archive is damaged or beyond a limit; the message says which."""
+
+
+class _ShortReads:
+    """A file that refuses long reads while `is_listing`: zipfile reads the list in one piece."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file, self.is_listing = file, True
+
+    def read(self, size: int = -1) -> bytes:
+        if self.is_listing and size > MAX_LIST_BYTES:
+            raise ZipRefused(
+                f"has so many parts that their list is above the limit of {amount(MAX_LIST_BYTES)}"
+            )
+        return self._file.read(size)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+
+def open_zip(file: IO[bytes], allowed_bytes: int | None = None) -> zipfile.ZipFile:
+    """The archive in a file, if its parts unpack to at most `allowed_bytes`, as it says itself.
+    Raises ZipRefused, OSError."""
+    guarded = _ShortReads(file)
+    try:
+        archive = zipfile.ZipFile(cast("IO[bytes]", guarded))
+    except (zipfile.BadZipFile, NotImplementedError, UnicodeDecodeError) as error:
+        raise ZipRefused(f"is not readable ({error})") from error
+    guarded.is_listing = False
+    unpacked = sum(part.file_size for part in archive.infolist())
+    if allowed_bytes is not None and unpacked > allowed_bytes:
+        raise ZipRefused(
+            f"unpacks to {amount(unpacked)}, and the limit for a file of"
+            f" {amount(os.fstat(file.fileno()).st_size)} is {amount(allowed_bytes)}"
+        )
+    return archive

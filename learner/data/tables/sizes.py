@@ -1,0 +1,102 @@
+"""Limits of tables, checked from what a file says of itself and while it is unpacked.
+
+pyarrow unpacks a text file by the ending of its name: .gz, .bz2, .zst, .lz4. These formats do not
+say reliably how large their contents are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from gossipd.inputs.limits import EXPANSION, UNPACKED_BYTES, amount, beyond_expansion, beyond_memory
+from learner.data.tables.notation import Unclear
+
+MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
+CELL_BYTES = 8  # a number, or the place of a text; training needs more
+# Parquet stores a million equal cells in a few bytes. Any file may have so many cells, as the text
+# of UNPACKED_BYTES has; a larger one so many for each of its bytes.
+PARQUET_CELLS, PARQUET_CELLS_PER_BYTE = 100_000_000, 50
+MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
+CHUNK_BYTES = 1 << 20
+SMALLER = "leave out rows or columns, or save the numbers with numpy.savez: such files stay on disk"
+UNPACK = "if it is a table, unpack it and name the unpacked file"
+
+
+def check_columns(count: int) -> None:
+    """Raises Unclear."""
+    if count > MAX_COLUMNS:
+        raise Unclear(
+            f"has more than {MAX_COLUMNS:,} columns, which is the limit; check its line breaks, or"
+            " save the numbers as an .npz file"
+        )
+
+
+def check_cells(count: int) -> None:
+    """Raises Unclear if so many cells do not fit into the memory."""
+    if lack := beyond_memory(count * CELL_BYTES):
+        raise Unclear(f"its cells need {lack}; {SMALLER}")
+
+
+def check_parquet_footer(path: Path) -> None:
+    """A Parquet file ends with its description, the size of that, and 4 letters. Raises Unclear,
+    OSError."""
+    with path.open("rb") as file:
+        size = file.seek(max(path.stat().st_size - 8, 0))
+        claimed = int.from_bytes(file.read(4), "little")
+    if MAX_FOOTER_BYTES < claimed < size:
+        raise Unclear(
+            f"describes its columns in {amount(claimed)}, and the limit is"
+            f" {amount(MAX_FOOTER_BYTES)}; write it with larger row groups, or as .csv"
+        )
+
+
+def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int) -> None:
+    """`facts`: pyarrow's FileMetaData; `kinds`: the types of the columns that are read. Raises
+    Unclear."""
+    check_columns(len(kinds))
+    groups = [facts.row_group(number) for number in range(facts.num_row_groups)]
+    # Bytes of a fixed length are repeated in each row, and count as several cells.
+    width = sum(max(1, _fixed_bytes(kind) // CELL_BYTES) for kind in kinds)
+    cells = width * max(facts.num_rows, sum(abs(group.num_rows) for group in groups))
+    if cells > (allowed := max(PARQUET_CELLS, PARQUET_CELLS_PER_BYTE * size_bytes)):
+        raise Unclear(
+            f"has {cells:,} cells, and the limit for a Parquet file of {amount(size_bytes)} is"
+            f" {allowed:,}; {SMALLER}"
+        )
+    unpacked = sum(abs(group.total_byte_size) for group in groups)
+    if excess := beyond_expansion(unpacked, size_bytes):
+        raise Unclear(f"{excess}; write it without compression")
+    check_cells(cells)
+
+
+def _fixed_bytes(kind: Any) -> int:
+    from pyarrow import types
+
+    return int(kind.byte_width) if types.is_fixed_size_binary(kind) else 0
+
+
+def check_unpacked(unpacked_bytes: int, size_bytes: int) -> None:
+    """Raises Unclear."""
+    if excess := beyond_expansion(unpacked_bytes, size_bytes):
+        raise Unclear(f"{excess}; {UNPACK}")
+
+
+def check_beginning(path: Path) -> None:
+    """Unpack the beginning of a text file without keeping it, so that a small file with too much
+    in it is refused before it takes memory. Raises Unclear, OSError."""
+    import pyarrow
+
+    if (codec := compression(path)) is None:
+        return
+    with pyarrow.OSFile(str(path)) as raw, pyarrow.CompressedInputStream(raw, codec) as file:
+        unpacked = 0
+        while raw.tell() <= UNPACKED_BYTES // EXPANSION and (chunk := file.read(CHUNK_BYTES)):
+            unpacked += len(chunk)
+            check_unpacked(unpacked, 0)
+
+
+def compression(path: Path) -> str | None:
+    """pyarrow's name for how a text file is compressed."""
+    return {".gz": "gzip", ".bz2": "bz2", ".zst": "zstd", ".lz4": "lz4"}.get(path.suffix)
