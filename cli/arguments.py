@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
 
 PROGRAMS = ("gossipctl", "gossipd")
 SHELLS = ("bash", "zsh", "fish")  # which argcomplete knows
+MAX_INPUT_BYTES = 8 << 20  # twice a request; a mail with a ticket may have pictures
 
 
 def described(help: str, *examples: str) -> dict[str, Any]:
@@ -82,3 +84,18 @@ def shell_code(shell: str) -> str:
     import argcomplete
 
     return str(argcomplete.shellcode(PROGRAMS, shell=shell))
+
+
+def standard_input(advice: str) -> str:
+    """All of standard input. `advice` is for one that is too long. Raises ControlError."""
+    from gossipd.client import USAGE, ControlError  # imported here: --help should not wait for it
+    from gossipd.inputs.limits import amount
+
+    try:
+        text = sys.stdin.read(MAX_INPUT_BYTES + 1)
+    except UnicodeDecodeError as error:
+        raise ControlError(USAGE, f"standard input is not in {error.encoding}") from None
+    if len(text) > MAX_INPUT_BYTES:
+        limit = f"more than {amount(MAX_INPUT_BYTES)}, which is the limit"
+        raise ControlError(USAGE, f"standard input has {limit}; {advice}")
+    return text

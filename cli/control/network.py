@@ -7,6 +7,7 @@ import sys
 from functools import partial
 from typing import Any
 
+from cli.arguments import standard_input
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
 from cli.printable import printable_lines
 from cli.tables import moment, table
@@ -115,7 +116,7 @@ def _duration_s(text: str) -> float:
 def _join(target: Target, arguments: Arguments) -> None:
     text = arguments.address
     if text == "-":  # a whole mail, or one line of a terminal
-        text = sys.stdin.readline() if sys.stdin.isatty() else sys.stdin.read()
+        text = sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
     address = ticket_in(text) or text.partition("\n")[0].strip()
     present(
         lambda: call(target, "overlay.join", {"address": address}), joined, arguments,

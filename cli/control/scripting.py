@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import json
-import sys
 from typing import Any
 
-from cli.arguments import SHELLS, shell_code
+from cli.arguments import SHELLS, shell_code, standard_input
 from cli.control.command import Arguments, Commands
 from gossipd.client import USAGE, ControlError, Target, call, post
 
@@ -38,6 +37,8 @@ def _rpc(target: Target, arguments: Arguments) -> None:
     if arguments.params is not None:
         try:
             params = json.loads(arguments.params)
+        except RecursionError:
+            raise ControlError(USAGE, "PARAMS is nested too deep; use fewer brackets") from None
         except ValueError as error:
             raise ControlError(USAGE, f"PARAMS is not JSON: {error}") from None
         if not isinstance(params, (dict, list)):
@@ -46,10 +47,7 @@ def _rpc(target: Target, arguments: Arguments) -> None:
 
 
 def _raw(target: Target, arguments: Arguments) -> None:
-    try:
-        text = sys.stdin.read()
-    except UnicodeDecodeError as error:
-        raise ControlError(USAGE, f"standard input is not in {error.encoding}") from None
+    text = standard_input("send fewer calls at once")
     with contextlib.suppress(BrokenPipeError):
         print(post(target, text))
 

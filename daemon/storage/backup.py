@@ -6,12 +6,14 @@ Rules kept here:
 - a copy has this peer's private key, so only its owner can read the file;
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
   checked here, because `extractall(filter=)` exists from Python 3.11.4 on;
+- nothing is unpacked before the sizes of all files are checked;
 - a copy does not know what private training has spent since, so it says that it is one.
 """
 
 from __future__ import annotations
 
 import contextlib
+import lzma
 import os
 import shutil
 import sqlite3
@@ -21,10 +23,15 @@ import zlib
 from fnmatch import fnmatch
 from pathlib import Path
 
+from gossipd.inputs.limits import amount, beyond_expansion
+
 DATABASE = "state.db"
 RESTORED = "privacy_restored"  # in the store of a directory that was unpacked
 # The lock, logs, and data sets that can be downloaded again; they may be larger than all the rest.
 LEFT_OUT = ("lock", "*.log", "*.log.1", "datasets/*", f"{DATABASE}*", "*.part")
+MAX_HEADER_BYTES = 1 << 16  # of a file's name and attributes, which tarfile reads at once
+FILE_BYTES = 1 << 15  # what each file counts as at least, against archives of empty files
+DAMAGED = (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, RecursionError, ValueError)
 
 
 class BackupFailed(Exception):
@@ -77,21 +84,49 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
         tar.add(copy, DATABASE)
 
 
+class _Member(tarfile.TarInfo):
+    """A file in an archive, with a limit on its headers."""
+
+    def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile's hook for this
+        if not self.isreg() and self.size > MAX_HEADER_BYTES:
+            limit = amount(MAX_HEADER_BYTES)
+            raise tarfile.TarError(f"a header has {amount(self.size)}, and the limit is {limit}")
+        found: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
+        return found
+
+
 def restore(file: Path, data_dir: Path) -> None:
     """Unpack a copy into a new data directory. Raises BackupFailed, OSError."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(data_dir.iterdir()):
         raise BackupFailed(f"{data_dir} is not empty; name another directory with --data-dir")
     try:
-        with tarfile.open(file) as tar:
+        with tarfile.open(file, tarinfo=_Member) as tar:
+            _check_sizes(tar, file, data_dir)
             if DATABASE not in tar.getnames():
                 raise BackupFailed(f"{file} is no copy of a data directory")
             for member in tar:
                 _unpack(tar, member, data_dir)
         with contextlib.closing(sqlite3.connect(data_dir / DATABASE)) as db, db:
             db.execute("INSERT OR REPLACE INTO meta VALUES (?, 'yes')", (RESTORED,))
-    except (tarfile.TarError, EOFError, zlib.error, sqlite3.Error) as error:
-        raise BackupFailed(f"{file} cannot be unpacked: {error}") from None
+    except (*DAMAGED, sqlite3.Error) as error:
+        raise BackupFailed(f"{file} cannot be unpacked: {error}; take another copy") from None
+
+
+def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
+    """Each file's size is known before its contents are read. Raises BackupFailed."""
+    size, free = file.stat().st_size, shutil.disk_usage(data_dir).free
+    needed = counted = 0
+    for member in tar:
+        needed += max(member.size, 0)
+        counted += max(member.size, FILE_BYTES)
+        if excess := beyond_expansion(max(counted, tar.offset), size):
+            raise BackupFailed(f"{file} {excess}; if it is a copy, decompress it to a .tar file")
+        if needed > free:
+            raise BackupFailed(
+                f"{file} needs at least {amount(needed)}, and {amount(free)} are free in"
+                f" {data_dir}; make room, or name another directory with --data-dir"
+            )
 
 
 def _unpack(tar: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> None:

@@ -7,24 +7,33 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import torch
 from torch import nn
 
+from gossipd.inputs.limits import beyond_memory
+
 Shape = tuple[int, ...]
+# A weight as float32, and its gradient or its copy in a file. Training needs more.
+WEIGHT_BYTES = 8
+HIDDEN, CHANNELS = 128, (32, 64)
 
 
 def linear(input_shape: Shape, classes: int) -> nn.Module:
     """Multinomial logistic regression: one linear layer on the flattened input."""
+    check_weights(count_weights("linear", input_shape, classes, {}))
     return nn.Sequential(nn.Flatten(), nn.Linear(math.prod(input_shape), classes))
 
 
 def mlp(
-    input_shape: Shape, classes: int, *, hidden: Any = (128,), dropout: float = 0.0
+    input_shape: Shape, classes: int, *, hidden: Any = (HIDDEN,), dropout: float = 0.0
 ) -> nn.Module:
     """Linear layers of the `hidden` widths with ReLU (and dropout, if any) after each."""
+    check_weights(count_weights("mlp", input_shape, classes, {"hidden": hidden}))
     widths = [math.prod(input_shape), *_counts("hidden", hidden)]
     layers: list[nn.Module] = [nn.Flatten()]
     for wide, narrow in itertools.pairwise(widths):
@@ -36,8 +45,8 @@ def cnn(
     input_shape: Shape,
     classes: int,
     *,
-    channels: Any = (32, 64),
-    hidden: int = 128,
+    channels: Any = CHANNELS,
+    hidden: int = HIDDEN,
     dropout: float = 0.0,
 ) -> nn.Module:
     """Two 3x3 convolutions, 2x2 max pooling, two linear layers.
@@ -54,6 +63,8 @@ def cnn(
     if len(widths) != 2:
         raise ValueError(f"model.options.channels must be two numbers, not {channels!r}")
     (hidden,) = _counts("hidden", [hidden])
+    options = {"channels": channels, "hidden": hidden}
+    check_weights(count_weights("cnn", input_shape, classes, options))
     padding = 0 if min(input_shape[1:]) >= 6 else 1
     features = nn.Sequential(
         nn.Conv2d(input_shape[0], widths[0], 3, padding=padding), nn.ReLU(),
@@ -64,6 +75,50 @@ def cnn(
         flat = features(torch.zeros(1, *input_shape)).shape[1]
     head = [nn.Linear(flat, hidden), nn.ReLU(), *_dropout(dropout), nn.Linear(hidden, classes)]
     return nn.Sequential(*features, *head)
+
+
+def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[str, Any]) -> int:
+    """The weights of a built-in network, without making it. 0 for other networks, and for options
+    that the network refuses."""
+    widths, filters = [math.prod(input_shape)], 0
+    try:
+        if name == "mlp":
+            widths += _counts("hidden", options.get("hidden", [HIDDEN]))
+        elif name == "cnn":
+            depth, *sides = input_shape
+            first, second = _counts("channels", options.get("channels", CHANNELS))
+            pooled = [(side - 4) // 2 if min(sides) >= 6 else (side + 1) // 2 for side in sides]
+            filters = (9 * depth + 1) * first + (9 * first + 1) * second
+            hidden = _counts("hidden", [options.get("hidden", HIDDEN)])
+            widths = [second * math.prod(pooled), *hidden]
+        elif name != "linear":
+            return 0
+    except ValueError:
+        return 0
+    layers = itertools.pairwise([*widths, classes])
+    return filters + sum((inputs + 1) * outputs for inputs, outputs in layers)
+
+
+def check_weights(count: int) -> None:
+    """Raises ValueError if so many weights do not fit into the memory."""
+    if lack := beyond_memory(count * WEIGHT_BYTES):
+        raise ValueError(f"its weights need {lack}: take smaller layers or inputs")
+
+
+@contextmanager
+def _counting_weights() -> Iterator[None]:
+    """Checks the weights that this thread's modules register. They do so before they fill them,
+    and memory that was never written costs nothing."""
+    thread, count = threading.get_ident(), 0
+
+    def add(_module: nn.Module, _name: str, weight: nn.Parameter | None) -> None:
+        nonlocal count
+        if weight is not None and threading.get_ident() == thread:
+            count += weight.numel()
+            check_weights(count)
+
+    with nn.modules.module.register_module_parameter_registration_hook(add):
+        yield
 
 
 class GrayToColour(nn.Module):
@@ -85,7 +140,10 @@ def of_torchvision(models: Any, name: str) -> Callable[..., nn.Module]:
 
     def make(input_shape: Shape, classes: int, **options: Any) -> nn.Module:
         options = {**defaults, **options}
-        classifier: nn.Module = models.get_model(name, weights=None, num_classes=classes, **options)
+        with _counting_weights():
+            classifier: nn.Module = models.get_model(
+                name, weights=None, num_classes=classes, **options
+            )
         gray = len(input_shape) == 3 and input_shape[0] == 1
         return nn.Sequential(GrayToColour(), classifier) if gray else classifier
 

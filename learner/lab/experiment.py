@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from learner.errors import LearnerError
+from learner.job.files.toml_files import MAX_LEVELS, TOO_DEEP
 from learner.job.reading import job_from_table, read_table
 from learner.job.settings import Job
 from learner.lab.conditions import Conditions
@@ -36,6 +37,7 @@ from learner.lab.run import KINDS, Outcome, run
 from learner.schema import Problem, SchemaError, as_table, parse, section, setting
 
 LANDSCAPES = ("random", "models", "paths")
+MAX_RUNS = 100_000  # a month, if one takes half a minute
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +107,10 @@ def load(path: Path) -> Experiment:
 
 def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experiment") -> list[Spec]:
     """All runs. Raises SchemaError if a point of the grid is not a valid job."""
+    count = math.prod(map(len, experiment.grid.values()))
+    if count * max(len(experiment.kinds), 1) * max(len(experiment.seeds), 1) > MAX_RUNS:
+        message = f"with seeds and kinds has more than {MAX_RUNS:,} runs, which is the limit"
+        raise SchemaError([Problem(source, "grid", message, "split it into several experiments")])
     points = [
         dict(zip(experiment.grid, values, strict=True))
         for values in itertools.product(*experiment.grid.values())
@@ -271,6 +277,8 @@ def _merged(base: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
 
 
 def _put(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
+    if key.count(".") >= MAX_LEVELS:
+        raise SchemaError([Problem("grid", f"{key:.40}…", TOO_DEEP, "use fewer dots")])
     head, _, rest = key.partition(".")
     inner = table.get(head, {})
     if rest and head == "algorithm" and isinstance(inner, str):

@@ -15,6 +15,7 @@ from typing import Protocol
 import torch
 from torch import Tensor
 
+from gossipd.inputs.limits import beyond_memory
 from learner.errors import LearnerError
 from learner.job.edges import parse_edge, peer_names
 from learner.job.settings import Job
@@ -25,6 +26,7 @@ from overlay.topology.rings import Rings
 # Larger matrices are stored sparse if few entries are not zero.
 DENSE_PEERS = 256
 SPARSE_SHARE = 0.1
+EDGE_BYTES = 150  # at least: its entry in a row, and in the list from which the matrix is made
 
 Row = dict[int, float]
 
@@ -144,6 +146,13 @@ class Weights:
         self._numbers = {name: number for number, name in enumerate(self._names)}
         self._present = set(self._names)
         gossip = job.gossip
+        share = {"complete": 1.0, "erdos-renyi": gossip.probability}.get(gossip.topology, 0.0)
+        if lack := beyond_memory(int(share * count**2) * EDGE_BYTES):
+            raise LearnerError(
+                "job",
+                f"the edges of {gossip.topology} with {count:,} peers need {lack}; lower"
+                ' partition.parts, or set gossip.topology = "expander"',
+            )
         edges = tuple(
             NamedEdge(e.one, e.other, e.weight, e.one_way) for e in map(parse_edge, gossip.edges)
         )

@@ -6,11 +6,14 @@ import dataclasses
 import hashlib
 import json
 import logging
+import math
 from collections.abc import Sequence
 
 import torch
 from torch import Tensor
 
+from gossipd.inputs.limits import beyond_memory
+from gossipd.inputs.networks import WEIGHT_BYTES
 from learner import seeds
 from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import exact_sum
@@ -19,6 +22,7 @@ from learner.data.batches import Batches
 from learner.data.dataset import Dataset
 from learner.data.poisson import PoissonBatches
 from learner.data.read_ahead import UpcomingBatches
+from learner.errors import LearnerError
 from learner.job import settings
 from learner.job.settings import Job
 from learner.model import networks as models
@@ -79,6 +83,10 @@ def one_peer_on(
     count = len(samples.y_train)
     batches = _batches(job, count, part, source)
     x = samples.x_train
+    batch = min(job.training.batch_size, count)
+    if lack := beyond_memory(4 * batch * math.prod(samples.input_shape)):
+        message = f"a batch of {batch:,} samples needs {lack}; lower training.batch_size"
+        raise LearnerError("job", message)
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
     if job.privacy.active and random is not None:  # masks must not depend on a record's place
@@ -112,6 +120,13 @@ def many_peers(
     if job.model.name == "values" and not singly:
         return [_values(job, len(parts))]
     model = models.build(job.model, dataset.input_shape, dataset.classes, job.seed)
+    weights = sum(weight.numel() for weight in model.parameters())
+    if lack := beyond_memory(len(parts) * weights * WEIGHT_BYTES):
+        raise LearnerError(
+            "job",
+            f"{len(parts):,} peers with {weights:,} weights each need {lack}; lower"
+            " partition.parts, or take a smaller model",
+        )
     together = is_plain(model) and not job.training.local_epochs
     if job.privacy.active:
         together = together and flattens_first(model, dataset.input_shape)
