@@ -9,6 +9,7 @@ import sys
 
 from cli.arguments import ShowVersion, complete
 from cli.printable import accept_all_text
+from gossipd.printable import escape_output
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -21,6 +22,7 @@ def main(argv: list[str] | None = None) -> int:
     known = parser()
     complete(known)
     arguments = known.parse_args(given)
+    escape_output()
 
     from learner.schema import SchemaError  # after --help, which should not wait for it
 

@@ -2,8 +2,8 @@
 
 Names, addresses and reasons come from other machines and could contain terminal escape sequences,
 line breaks that imitate gossipd's own messages, or characters that hide text. The daemon stores
-such text unchanged. The log and gossipctl escape it for output. JSON output is ASCII and needs no
-escaping.
+such text unchanged. The log and both programs escape it for output. JSON output is ASCII and needs
+no escaping.
 
 A terminal or file may also know fewer characters than the text has (LANG, PYTHONIOENCODING). Both
 programs call `accept_all_text` first, so that no `print` fails.
@@ -16,6 +16,10 @@ import io
 import sys
 from typing import Any
 
+from gossipd.printable import printable, printable_lines, unescaped
+
+__all__ = ["accept_all_text", "printable", "printable_answer", "printable_lines"]
+
 # How gossipd's own texts are written in ASCII.
 IN_ASCII = {
     "…": "...", "–": "-", "−": "-", "±": "+-", "≤": "<=", "≥": ">=", "ε": "epsilon", "δ": "delta",
@@ -25,7 +29,7 @@ IN_ASCII = {
 def accept_all_text() -> None:
     r"""Let both standard outputs write in ASCII what their encoding lacks: caf\xe9."""
     codecs.register_error("gossipd", _in_ascii)
-    for stream in (sys.stdout, sys.stderr):
+    for stream in map(unescaped, (sys.stdout, sys.stderr)):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="gossipd")
 
@@ -35,19 +39,6 @@ def _in_ascii(error: UnicodeError) -> tuple[str, int]:
     lacking = error.object[error.start : error.end]
     escaped = "".join(IN_ASCII.get(c) or ascii(c)[1:-1] for c in lacking)
     return escaped, error.end
-
-
-def printable(text: str) -> str:
-    r"""The text with all control and invisible characters escaped: \x1b, \n, \u202e."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
-
-
-def printable_lines(text: str) -> str:
-    """The same for several lines. All lines after the first are indented, so that they do not look
-    like separate messages."""
-    return "\n  ".join(map(printable, text.split("\n")))
 
 
 def printable_answer(answer: Any) -> Any:

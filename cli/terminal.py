@@ -9,6 +9,8 @@ import threading
 import time
 from collections.abc import Iterator
 
+from gossipd.printable import unescaped
+
 COLOURS = {"good": "32", "attention": "33", "problem": "31"}  # SGR parameters, ECMA-48
 PATIENCE_S = 1.0
 
@@ -29,15 +31,15 @@ def elapsed(doing: str) -> Iterator[None]:
     if not sys.stderr.isatty():
         yield
         return
-    done, began = threading.Event(), time.monotonic()
+    done, began, screen = threading.Event(), time.monotonic(), unescaped(sys.stderr)
 
     def show() -> None:
         shown = ""
         while not done.wait(PATIENCE_S):
             shown = f"{doing}: {time.monotonic() - began:.0f} s"
-            print(f"\r{shown}", end="", file=sys.stderr, flush=True)
+            print(f"\r{shown}", end="", file=screen, flush=True)
         if shown:
-            print("\r" + " " * len(shown) + "\r", end="", file=sys.stderr, flush=True)
+            print("\r" + " " * len(shown) + "\r", end="", file=screen, flush=True)
 
     thread = threading.Thread(target=show, daemon=True)
     thread.start()

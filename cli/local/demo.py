@@ -30,6 +30,7 @@ from cli.local.daemons import (
 )
 from cli.tables import number, percent, table
 from gossipd.client import ControlError
+from gossipd.printable import unescaped
 
 PEERS = 5
 PARTS = PEERS + 1  # the last part is for the new peer
@@ -217,8 +218,9 @@ class Demo:
     def _say(self, text: str) -> None:
         if not self._quiet:
             # Clear the table below the last message; it is drawn again later.
-            wipe = "\x1b[J" if sys.stdout.isatty() else ""
-            print(f"{wipe}[{time.monotonic() - self._began:5.1f} s] {text}", flush=True)
+            if sys.stdout.isatty():
+                unescaped(sys.stdout).write("\x1b[J")
+            print(f"[{time.monotonic() - self._began:5.1f} s] {text}", flush=True)
 
     def _draw(self, *, last: bool = False) -> None:
         """On a terminal, update the table; otherwise print a line per peer every few seconds."""
@@ -227,10 +229,11 @@ class Demo:
         now = time.monotonic()
         if sys.stdout.isatty():
             # Draw below the messages, and move the cursor back for the next update.
-            text = self._table()
-            print("\x1b[J" + text, flush=True)
+            text, screen = self._table(), unescaped(sys.stdout)
+            screen.write("\x1b[J")
+            print(text, flush=True)
             if not last:
-                print(f"\x1b[{text.count(chr(10)) + 1}A", end="", flush=True)
+                print(f"\x1b[{text.count(chr(10)) + 1}A", end="", file=screen, flush=True)
         elif last or now - self._drawn_at >= PLAIN_EVERY_S:
             self._drawn_at = now
             for peer in self._peers:

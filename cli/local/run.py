@@ -38,6 +38,7 @@ from cli.local.daemons import (
 from cli.local.report import draw, report
 from cli.tables import number, percent
 from gossipd.client import TIMED_OUT, USAGE, ControlError
+from gossipd.printable import printable, unescaped
 from learner.job.edges import peer_names
 from learner.job.liars.attacks import parse_attack
 from learner.job.settings import Job
@@ -223,7 +224,7 @@ class Line:
     def show(self, text: str) -> None:
         """Replace the line by this text."""
         if self.shown:
-            print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+            print(f"\r\x1b[K{printable(text)}", end="", file=unescaped(sys.stderr), flush=True)
 
     def clear(self) -> None:
         """Remove the line."""

@@ -29,6 +29,7 @@ from daemon.training.checkpoint_folders import (
     delete_runs,
 )
 from daemon.training.run import Run
+from learner.protocol.confinement import not_prevented
 from learner.protocol.messages import (
     Evaluate,
     Evaluated,
@@ -121,6 +122,9 @@ class ModelApi(Subject):
         process can evaluate them beside the training."""
         node, local, posted = self._node, self._node.local, self._posted
         assert posted is not None
+        if posted.run != run.run:  # its code may not be approved yet
+            message = "the network has another job now; try again when it trains"
+            raise RpcError(Code.NOT_TRAINING, message)
         began = time.monotonic()
         own: list[int] = []  # the rounds
         for number in range(moments):
@@ -150,6 +154,7 @@ class ModelApi(Subject):
             "round": local.progress.round + local.progress.earlier,
             "own": node.config.own_table,
             "reach": None if reach is None else asdict(reach),
+            "not_prevented": list(not_prevented()),
         }
         await _write(folder / "about.json", json.dumps(about).encode())
         return {

@@ -12,6 +12,7 @@ import json
 import sys
 from typing import Any
 
+from gossipd.printable import escaping, printable, printable_lines
 from learner.data.check import check
 from learner.data.drafted_job import draft_job
 from learner.errors import LearnerError
@@ -23,6 +24,7 @@ from learner.job.tables.columns import Own
 
 def main() -> int:
     """Answer the request on standard input. Returns the exit code."""
+    sys.stderr = escaping(sys.stderr)  # the standard output may be the text of a job
     asked: dict[str, Any] = json.load(sys.stdin)
     own, source = Own(**asked["own"]), asked["source"]
     try:
@@ -37,9 +39,9 @@ def main() -> int:
         job = job_from_json(text, source="the job", limit=limit) if text else None
         fits, lines = check(source, job, own)
     except LearnerError as error:
-        print(f"gossipd: {error.message}", file=sys.stderr)
+        print(f"gossipd: {printable_lines(error.message)}", file=sys.stderr)
         return 1
-    print("\n".join(lines))
+    print("\n".join(map(printable, lines)))
     return 0 if fits else 1
 
 

@@ -1,0 +1,62 @@
+"""Keep text from files and other peers from controlling a terminal.
+
+Cells, file names and jobs may contain escape sequences, or characters that hide or reverse text.
+A program that prints such text in many places calls `escape_output` once. Its own sequences, such
+as those of a progress line, are written to the `unescaped` stream.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import traceback
+from collections.abc import Iterable
+from typing import Any, TextIO, cast
+
+BETWEEN_SPACING = re.compile(r"[^\n\t]+")
+
+
+def printable(text: str) -> str:
+    r"""The text with all control and invisible characters escaped: \x1b, \n, \u202e."""
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def printable_lines(text: str) -> str:
+    """The same for several lines. All lines after the first are indented, so that they do not look
+    like separate messages."""
+    return "\n  ".join(map(printable, text.split("\n")))
+
+
+def escape_output() -> None:
+    """From now on, both standard outputs write `printable` text, line ends and tabs."""
+    sys.stdout, sys.stderr = escaping(sys.stdout), escaping(sys.stderr)
+    sys.excepthook = traceback.print_exception  # without the colours of Python 3.13
+
+
+def escaping(stream: TextIO) -> TextIO:
+    """A stream that writes `printable` text, line ends and tabs to another one."""
+    if stream is None:  # the program was started with this output closed
+        return stream
+    return cast("TextIO", _Escaping(unescaped(stream)))
+
+
+def unescaped(stream: TextIO) -> TextIO:
+    """The stream that `escaping` writes to; any other stream itself."""
+    return stream.below if isinstance(stream, _Escaping) else stream
+
+
+class _Escaping:
+    def __init__(self, below: TextIO) -> None:
+        self.below = below
+
+    def write(self, text: str) -> int:
+        self.below.write(BETWEEN_SPACING.sub(lambda found: printable(found[0]), text))
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        self.write("".join(lines))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.below, name)
