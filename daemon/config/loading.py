@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import re
-import tomllib
 from collections.abc import Mapping
 from dataclasses import fields
 from pathlib import Path
@@ -17,7 +16,7 @@ from typing import Any
 from daemon.config.checks import check_merged, check_source_alone
 from daemon.config.settings import Config, default_config_file
 from learner.job.data_sources import source_of
-from learner.job.files.toml_files import read_toml
+from learner.job.files.toml_files import parse_toml, read_toml
 from learner.schema import Problem, SchemaError, parse, settable, suggestion
 
 # How people write a yes or no in an environment variable.
@@ -138,8 +137,8 @@ def _from_text(text: str, hint: str) -> Any:
     if hint == "bool":
         return {**dict.fromkeys(YES, True), **dict.fromkeys(NO, False)}.get(text.lower(), text)
     try:
-        return tomllib.loads(f"value = {text}")["value"]
-    except tomllib.TOMLDecodeError:
+        return parse_toml(f"value = {text}", source="environment")["value"]
+    except SchemaError:
         return text
 
 

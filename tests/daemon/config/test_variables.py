@@ -50,3 +50,9 @@ def test_a_mistyped_variable_is_reported_beside_a_service(load, name):
 
 def test_the_job_that_gossipctl_asks_about_does_not_prevent_a_start(load):
     assert load({"GOSSIPD_JOB": "second"}) == load({})
+
+
+@pytest.mark.parametrize("text", ["[" * 5000, "1" * 5000], ids=["nested", "digits"])
+def test_an_enormous_value_is_refused_like_any_wrong_one(load, text):
+    with pytest.raises(SchemaError, match=r"learner\.threads"):
+        load({"GOSSIPD_LEARNER_THREADS": text})
