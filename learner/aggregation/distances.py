@@ -67,10 +67,11 @@ def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
 
 
 def exact_norm(vector: Tensor, point: Tensor | None = None) -> float:
-    """‖vector − point‖ in float64. In pieces, because PyTorch would convert all values at once."""
+    """‖vector − point‖ in float64. In pieces, because PyTorch would convert all values at once,
+    and on the CPU, because some devices have no float64."""
     parts = (
-        vector[start : start + FLOAT32_COLUMNS].double()
-        - (0 if point is None else point[start : start + FLOAT32_COLUMNS])
+        vector[start : start + FLOAT32_COLUMNS].cpu().double()
+        - (0 if point is None else point[start : start + FLOAT32_COLUMNS].cpu())
         for start in range(0, len(vector), FLOAT32_COLUMNS)
     )
     return math.hypot(*(float(torch.linalg.vector_norm(part)) for part in parts))

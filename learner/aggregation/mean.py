@@ -51,9 +51,10 @@ def weighted_sum(size: int, terms: Sequence[tuple[float, Vector]]) -> Tensor:
 
 
 def exact_sum(vector: Tensor) -> float:
-    """The sum of [m] in float64. In pieces, because PyTorch would convert all values at once."""
+    """The sum of [m] in float64. In pieces, because PyTorch would convert all values at once, and
+    on the CPU, because some devices have no float64."""
     pieces = torch.split(vector, PIECE_VALUES)
-    return float(sum(piece.sum(dtype=torch.float64) for piece in pieces))
+    return float(sum(piece.cpu().sum(dtype=torch.float64) for piece in pieces))
 
 
 def stacked(vectors: Sequence[Vector], size: int) -> Tensor:

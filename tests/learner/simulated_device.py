@@ -1,7 +1,8 @@
 """A simulated accelerator on the CPU, for machines without one.
 
 Tensors that are sent to "cuda" stay where they are and are marked. As on a real device, an
-operation on tensors of both devices fails, and so does reading a tensor's memory from Python.
+operation on tensors of both devices fails, and so do reading a tensor's memory from Python, and
+float64.
 """
 
 from types import SimpleNamespace
@@ -19,7 +20,7 @@ READS = (torch.Tensor.numpy, torch.Tensor.__array__)
 
 
 class SimulatedDevice(TorchFunctionMode):
-    """While active, "cuda" is a device with one generator."""
+    """While active, "cuda" is a device with one generator. Like Apple's, it has no float64."""
 
     def __init__(self):
         super().__init__()
@@ -58,6 +59,8 @@ class SimulatedDevice(TorchFunctionMode):
         return CUDA if tensor.untyped_storage().data_ptr() in self._marked else CPU
 
     def _mark(self, tensor):
+        if tensor.dtype == torch.float64:
+            raise TypeError("this device has no float64")
         storage = tensor.untyped_storage()
         if storage.data_ptr() and storage.data_ptr() not in self._marked:
             self._marked.add(storage.data_ptr())

@@ -1,0 +1,42 @@
+"""Whole runs on a simulated accelerator that has no float64, as Apple's."""
+
+import pytest
+
+from learner.job.reading import job_from_table
+from learner.privacy import budget
+from learner.protocol import messages
+from tests.learner.simulated_device import CUDA, SimulatedDevice, simulate
+
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+SMALL = {"rounds": 4, "local_steps": 1, "evaluate_every": 1, "min_peers": 3, "merge": "end"}
+KINDS = {
+    "plain": {},
+    "adapters": {"model": {"name": "mlp", "trained": "adapters"}},
+    "private": {"privacy": {"mechanism": "records"}, "model": {"name": "mlp", "trained": "head"}},
+    "async": {"training": {"mode": "async", "merge": ""}, "algorithm": "ad-psgd"},
+    "sparse": {"gossip": {"wire": "sparse"}},
+    "robust": {"robust": {"liars": 1, "rule": "clipped-gossip"}},
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_peers_train_merge_join_export_and_import(peers, monkeypatch, tmp_path, kind):
+    simulate(monkeypatch)
+    monkeypatch.setattr(budget, "_epsilon", lambda steps, _: sum(r / n * c for n, r, c in steps))
+    table = {"model": {"name": "linear"}, "algorithm": "dpsgd", **KINDS[kind]}
+    job = job_from_table(table | {"training": SMALL | table.get("training", {})}, source="test")
+    path = str(tmp_path / "model.safetensors")
+    with SimulatedDevice():
+        async with peers() as start:
+            group = [await start(name, learner={"device": "cuda"}) for name in "abc"]
+            await group[0].session.jobs.submit(job)
+            await group[0].until_state("finished")
+            group.append(await start("late", learner={"device": "cuda"}))
+            for peer in group:
+                await peer.until_state("finished")
+                assert peer.learner.learner._session._trainer.x.device == CUDA
+                assert peer.saw("train.retry") + peer.saw("checkpoint.failed") == []
+            run = group[0].session.running()
+            await run.ask(messages.Export(path), messages.Exported)
+            if kind != "adapters":  # an export has them in its weights
+                assert (await run.import_model(path)).accuracy > 0
