@@ -6,13 +6,23 @@ import json
 import subprocess
 from pathlib import Path
 
+from gossipd.client import REFUSED, ControlError
+
 
 def study(module: str, folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run `python -m MODULE FOLDER ARGUMENTS`, in a process of its own, because it loads the
-    library torch. The code that a job brings along is kept from the machine there."""
-    from learner.protocol.confinement import Reach, environment, program, with_home
+    library torch. The code that a job brings along is kept from the machine there. Raises
+    ControlError if this machine confines it less than the daemon's, for which it was approved."""
+    from learner.protocol.confinement import Reach, environment, not_prevented, program, with_home
 
-    found = json.loads((folder / "about.json").read_text()).get("reach")
+    about = json.loads((folder / "about.json").read_text())
+    found, here = about.get("reach"), not_prevented()
+    if found and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
+        raise ControlError(
+            REFUSED,
+            f"the job brings code, and this machine cannot keep it from {' and '.join(more)};"
+            " run this command on the daemon's machine",
+        )
     given = None if found is None else Reach(**{key: tuple(value) for key, value in found.items()})
     with with_home(given) as reach:
         return subprocess.run(

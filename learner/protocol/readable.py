@@ -10,6 +10,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import functools
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
@@ -23,7 +24,8 @@ SYSTEM = (
     "/proc/meminfo", "/proc/stat", "/proc/sys", "/proc/driver", "/proc/devices", "/proc/version",
     "/proc/filesystems", "/proc/loadavg", "/etc/ld.so.cache", "/etc/ld.so.conf",
     "/etc/ld.so.conf.d", "/etc/alternatives", "/etc/localtime", "/etc/passwd", "/etc/group",
-    "/etc/nsswitch.conf", "/etc/os-release", "/etc/OpenCL", "/etc/vulkan", "/opt/rocm", "/opt/cuda",
+    "/etc/nsswitch.conf", "/etc/os-release", "/etc/OpenCL", "/etc/vulkan", "/etc/fonts",
+    "/opt/rocm", "/opt/cuda",
 )  # fmt: skip
 OF_A_PREFIX = ("bin", "lib", "lib64", "libexec", "include")
 INSTALLED = ("site-packages", "dist-packages")
@@ -36,16 +38,17 @@ PACKAGES = ("gossipd", "learner", "overlay", "daemon", "cli")
 def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, int]]:
     """Paths with their Landlock rights, for this process and the files and folders `data`. Of the
     `secrets`, only what `data` names inside them is open."""
-    closed = [Path(secret).resolve() for secret in secrets]
-    whole = [*map(Path, SYSTEM), *_installation(), *_libraries(), *map(Path, data)]
-    found = list(_link_targets(map(Path, data)))
+    closed = tuple(_as_folder(os.path.realpath(secret)) for secret in secrets)
+    named: list[str | Path] = [*SYSTEM, *_installation(), *_libraries(), *data]
+    found = list(_link_targets(data))
     for entry in map(Path, sys.path):
         if is_for_code_alone(entry):
-            whole.append(entry)
+            named.append(entry)
         else:
             yield str(entry), LIST
-            found += _modules(entry)
-    for path in dict.fromkeys([*whole, *_outside(found, closed)]):
+            found += map(os.path.realpath, _modules(entry))
+    harmless = (path for path in found if not _as_folder(path).startswith(closed))
+    for path in dict.fromkeys([*map(os.path.realpath, named), *harmless]):
         yield from _without(closed, path)
 
 
@@ -56,9 +59,9 @@ def search_path() -> list[str]:
 
 
 def is_for_code_alone(entry: Path) -> bool:
-    """Whether all of this place in `sys.path` is open: an archive, a folder of installed packages,
-    or one that PYTHONPATH names by its absolute path."""
-    if entry.name in INSTALLED or not entry.is_dir():
+    """Whether all of this place in `sys.path` is open: an archive, the standard library, a folder
+    of installed packages, or one that PYTHONPATH names by its absolute path."""
+    if entry.name in INSTALLED or entry == Path(os.__file__).parent or not entry.is_dir():
         return True
     is_named = entry in {Path(os.path.normpath(named)) for named in search_path()}
     return is_named and entry.is_absolute() and entry.resolve() != CLONE
@@ -94,45 +97,49 @@ def _modules(folder: Path, depth: int = 1) -> Iterator[Path]:
             yield from _modules(path, depth - 1)
 
 
-def _link_targets(data: Iterable[Path]) -> Iterator[Path]:
-    """What the links in these folders point to, and the links in there."""
-    waiting = [path.resolve() for path in data]
+def _link_targets(data: Iterable[str]) -> Iterator[str]:
+    """The real paths that the links in these folders point to, and the links in there. There may be
+    a million, so each folder is resolved once, and `pathlib` is too slow."""
+    real_folder = functools.cache(os.path.realpath)
+    waiting = [os.path.realpath(path) for path in data]
     seen = set(waiting)
     while waiting:
         folder = waiting.pop()
         try:
             with os.scandir(folder) as entries:
                 inner = [entry for entry in entries if entry.is_symlink() or entry.is_dir()]
+            paths = [os.readlink(entry) if entry.is_symlink() else entry.name for entry in inner]
         except OSError:
             continue  # a file; or not readable, which the reader of the data reports
-        for entry in inner:
-            target = Path(os.path.realpath(entry))
-            if target in seen or folder.is_relative_to(target):
+        for entry, path in zip(inner, paths, strict=True):
+            parent, name = os.path.split(os.path.join(folder, path))
+            target = os.path.join(real_folder(parent), name)
+            if name in ("", ".", "..") or os.path.islink(target):
+                target = os.path.realpath(target)
+            if target in seen or _as_folder(folder).startswith(_as_folder(target)):
                 continue
             seen.add(target)
-            waiting.append(target)
+            if os.path.isdir(target):
+                waiting.append(target)
             if entry.is_symlink():
                 yield target
 
 
-def _outside(paths: Iterable[Path], closed: Sequence[Path]) -> list[Path]:
-    """Those of the paths that do not lead into a secret."""
-    inside = tuple(f"{secret}{os.sep}" for secret in closed)
-    return [path for path in paths if not f"{os.path.realpath(path)}{os.sep}".startswith(inside)]
+def _without(closed: Sequence[str], path: str) -> Iterator[tuple[str, int]]:
+    """The rule for a real path; for a folder with secrets, rules for what else is in it."""
+    folder = _as_folder(path)
+    if not any(secret.startswith(folder) for secret in closed):
+        yield path, READ
+    elif folder not in closed:
+        yield path, LIST
+        for inner in _entries(Path(path)):
+            if not inner.is_symlink():
+                yield from _without(closed, str(inner))
 
 
-def _without(closed: Sequence[Path], path: Path) -> Iterator[tuple[str, int]]:
-    """The rule for a path; for a folder that contains secrets, rules for what else is in it."""
-    whole = os.path.realpath(path)
-    if whole in map(str, closed):
-        return
-    if not any(str(secret).startswith(os.path.join(whole, "")) for secret in closed):
-        yield str(path), READ
-        return
-    yield whole, LIST
-    for inner in _entries(Path(whole)):
-        if not inner.is_symlink():
-            yield from _without(closed, inner)
+def _as_folder(path: str) -> str:
+    """With one slash at its end, so that the paths below it begin with it."""
+    return f"{path.rstrip('/')}/"
 
 
 def _entries(folder: Path) -> list[Path]:

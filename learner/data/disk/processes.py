@@ -112,7 +112,7 @@ def _adapt_data_loaders() -> None:
             loader.num_workers = loader.timeout = 0
         return begin(loader)
 
-    DataLoader.__iter__ = without_workers  # type: ignore[assignment, method-assign]
+    DataLoader.__iter__ = without_workers  # type: ignore[method-assign]
 
 
 # In one of the processes.
