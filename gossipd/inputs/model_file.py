@@ -21,13 +21,15 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.inputs import columns as rules
-from gossipd.inputs.networks import BUILT_IN, of_torchvision
+from gossipd.inputs.limits import check_model_header
+from gossipd.inputs.networks import BUILT_IN, count_weights, of_torchvision
 from gossipd.inputs.pictures import pixels
 from gossipd.inputs.preparation import UNNAMED
 
 METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
 MOST_NAMED = 20
+SPARE_WEIGHTS = 10_000_000  # a smaller difference is named layer by layer
 BY_SCRIPT = "a training script made this model"
 UNSURE = "the answer may be wrong (give the job's words and units: gossipd.toml is not read here)"
 
@@ -116,6 +118,14 @@ class Model:
         if given is not None:
             return given
         if name in BUILT_IN:
+            shape, options = tuple(self.facts["shape"]), self.facts["model"].get("options", {})
+            there = sum(tensor.numel() for tensor in self.tensors.values())
+            wanted = count_weights(name, shape, self.facts.get("outputs", 1), options)
+            if wanted > 2 * there + SPARE_WEIGHTS:  # making it could take all memory
+                raise ValueError(
+                    "the weights are not of this network: the file describes a larger one than it"
+                    " has; export it again"
+                )
             return BUILT_IN[name]
         if not name.startswith("torchvision:"):
             raise ValueError(f"give the function that makes the network: {_printable(name)}")
@@ -176,6 +186,7 @@ def load(file: str | Path) -> Model:
     """A model that `gossipctl model export` has written. Raises OSError, and ValueError if the file
     does not say what its inputs mean."""
     path = Path(file)
+    check_model_header(path)
     try:
         with safetensors.safe_open(path, framework="pt") as opened:
             metadata = opened.metadata() or {}

@@ -204,3 +204,9 @@ def test_texts_of_a_file_reach_the_terminal_escaped():
         model.inputs({"ward": "south"})
     with pytest.raises(ValueError, match=r"network: \\x1b\[2J"):
         model.network()
+
+
+def test_a_network_that_is_much_larger_than_its_file_is_not_made():
+    model = {"name": "mlp", "options": {"hidden": [4000, 4000]}}
+    with pytest.raises(ValueError, match="describes a larger one"):
+        gossipd.Model({"model": model, "shape": [3], "outputs": 2}, {}).network()
