@@ -9,6 +9,8 @@ BIN := $(VENV)/bin
 PROGRAM := $(VENV)/.program
 INSTALLED := $(VENV)/.installed
 TRAINERS := $(VENV)/.trainers
+INSTALL = $(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check \
+	--constraint constraints.txt --editable
 
 # The tests start a hundred daemons: none of them should have to compile itself.
 unexport PYTHONDONTWRITEBYTECODE
@@ -81,19 +83,18 @@ site: $(TRAINERS)
 test-quick: $(INSTALLED)
 	$(BIN)/python -m pytest -n 2 -m "not long and not process" $(PACKAGES)
 
-$(PROGRAM): pyproject.toml | check-python
+$(PROGRAM): pyproject.toml constraints.txt | check-python
 	@echo "installing into $(VENV): a minute or two"
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check --editable .
+	$(INSTALL) .
 	touch $(PROGRAM)
 
 $(INSTALLED): $(PROGRAM)
-	$(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check --editable ".[dev]"
+	$(INSTALL) ".[dev]"
 	touch $(INSTALLED)
 
-# Together with everything else, so that pip keeps the version of torch.
 $(TRAINERS): $(INSTALLED)
-	$(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check --editable ".[dev,trainers,browser,docs]"
+	$(INSTALL) ".[dev,trainers,browser,docs]"
 	touch $(TRAINERS)
 
 check-python:

@@ -26,8 +26,8 @@ from tests.system.waiting import wait_until
 ROOT = Path(__file__).parents[2]
 PROGRAMS = ("gossipd", "gossipctl", "python", "make", "curl")
 CHECKOUT = (
-    "Makefile", "pyproject.toml", "benchmarks", "cli", "daemon", "examples", "gossipd", "learner",
-    "overlay",
+    "Makefile", "constraints.txt", "pyproject.toml", "benchmarks", "cli", "daemon", "examples",
+    "gossipd", "learner", "overlay",
 )  # fmt: skip
 STAMPS = (".program", ".installed", ".trainers")  # of the Makefile: nothing is installed again
 EXAMPLES = {
