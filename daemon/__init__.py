@@ -3,4 +3,22 @@ to the learner process.
 
 It does not import torch: from `learner` it uses only the packages without torch (job, protocol) and
 schema. `main` creates all parts.
+
+The library python-daemon has a package of the same name. So this file is installed as daemon.py
+(setup.py), and offers that library's modules and its one name where Python finds this file first.
+No module here may be called `daemon` or `pidfile`.
 """
+
+import importlib
+import importlib.util
+import os
+import pkgutil
+
+_here = os.path.dirname(__file__)
+_is_in_folder = os.path.basename(__file__).startswith("__init__.")
+__path__ = pkgutil.extend_path(
+    [_here if _is_in_folder else os.path.join(_here, "daemon")], __name__
+)
+
+if importlib.util.find_spec("daemon.daemon") is not None:
+    DaemonContext = importlib.import_module("daemon.daemon").DaemonContext

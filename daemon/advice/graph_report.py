@@ -1,7 +1,7 @@
 """The weights and the spectral properties of a mixing graph, for display.
 
-They are computed in a separate process, `python -m daemon.advice.graph_report`, which ends after
-its answer: numpy and networkx need 25 MB, and the eigenvalues of a large graph take seconds.
+They are computed in a separate process, which runs this file and ends after its answer: numpy and
+networkx need 25 MB, and the eigenvalues of a large graph take seconds.
 """
 
 from __future__ import annotations

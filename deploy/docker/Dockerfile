@@ -11,9 +11,10 @@ ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 ENV PIP_NO_CACHE_DIR=1 PYTHONUNBUFFERED=1 GOSSIPD_DATA_DIR=/data
 
 # Before the source code, because it changes less often.
-RUN pip install --extra-index-url "$TORCH_INDEX" "torch>=2.6,<2.14" "torchvision>=0.21,<0.29"
 WORKDIR /src
-COPY pyproject.toml README.md ./
+COPY constraints.txt ./
+RUN pip install --extra-index-url "$TORCH_INDEX" --constraint constraints.txt torch torchvision
+COPY pyproject.toml setup.py README.md ./
 COPY cli cli
 COPY daemon daemon
 COPY gossipd gossipd
