@@ -21,6 +21,7 @@ from daemon.jobs.attachments import Attachments
 from daemon.jobs.authors import Authors
 from daemon.jobs.board import JobBoard, PostedJob
 from daemon.jobs.left_out import LeftOut
+from daemon.jobs.member_versions import MemberVersions
 from daemon.jobs.notices import Notices
 from daemon.jobs.orders import Orders
 from daemon.jobs.spreading import JobSpreader
@@ -88,6 +89,7 @@ class Session:
             config.learner.allow,
         )
         self.left_out = LeftOut(local, self.notices, self.jobs.board)
+        self.versions = MemberVersions(local, self.notices)
         self._early_end = EarlyEnd(local, self.notices)
         self._supervisor = Supervisor(
             local, self.jobs.board, config, start_learner, self.attachments, places or Places()
@@ -109,6 +111,8 @@ class Session:
         """Train and store the metrics, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
+            if not self._is_added:
+                nursery.start_soon(self.versions.tell)
             if self._has_learner or not self._is_added:
                 nursery.start_soon(self.local.rounds.run)
                 nursery.start_soon(self.local.sent.run)

@@ -1,8 +1,24 @@
 """The version of this program, as pyproject.toml says."""
 
-from importlib.metadata import PackageNotFoundError, version
+import tomllib
+from importlib import metadata
+from pathlib import Path
 
-try:
-    VERSION = version("gossipd")
-except PackageNotFoundError:  # run from a source tree that was not installed
-    VERSION = "0+unknown"
+
+def _version() -> str:
+    """In a clone, that of the source: the metadata of an editable installation keep the version of
+    the day on which it was installed."""
+    try:
+        with (Path(__file__).parents[1] / "pyproject.toml").open("rb") as file:
+            project = tomllib.load(file)["project"]
+        if project["name"] == "gossipd":
+            return str(project["version"])
+    except (OSError, ValueError, KeyError):
+        pass  # an installed package
+    try:
+        return metadata.version("gossipd")
+    except metadata.PackageNotFoundError:
+        return "0+unknown"
+
+
+VERSION = _version()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 import time
 from pathlib import Path
 from typing import Any
@@ -77,7 +78,26 @@ def members(answer: list[dict[str, Any]]) -> str:
     ]
     shown = table(("PEER", "NAME", "STATE", "LINK", "TRAINS", "ROLE", "CERTIFIED"), rows)
     reasons = [f"{m['name']} does not train: {m['left_out']}" for m in answer if m.get("left_out")]
-    return "\n".join([shown, *[""] * bool(reasons), *reasons])
+    parts = shown, "\n".join(_versions(answer)), "\n".join(reasons)
+    return "\n\n".join(part for part in parts if part)
+
+
+def _versions(answer: list[dict[str, Any]]) -> list[str]:
+    """A line for each version of gossipd, with its members. None for a daemon that does not say."""
+    names: dict[str | None, list[str]] = {}
+    for member in answer:
+        if "version" in member:
+            names.setdefault(member["version"], []).append(member["name"] or member["peer"][:SHORT])
+    return [
+        textwrap.fill(
+            (f"gossipd {version}: " if version else "version not known: ")
+            + ("all members" if len(names) == 1 else ", ".join(members)),
+            width=80,
+            subsequent_indent="  ",
+            break_on_hyphens=False,
+        )
+        for version, members in names.items()
+    ]
 
 
 def role(member: dict[str, Any]) -> str | None:

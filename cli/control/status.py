@@ -82,6 +82,7 @@ def status(answer: dict[str, Any]) -> str:
         *training.progress(train),
         ("checkpoint", _checkpoint(train)),
         ("checkpoints", _disk_usage(answer)),
+        ("version", f"gossipd {answer['version']}"),
         ("up", duration(answer["uptime_s"])),
         ("memory", size(answer["rss_bytes"])),
         ("data dir", answer["data_dir"]),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import sys
 from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -31,6 +33,9 @@ from overlay.wire.records import Member, Record
 JOIN_TIMEOUT_S = 10.0
 # Of all topologies with 10,000 peers, the slowest takes 5 s.
 REPORT_TIMEOUT_S = 60.0
+# By its path: in a new process, `daemon` may be the package of python-daemon.
+GRAPH_REPORT = Path(__file__).parents[1] / "advice" / "graph_report.py"
+GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")  # an installation for relaying lacks them
 
 
 def _robust(chosen: Robust, degree: int) -> dict[str, Any]:
@@ -61,8 +66,8 @@ async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> d
 
     Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails."""
     done = await trio.run_process(
-        # -P: do not import from the daemon's working directory.
-        [sys.executable, "-P", "-m", "daemon.advice.graph_report"],
+        # -P: do not import from the program's folder.
+        [sys.executable, "-P", str(GRAPH_REPORT)],
         stdin=json.dumps([[dict(rows) for rows in rounds], at, rule, me]).encode(),
         capture_stdout=True,
     )
@@ -83,18 +88,23 @@ class OverlayApi(Subject):
         `links`, of this peer and its neighbours: the members that they are linked to. `accuracy`:
         of this peer, and of neighbours that share it (`share.metrics`). `trains`: yes, no, or the
         state of a neighbour's training; `left_out`: why a member does not train, ''.
-        `deputy`: whether it can take over from the founder."""
+        `deputy`: whether it can take over from the founder. `version`: of its gossipd, null if it
+        has not told this peer."""
         left_out, having_key = self._node.session.left_out.members(), deputies(self._node)
+        versions = self._node.session.versions.known()
         return [
             self._member(
                 member,
                 left_out=left_out.get(member.record.peer_id, ""),
                 has_key=member.record.peer_id in having_key,
+                version=versions.get(member.record.peer_id),
             )
             for member in self._node.overlay.members.members()
         ]
 
-    def _member(self, member: Member, *, left_out: str, has_key: bool) -> dict[str, Any]:
+    def _member(
+        self, member: Member, *, left_out: str, has_key: bool, version: str | None
+    ) -> dict[str, Any]:
         overlay, record = self._node.overlay, member.record
         is_near = record.peer_id in overlay.links or record.peer_id == overlay.my_id
         state = self._node.local.view.state(record.peer_id)
@@ -103,6 +113,7 @@ class OverlayApi(Subject):
             "peer": record.peer_id,
             "name": record.name,
             "state": str(member.state),
+            "version": version,
             "addresses": list(record.addresses),
             "incarnation": record.incarnation,
             "learner": record.learner,
@@ -176,6 +187,9 @@ class OverlayApi(Subject):
         }
 
     async def _report(self, rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
+        if missing := " ".join(name for name in GRAPH_LIBRARIES if find_spec(name) is None):
+            message = f"this daemon lacks libraries for graphs; install them: pip install {missing}"
+            raise RpcError(Code.BAD_GRAPH, message)
         with trio.move_on_after(REPORT_TIMEOUT_S):
             async with self._report_lock:
                 return await run_graph_report(rounds, at, rule, me)

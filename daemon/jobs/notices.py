@@ -31,11 +31,15 @@ PURPOSE = "notice"
 FIGURES, REASON, SLOW, ORDER, MERGE = "figures", "reason", "slow", "order", "merge"
 DEPUTIES, DEPUTY, RESULTS, END = "deputies", "deputy", "results", "end"
 JOBS = "jobs"  # which added jobs a member trains (`daemon.catalogue.participation`)
+PROGRAM = "program"  # the version of gossipd that a member runs (`member_versions`)
 KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS)  # topics that are stored
 STORED = "notices"  # in the store
 PASS_S = 0.5  # between two messages with news
 # Overflow rule: further notices are ignored.
 MAX_BYTES, MAX_TOPICS = 16 << 20, 12
+# Every member has a notice on PROGRAM, and each new link carries all notices. So in a network with
+# more members, only neighbours get it.
+MAX_PROGRAMS = 200
 
 Key = tuple[str, str]  # member and topic
 
@@ -142,7 +146,11 @@ class Notices:
         self._local.touch()
 
     def _send(self, peer: str, notice: Notice) -> None:
-        if self._local.overlay.version_of(peer) >= FIRST_VERSION:
+        overlay = self._local.overlay
+        is_passed_on = notice.topic == PROGRAM and notice.peer != overlay.my_id
+        if is_passed_on and overlay.members.live_count > MAX_PROGRAMS:
+            return
+        if overlay.version_of(peer) >= FIRST_VERSION:
             self._local.send(peer, notice)
 
 

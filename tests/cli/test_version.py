@@ -1,7 +1,10 @@
 import pytest
+from packaging.version import Version
 
 from cli import gossipctl, gossipd
 from daemon.version import VERSION
+from overlay.wire.messages import PROTOCOL_VERSION
+from tests.releases.programs import RELEASES
 
 
 @pytest.mark.parametrize("program", [gossipd, gossipctl])
@@ -10,3 +13,10 @@ def test_version_is_printed(program, capsys):
         program.parser().parse_args(["--version"])
     assert ended.value.code in (None, 0)
     assert capsys.readouterr().out == f"{program.__name__.removeprefix('cli.')} {VERSION}\n"
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+def test_the_version_is_higher_than_that_of_each_release(release):
+    """`pip install -U` keeps an installation of the same version, whatever its code is."""
+    assert Version(VERSION) > Version(release.version), "raise the version in pyproject.toml"
+    assert release.protocol <= PROTOCOL_VERSION

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from cli.local.daemons import local_peer
+from daemon.version import VERSION
 from gossipd.client import ControlError
 from overlay.enrolment.tickets import read_ticket
 from tests.system.swarm import is_whole, links, on_disk, open_swarm
@@ -62,7 +63,9 @@ def test_an_invited_peer_is_a_member_and_a_ticket_serves_once(swarm):
     second = swarm.start("second", "--join", ticket)
     whole(first, second)
     for peer in (first, second):
-        head, *rows = ctl(peer, "members").splitlines()
+        told = f"gossipd {VERSION}: all members"
+        wait_until(lambda p=peer, told=told: told in ctl(p, "members"), KNOWN_S, "the versions")
+        head, *rows = ctl(peer, "members").partition("\n\n")[0].splitlines()
         assert {"ROLE", "CERTIFIED"} <= set(head.split())
         shown = {row.split()[1]: row for row in rows}
         assert "founder" in shown["first"]

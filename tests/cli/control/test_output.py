@@ -96,6 +96,20 @@ def test_members_marks_this_peer(members):
     assert addresses(members).splitlines()[1].split()[-1] == "wss://127.0.0.1:1"
 
 
+def test_members_says_who_runs_which_version(members):
+    def versions(*told):
+        answer = [m | {"version": version} for m, version in zip(members, told, strict=True)]
+        return show_members(answer).splitlines()[4:]
+
+    assert versions("0.2.0", "0.2.0") == ["gossipd 0.2.0: all members"]
+    assert versions("0.2.0", "0.1.0") == ["gossipd 0.2.0: host-a", "gossipd 0.1.0: host-b"]
+    assert versions("0.2.0", None) == ["gossipd 0.2.0: host-a", "version not known: host-b"]
+
+
+def test_status_shows_the_version_of_the_daemon(status):
+    assert lines_of(show_status(status | {"version": "3.1"}))["version"].strip() == "gossipd 3.1"
+
+
 def test_members_shows_no_role_without_encryption_and_marks_expired_certificates(members):
     for member in members:
         member |= {"role": None, "expires_at": None}
