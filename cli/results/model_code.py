@@ -20,6 +20,7 @@ from cli.control.command import Arguments
 from cli.printable import printable_lines
 from daemon.config.loading import load_config
 from gossipd.client import REFUSED, USAGE, ControlError
+from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from learner.job.files.brought_code import check_code, code_hash, is_brought
 from learner.protocol.checkpoint_facts import read_metadata
 from learner.protocol.confinement import Reach, not_prevented, readable_places
@@ -70,7 +71,7 @@ def _code_inside(file: Path) -> tuple[str, str]:
     """The name of a file's model and the code that its job brought, '' for what it lacks. The
     process that loads the model says what is wrong with a file."""
     try:
-        facts = json.loads(read_metadata(file)[FACTS])
+        facts = json.loads(read_metadata(file, MAX_MODEL_HEADER_BYTES)[FACTS])
         name, code = facts["model"]["name"], facts["job"]["model"]["code"]
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return "", ""

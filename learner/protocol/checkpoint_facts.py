@@ -72,12 +72,12 @@ def read_meaning(path: Path) -> dict[str, Any]:
         raise NoCheckpoint("its metadata are no checkpoint's") from None
 
 
-def read_metadata(path: Path) -> Any:
+def read_metadata(path: Path, most_bytes: int = MAX_HEADER_BYTES) -> Any:
     """The metadata of any safetensors file, None if it has none. Raises NoCheckpoint or OSError."""
     with path.open("rb") as file:
         size = int.from_bytes(file.read(PREFIX_BYTES), "little")
-        if size > MAX_HEADER_BYTES:
-            raise NoCheckpoint(f"its header of {size} bytes is over {MAX_HEADER_BYTES}")
+        if size > most_bytes:
+            raise NoCheckpoint(f"its header of {size} bytes is over {most_bytes}")
         head = file.read(size)
     try:
         header = json.loads(head)
