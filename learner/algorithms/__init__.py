@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from learner.algorithms.averaging import ADPSGD, DGD, DPSGD, ClassicDGD, Consensus, GradientGossip
 from learner.algorithms.base import Algorithm
@@ -12,7 +12,7 @@ from learner.algorithms.push_sum import AgeMerging, StochasticGradientPush
 from learner.algorithms.tracking import AdaptThenCombine, GradientTracking, GTAdam, GTNSGDm
 from learner.errors import LearnerError
 from learner.job import settings as job
-from learner.job.algorithms import QUASI_GLOBAL, TRAITS, Traits
+from learner.job.algorithms import GAINED, QUASI_GLOBAL, TRAITS, Traits
 from learner.job.references import call, load
 from learner.training.local_training import LocalTraining
 
@@ -59,7 +59,14 @@ def _check(found: object, settings: job.Job) -> None:
             f" {found!r:.80}",
         )  # fmt: skip
     declared = getattr(found, "traits", settings.traits)
-    if declared != settings.traits:
+    optional = {
+        trait: False
+        for built_in, gained in GAINED.items()
+        if issubclass(found, ALGORITHMS[built_in]) or declared is TRAITS[built_in]
+        for trait in gained
+        if not getattr(settings.traits, trait)
+    }
+    if replace(declared, **optional) != settings.traits:
         usual = asdict(Traits())
         unusual = [
             f"{trait} = {str(value).lower()}"

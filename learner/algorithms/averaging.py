@@ -6,6 +6,7 @@ import torch
 from torch import Tensor
 
 from learner.algorithms.base import Algorithm
+from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.training.local_training import LocalTraining
 
@@ -21,6 +22,13 @@ class Consensus(Algorithm):
     """
 
     takes_over = True
+
+    def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
+        super().__init__(trainer, settings)
+        # The job's checks cannot know that a class from outside is derived from this one.
+        if settings.algorithm.contraction and settings.gossip.sends_changes:
+            reason = "algorithm.contraction needs every round's whole message"
+            raise LearnerError("job", f'{reason}; leave it out, or set gossip.wire = "int8"')
 
     def restart(self) -> None:
         """W changed: restart the acceleration, or departed peers would still influence the mean."""
@@ -69,7 +77,7 @@ class DPSGD(Algorithm):
     def local(self, round: int) -> Tensor:
         self.trainer.run(self.trainer.steps_left)
         if not self.scalars:
-            return self.x
+            return self.take_fragment(round)
         quality = torch.exp(-self.trainer.losses_so_far())[:, None]
         return torch.cat([self.x, quality], dim=1)
 
@@ -78,8 +86,7 @@ class DPSGD(Algorithm):
         return scaled / scaled.sum(dim=1, keepdim=True)
 
     def mix(self, mixed: Tensor) -> None:
-        values = mixed.shape[1] - len(self.scalars)
-        self.trainer.put(mixed[:, :values], self.exchanged_ranges)
+        self.put_fragment(self.models(mixed)[:, : self.fragments.values])
 
 
 class ADPSGD(Algorithm):

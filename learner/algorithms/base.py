@@ -12,7 +12,9 @@ Rules kept here:
   messages on the CPU;
 - its state between rounds is tensors [n, …] in `memory`. They are replaced, never changed in place,
   so that a copy of the dictionary is a copy of the state;
-- `restart` resets state whose sum over all peers must stay constant, because the peers changed.
+- `restart` resets state whose sum over all peers must stay constant, because the peers changed;
+- users derive from these classes: a member without an underscore stays, and so do the calls that
+  the built-in algorithms make to it (docs/reference/surface.txt, tests/releases).
 """
 
 from __future__ import annotations
@@ -49,8 +51,8 @@ class Algorithm(abc.ABC):
     # difference of models that were sent earlier, which preserves their sum. Other messages are
     # averaged as they were sent.
     takes_over = False
-    # Whether `local` changes the models only by `trainer.run`, and returns them without a copy, and
-    # `mix` gets and changes only the part that was exchanged. Other algorithms get whole messages.
+    # Whether `local` changes the models only by `trainer.run`, and `mix` gets and changes only the
+    # part that was exchanged. Other algorithms get whole messages.
     only_averages = False
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
@@ -58,7 +60,7 @@ class Algorithm(abc.ABC):
         self.memory: Memory = {}
         self.traits = settings.traits
         self._round = 1  # the round of the last message
-        self._message: Tensor | None = None  # which gives the values that were not exchanged
+        self.__message: Tensor | None = None  # which gives the values that were not exchanged
 
     @abc.abstractmethod
     def local(self, round: int) -> Tensor:
@@ -70,7 +72,8 @@ class Algorithm(abc.ABC):
         message, part, self._round = self.local(round), self.part(round), round
         who, dtype = f"{type(self).__name__}.local", str(self.x.dtype)
         check_tensor(message, (len(self.x), part.size), who, dtype)
-        self._message = None if part.is_whole or self.only_averages else message
+        mixes_part = self.only_averages and part.values < part.size
+        self.__message = None if part.is_whole or mixes_part else message
         taken = part.take(message)
         return (taken.clone() if taken.data_ptr() == self.x.data_ptr() else taken).cpu()
 
@@ -81,8 +84,8 @@ class Algorithm(abc.ABC):
     def receive(self, mixed: Tensor) -> None:
         """`mix` for the exchanged part of W @ messages, on the CPU."""
         mixed = mixed.to(self.x.device)
-        if self._message is not None:
-            mixed = self.part(self._round).put(self._message, mixed)
+        if self.__message is not None:
+            mixed = self.part(self._round).put(self.__message, mixed)
         self.mix(mixed)
 
     def meet(self, mine: Tensor, theirs: Tensor) -> None:
@@ -140,7 +143,7 @@ class Algorithm(abc.ABC):
         """What a round exchanges of a message."""
         counts = {
             "vectors": len(self.exchanged),
-            "models": self.takes_over and not self.settings.algorithm.contraction,
+            "models": self.takes_over and not self.settings.accelerates,
             "scalars": len(self.scalars),
         }
         fragments = self.fragments
@@ -161,6 +164,20 @@ class Algorithm(abc.ABC):
             self.settings.gossip.fragments,
             but_fixed=self.settings.sends_trained_part,
         )
+
+    def take_fragment(self, round: int) -> Tensor:
+        """The models as the result of `local`, float32 [n, d]; `message` takes the round's part.
+
+        A class from outside gets a copy, which it may keep or change. The built-in ones do neither,
+        and save the memory of a model."""
+        self._round = round
+        is_built_in = type(self).__module__.startswith("learner.algorithms.")
+        return self.x if is_built_in else self.x.clone()
+
+    def put_fragment(self, mixed: Tensor) -> None:
+        """Take over the models that `mix` got: whole ones, or the part that was exchanged."""
+        is_part = mixed.shape[1] == self.fragments.values
+        self.trainer.put(mixed, self.exchanged_ranges if is_part else None)
 
     @property
     def exchanged_ranges(self) -> Ranges:

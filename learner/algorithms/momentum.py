@@ -36,11 +36,11 @@ class QGDSGDm(Algorithm):
             stepped = self.x - lr * (gradients + beta * local)
             self.trainer.put(self.with_own_buffers(stepped))
             self.memory |= {"local": local, "moved": self.memory["moved"] + lr}
-        return self.x
+        return self.take_fragment(round)
 
     def mix(self, mixed: Tensor) -> None:
         mu, memory, ranges = self.settings.algorithm.mu, self.memory, self.exchanged_ranges
-        self.trainer.put(mixed, ranges)
+        self.put_fragment(mixed)
         if self.fragments.personal:  # layers that stay at home have a momentum as well
             mixed, ranges = self.x, (slice(0, self.dimension),)
         number = (self._round - 1) % self.fragments.count

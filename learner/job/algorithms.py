@@ -59,8 +59,14 @@ TRAITS = {
     "noloco": Traits(),
 }
 ALGORITHMS = tuple(TRAITS)
+# Traits that an algorithm got after it was released. A class from outside may repeat its row of
+# TRAITS, and a job that was written for that class before does not state them.
+GAINED = dict.fromkeys(
+    ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
+)
 # Algorithms that send only the weights that `model.trained` names.
 SEND_TRAINED = ("dpsgd", "qg-dsgdm")
+BY_FRAGMENTS = SEND_TRAINED  # its first name, for programs that import it
 
 
 # Its steps are those of SGD with Nesterov momentum, so a script can do them with its own optimizer.

@@ -47,14 +47,17 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     found: list[tuple[str, str]] = []
     if wire in ("fp32", "auto"):
         return []
-    if job.traits.pairs:
+    # A class from outside states with `over_rounds` that it tolerates inexact models.
+    is_tolerant = is_code_reference(algorithm.name) and job.only_averages
+    if job.traits.pairs and not is_tolerant:
         reason = f"{algorithm.name} needs exact messages: {ASYNC_DPSGD}"
         found.append((reason, 'set gossip.wire = "fp32"'))
     if job.gossip.sends_changes and not found:
-        if algorithm.name not in ONE_MODEL or algorithm.weighting != "equal":
+        is_own_topk = is_tolerant and wire == "topk"
+        if not (algorithm.name in ONE_MODEL or is_own_topk) or algorithm.weighting != "equal":
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
             found.append((reason, f'take one of {", ".join(ONE_MODEL)}, or gossip.wire = "int8"'))
-        if algorithm.contraction:
+        if job.accelerates and not is_own_topk:
             reason = "algorithm.contraction needs every round's whole message"
             found.append((reason, 'leave it out, or set gossip.wire = "int8"'))
         rule = job.robust.rule
@@ -78,7 +81,7 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
     if reason := WHOLE.get(job.algorithm.name, ""):
         found.append((f"{job.algorithm.name} needs whole messages: {reason}",
                       f"take another algorithm, {one}"))  # fmt: skip
-    if job.algorithm.contraction:
+    if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
         found.append((reason, f"leave it out, {one}"))
     if job.training.mode != "sync":
@@ -103,7 +106,7 @@ def check_personal(job: Job, source: str) -> list[Problem]:
     if reason := WHOLE.get(job.algorithm.name, ""):
         found.append((f"{job.algorithm.name} needs whole messages: {reason}",
                       f"take another algorithm, {without}"))  # fmt: skip
-    if job.algorithm.contraction:
+    if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
         found.append((reason, f"leave it out, {without}"))
     if job.gossip.fragments > 1:
@@ -136,3 +139,16 @@ def added_in_13(job: Job) -> list[str]:
         other = "[robust]" if job.robust.active else f"algorithm {job.algorithm.name}"
         return [f"{'gossip.wire' if short else 'gossip.fragments'} with {other}"]
     return []
+
+
+def refused_in_17(job: Job) -> list[str]:
+    """The settings of a job that peers of protocol version 13 to 17 refuse together."""
+    gossip, algorithm = job.gossip, job.algorithm
+    is_own = is_code_reference(algorithm.name)
+    is_short = gossip.wire not in ("fp32", "auto")
+    if (is_own and gossip.sends_changes) or (job.traits.pairs and is_short):
+        return [f"gossip.wire with algorithm {algorithm.name}"]
+    is_part = gossip.sends_changes or gossip.fragments > 1 or bool(job.model.personal)
+    return [f"algorithm.contraction with {algorithm.name}"] * (
+        is_part and algorithm.contraction > 0
+    )

@@ -572,6 +572,20 @@ class Job:
         return traits_of(self.algorithm.name, self.algorithm.traits)
 
     @property
+    def only_averages(self) -> bool:
+        """Whether a round averages the models by W and tolerates small changes of them."""
+        equal = self.algorithm.weighting == "equal"
+        return self.traits.over_rounds and equal and not self.robust.active
+
+    @property
+    def accelerates(self) -> bool:
+        """Whether `algorithm.contraction` may be in use: by consensus, or by a class from outside
+        that takes its own steps. The other algorithms ignore it."""
+        name = self.algorithm.name
+        may_use = name == "consensus" or (is_code_reference(name) and self.traits.own_steps)
+        return may_use and self.algorithm.contraction > 0
+
+    @property
     def sends_trained_part(self) -> bool:
         """Whether messages leave out the weights that `model.trained` freezes."""
         by_parts = self.algorithm.name in SEND_TRAINED and self.algorithm.weighting == "equal"
@@ -584,9 +598,8 @@ class Job:
         fragments of different rounds are different parts of the model. A script that computes its
         momentum from the change of its weights would take such an exchange for a part of it."""
         has_script_momentum = self.trains_script and self.traits.own_steps
-        is_plain = self.algorithm.weighting == "equal" and not self.algorithm.contraction
-        is_whole = self.gossip.fragments == 1 and not self.robust.active
-        return self.traits.over_rounds and is_plain and is_whole and not has_script_momentum
+        is_plain = self.only_averages and not self.accelerates
+        return is_plain and self.gossip.fragments == 1 and not has_script_momentum
 
     def to_json(self) -> str:
         """Canonical JSON: equal jobs give equal text."""
