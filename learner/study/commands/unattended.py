@@ -1,7 +1,7 @@
 """Do all that an experiment file asks for, and go on where an earlier call was interrupted.
 
 Rules kept here:
-- a run is stored as soon as it has ended, and is not computed again (`store.identity`);
+- a run is stored as soon as it has ended, and is not computed again (`store.reuse`);
 - then the measures and landscapes that are missing are computed from the stored models.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import shlex
+import sys
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -28,6 +29,7 @@ from learner.study.report.words import aligned, number, percent
 from learner.study.store.export import write_parquet
 from learner.study.store.identity import Keys
 from learner.study.store.results import Results, StoredRun
+from learner.study.store.reuse import find_stored
 
 LOADED_ROUNDS = 16  # whose models are in memory at a time
 
@@ -83,14 +85,11 @@ def run_experiment(file: Path, options: Options) -> Summary:
     todo = specs(experiment, data_dir=options.data_dir, source=str(file))
     results = Results(options.folder)
     results.describe(experiment.name, _command(file, options), file.read_text())
-    keys = Keys(options.threads)
-    wanted = [(keys.of(spec), spec) for spec in todo]
-    results.add_keys(wanted, options.threads)
-    found = _run_all(experiment, wanted, results, options)
-    done = list(zip(todo, found, strict=True))
+    found = _run_all(experiment, todo, results, options)
+    done = [(spec, outcome) for spec, (_, outcome) in zip(todo, found, strict=True)]
     lines = table(done, best_of=experiment.best_of)
     stored = {run.key: run for run in results.runs()}
-    runs = [stored[keys.of(spec)] for spec in todo]
+    runs = [stored[key] for key, _ in found]
     if experiment.measures:
         _measure_all(experiment, [run for run in runs if not run.error], results, options)
     _draw_all(experiment, runs, results, options)
@@ -108,15 +107,21 @@ def _command(file: Path, options: Options) -> str:
 
 
 def _run_all(
-    experiment: Experiment, todo: list[tuple[str, Spec]], results: Results, options: Options
-) -> list[Outcome]:
-    """The outcomes in order, without models."""
-    found: dict[str, Outcome | None] = {
-        key: None if options.again else results.outcome(key) for key, _ in todo
+    experiment: Experiment, todo: list[Spec], results: Results, options: Options
+) -> list[tuple[str, Outcome]]:
+    """The keys and outcomes in order, without models."""
+    keys = Keys(options.threads)
+    stored, unusable = find_stored(results, todo, keys)
+    for reason, count in unusable.items():
+        print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
+    found = {
+        place: (key, outcome)
+        for place, key in enumerate(stored)
+        if key and not options.again and (outcome := results.outcome(key))
     }
-    missing = [(key, spec) for key, spec in todo if found[key] is None]
-    tasks = [partial(run_spec, spec, threads=options.threads) for _, spec in missing]
-    rounds = missing[0][1].job.training.rounds if len(missing) == 1 else 0
+    missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in found]
+    tasks = [partial(run_spec, todo[place], threads=options.threads) for place, _ in missing]
+    rounds = todo[missing[0][0]].job.training.rounds if len(missing) == 1 else 0
     with Bar(rounds or len(missing), "round" if rounds else "run", options) as bar:
         ended = completed(
             tasks,
@@ -124,14 +129,16 @@ def _run_all(
             engine=options.engine,
             on_round=(lambda number: bar.update()) if rounds else None,
         )
-        for place, outcome in ended:
-            key, spec = missing[place]
-            results.add(experiment.name, spec, outcome, key)
+        for task, outcome in ended:
+            place, key = missing[task]
+            results.add(experiment.name, todo[place], outcome, key)
+            if stored[place] not in (None, key):  # repeated, and an earlier release gave the key
+                results.delete([run for run in results.runs() if run.key == stored[place]])
             outcome.models, outcome.snapshots = None, []
-            found[key] = outcome
+            found[place] = key, outcome
             if not rounds:
                 bar.update()
-    return [one for key, _ in todo if (one := found[key]) is not None]
+    return [found[place] for place in range(len(todo))]
 
 
 def measure_run(spec: Spec, shot: Snapshot, threads: int) -> dict[str, list[float]]:

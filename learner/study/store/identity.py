@@ -1,12 +1,17 @@
 """The key of a run: a digest of all its settings and of its data. Equal keys give equal results, so
-nothing has to be computed twice."""
+nothing has to be computed twice.
+
+The formula must not change, nor the fields of `Written`: `reuse` checks the keys of earlier
+releases with it.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import json
-from dataclasses import asdict
+from dataclasses import asdict, astuple, dataclass
 from importlib import metadata
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -18,29 +23,36 @@ from learner.lab.experiment import Spec
 READ_SAMPLES = 256  # of data on disk, spread over all of them
 
 
+@dataclass(frozen=True, slots=True)
+class Written:
+    """The settings of a run as one release writes them. A later one may write more of them."""
+
+    kind: str
+    job: dict[str, Any]
+    conditions: dict[str, Any]
+    federation: dict[str, Any]
+    liars: dict[str, Any]
+    snapshots: int
+    threads: int | None
+
+
 class Keys:
     """Computes keys; it reads each data set once."""
 
     def __init__(self, threads: int) -> None:
         """`threads`: of torch in each run. With another number some processors round
         differently."""
-        self._threads = threads
+        self.threads = threads
         self._data: dict[str, str] = {}
 
-    def of(self, spec: Spec) -> str:
-        """16 hex digits. Raises LearnerError for data that cannot be read."""
+    def of(self, spec: Spec, written: Written | None = None) -> str:
+        """16 hex digits, from the data of `spec` and its settings as they were `written` (default:
+        by this release). Raises LearnerError for data that cannot be read."""
         job = json.loads(spec.job.to_json())
-        settings = [
-            spec.kind,
-            job,
-            asdict(spec.conditions),
-            asdict(spec.federation),
-            asdict(spec.liars),
-            spec.snapshots,
-            self._threads,
-            self._data_digest(spec, json.dumps(job["data"], sort_keys=True)),
-        ]
-        text = json.dumps(settings, sort_keys=True).encode()
+        tables = asdict(spec.conditions), asdict(spec.federation), asdict(spec.liars)
+        written = written or Written(spec.kind, job, *tables, spec.snapshots, self.threads)
+        digest = self._data_digest(spec, json.dumps(job["data"], sort_keys=True))
+        text = json.dumps([*astuple(written), digest], sort_keys=True).encode()
         return hashlib.blake2b(text, digest_size=8).hexdigest()
 
     def _data_digest(self, spec: Spec, settings: str) -> str:

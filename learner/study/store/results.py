@@ -13,7 +13,7 @@ import sqlite3
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ from learner.lab.federated import Federation
 from learner.lab.liars import Liars
 from learner.lab.run import Figures, Outcome, Snapshot
 from learner.schema import SchemaError, parse
-from learner.study.store.identity import code_version
+from learner.study.store.identity import Written, code_version
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
@@ -79,6 +79,7 @@ class StoredRun:
     error: str
     accuracy: float | None
     code: str
+    written: Written
 
 
 class Results:
@@ -143,17 +144,10 @@ class Results:
                 )
         return run
 
-    def add_keys(self, wanted: Iterable[tuple[str, Spec]], threads: int) -> None:
-        """Give these keys to runs with the same settings and number of torch threads that an
-        earlier version stored without a key, so that they are not computed again."""
-        runs = self.runs()
-        known, without = {run.key for run in runs}, [run for run in runs if not run.key]
+    def give_key(self, stored: StoredRun, key: str) -> None:
+        """Give a key to a run that an earlier version stored without one."""
         with closing(self._open()) as database, database:
-            for key, spec in wanted:
-                equal = [run.run for run in without if _settings(run.spec) == _settings(spec)]
-                if equal and key not in known:
-                    query = "UPDATE runs SET key = ? WHERE run = ? AND threads = ?"
-                    database.execute(query, (key, equal[-1], threads))
+            database.execute("UPDATE runs SET key = ? WHERE run = ?", (key, stored.run))
 
     def outcome(self, key: str) -> Outcome | None:
         """The figures of a stored run, without models; None if there is none."""
@@ -379,24 +373,24 @@ def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
     return found
 
 
-def _settings(spec: Spec) -> Spec:
-    """Without what the results do not depend on."""
-    return replace(spec, point={}, data_dir="")
-
-
 def _stored(row: sqlite3.Row) -> StoredRun:
     source = f"run {row['run']}"
+    job, conditions, federation, liars = (
+        json.loads(row[name]) for name in ("job", "conditions", "federation", "liars")
+    )
+    snapshots = row["snapshots"] or 0
+    written = Written(row["kind"], job, conditions, federation, liars, snapshots, row["threads"])
     spec = Spec(
         json.loads(row["point"]),
         row["kind"],
         job_from_json(row["job"], source=source, limit=MAX_WHOLE_JOB_BYTES),
-        parse(Conditions, json.loads(row["conditions"]), source=source),
-        parse(Federation, json.loads(row["federation"]), source=source),
-        parse(Liars, json.loads(row["liars"]), source=source),
+        parse(Conditions, conditions, source=source),
+        parse(Federation, federation, source=source),
+        parse(Liars, liars, source=source),
         row["data_dir"] or "",
-        row["snapshots"] or 0,
+        snapshots,
     )
     return StoredRun(
         row["run"], row["key"] or "", row["experiment"], spec, row["ended"], row["seconds"],
-        row["error"], row["accuracy"], row["code"] or "",
+        row["error"], row["accuracy"], row["code"] or "", written,
     )  # fmt: skip

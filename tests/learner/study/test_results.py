@@ -4,7 +4,6 @@ import json
 import sqlite3
 import sys
 from contextlib import closing
-from dataclasses import replace
 
 import pytest
 
@@ -62,20 +61,6 @@ def test_a_file_of_an_earlier_version_can_be_extended(folder, done):
     spec, outcome = done[0]
     Results(folder).add("ring", spec, outcome)
     assert [row["threads"] for row in read(folder, "SELECT * FROM runs")] == [None, None, 1]
-
-
-def test_runs_that_were_stored_without_keys_get_them(folder, done):
-    (first, _), (second, _) = done
-    Results(folder).add("ring", first, done[0][1])  # the last one of equal runs counts
-    Results(folder).add_keys([("a", first), ("b", replace(second, data_dir="/data"))], threads=1)
-    Results(folder).add_keys([("c", replace(second, snapshots=1))], threads=1)
-    assert [row["key"] for row in read(folder, "SELECT key FROM runs")] == ["", "b", "a"]
-    assert Results(folder).outcome("a").models_sent == 4
-
-
-def test_runs_with_another_number_of_threads_are_computed_again(folder, done):
-    Results(folder).add_keys([("a", done[0][0])], threads=2)
-    assert Results(folder).outcome("a") is None
 
 
 def test_all_figures_of_all_peers_are_stored(folder, done):
