@@ -32,9 +32,13 @@ from daemon.dashboard.sessions import Sessions
 from daemon.events import EventLog
 from daemon.messages import STATES
 from learner import imports
+from learner.algorithms import ALGORITHMS
+from learner.algorithms.base import Algorithm
+from learner.job.algorithms import Traits
 from learner.job.settings import Job
 from learner.schema import default_of, settable, toml_value
 from learner.study import __main__ as lab
+from learner.training.local_training import LocalTraining
 
 ROOT = Path(__file__).parents[1]
 FILE = ROOT / "docs" / "reference" / "surface.txt"
@@ -81,6 +85,7 @@ def from_code() -> set[str]:
         *(f"metric {figure.full_name}" for figure in FIGURES),
         *(f"metric {figure.full_name} {label}" for figure in FIGURES for label in figure.labels),
         *_python(),
+        *_members(),
         *_imports(),
     }  # fmt: skip
 
@@ -237,6 +242,31 @@ def _callable(line: str, offered: Any) -> Iterator[str]:
             yield f"{line} {key}{default}"
 
 
+def _members() -> Iterator[str]:
+    """The classes that users derive their algorithms from, and those of `self.trainer` and
+    `self.traits`: what a subclass may call, read or override."""
+    for one in (Algorithm, LocalTraining, Traits, *ALGORITHMS.values()):
+        line = f"class {one.__module__}:{one.__name__}"
+        yield line
+        inherited = _names_in(Algorithm) if one in ALGORITHMS.values() else set()
+        for key in _names_in(one) - inherited:
+            yield from _callable(f"{line}.{key}", inspect.getattr_static(one, key, None))
+    yield from _callable(f"class {Algorithm.__module__}:Algorithm.__init__", Algorithm.__init__)
+
+
+def _names_in(one: type) -> set[str]:
+    """The public members of a class, with the attributes that its objects get."""
+    names = {*dir(one), *inspect.get_annotations(one)}
+    if inspect.isfunction(start := vars(one).get("__init__")) and issubclass(one, Algorithm):
+        nodes = ast.walk(ast.parse(textwrap.dedent(inspect.getsource(start))))
+        names |= {
+            node.attr
+            for node in nodes
+            if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+        }
+    return {name for name in names if not name.startswith("_")}
+
+
 def _imports() -> Iterator[str]:
     """What the documentation and the examples import, and what they once did and still can."""
     imports.torchvision()  # other packages import it, and it may need help
@@ -250,6 +280,7 @@ def _sources() -> Iterator[str]:
     for page in pages:
         text = page.read_text()
         yield from re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+        yield from re.findall(r"`(from [\w.]+ import \w+)`", text)
         yield from map(textwrap.dedent, re.findall(r"\n\n((?: {4}.*\n|\n)+)", text))
     yield from (path.read_text() for path in (ROOT / "examples").rglob("*.py"))
 
