@@ -23,7 +23,7 @@ from learner.job.combinations import check_fragments, check_personal, check_wire
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
 from learner.job.files.brought_code import beside, check_code, with_code
-from learner.job.files.toml_files import parse_toml, read_toml
+from learner.job.files.toml_files import parse_toml, read_text, read_toml
 from learner.job.liars.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
 from learner.job.privacy import check_privacy
 from learner.job.references import is_code_reference
@@ -80,7 +80,7 @@ def read_table(path: Path) -> dict[str, Any]:
         return table
     rest = {key: value for key, value in gossip.items() if key != "network"}
     file = path.parent / str(gossip["network"])
-    edges = list(edges_of(file.read_text(), source=str(file)))
+    edges = list(edges_of(read_text(file), source=str(file)))
     return {**table, "gossip": {"topology": "static", "edges": edges, **rest}}
 
 

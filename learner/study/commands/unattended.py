@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from gossipd.printable import unescaped
 from learner.lab.experiment import Experiment, Line, Spec, load, run_spec, specs, table
 from learner.lab.queue import Engine, completed
 from learner.lab.run import Outcome, Snapshot, torch_threads
@@ -213,7 +214,8 @@ def _tqdm(total: int, unit: str) -> Any:
         from tqdm import tqdm
     except ImportError:
         return None
-    return tqdm(total=total, unit=f" {unit}", disable=None)  # on a terminal only
+    # On a terminal only.
+    return tqdm(total=total, unit=f" {unit}", disable=None, file=unescaped(sys.stderr))
 
 
 def shown(lines: list[Line]) -> str:
