@@ -38,6 +38,10 @@ INNER = {
 WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
 # Larger ones are not sent to the daemon, as text, for exports alone.
 MAX_CONSTANT = 4096
+ORDINARY = (
+    *("float64", "float32", "float16", "bfloat16", "bool"),
+    *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
+)
 WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER.values()))
 
 
@@ -190,16 +194,25 @@ def _refuse_without_values(model: torch.nn.Module) -> None:
 
 
 def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
-    """Statistics. A buffer with infinite values is a constant, such as the mask of an attention."""
+    """Statistics. A buffer with infinite values is a constant, such as the mask of an attention.
+    So are sparse ones, and quantized weights of 8 bits or less."""
     kept = model.state_dict().keys()
     for name, buffer in model.named_buffers():
-        if name in kept and buffer.dtype.is_floating_point and bool(buffer.isfinite().all()):
+        is_float = buffer.dtype.is_floating_point and _is_ordinary(buffer)
+        if name in kept and is_float and bool(buffer.isfinite().all()):
             yield name, buffer
+
+
+def _is_ordinary(tensor: torch.Tensor) -> bool:
+    """Whether a tensor is dense, with real numbers that torch computes with."""
+    import torch
+
+    return tensor.layout == torch.strided and str(tensor.dtype).removeprefix("torch.") in ORDINARY
 
 
 def _rest(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> Rest:
     first = {id(tensor): name for name, tensor in exchanged.items()}
-    buffers = {id(buffer) for buffer in model.buffers() if buffer.numel() <= MAX_CONSTANT}
+    buffers = {id(b) for b in model.buffers() if b.numel() <= MAX_CONSTANT and _is_ordinary(b)}
     rest: Rest = {"tied": {}, "constants": {}}
     for name, tensor in model.state_dict(keep_vars=True).items():
         own = own_name(model, name)

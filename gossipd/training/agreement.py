@@ -43,8 +43,14 @@ def _mark(weight: torch.Tensor) -> str:
     """Eight digits that are equal for equal values, also if some peers load them as bfloat16."""
     import torch
 
+    if weight.layout != torch.strided:
+        weight = weight.to_sparse_coo().coalesce().values()
+    if str(weight.dtype).endswith("_x2"):  # two values in a byte, which torch cannot convert
+        weight = weight.view(torch.uint8)
     flat = weight.flatten()
-    some = flat[:: max(1, len(flat) // COMPARED_VALUES)].to(torch.bfloat16).cpu()
+    gap = max(1, len(flat) // COMPARED_VALUES)
+    # Always a copy: of bfloat16 values, `to` alone would return the slice with its gaps.
+    some = torch.empty(len(flat[::gap]), dtype=torch.bfloat16, device="cpu").copy_(flat[::gap])
     return hashlib.sha256(bytes(some.view(torch.uint8).tolist())).hexdigest()[:8]
 
 

@@ -84,3 +84,35 @@ def test_a_script_that_replaces_another_has_to_agree_with_it(learner, training, 
     with pytest.raises(gossipd.Refused, match="classes is cat, fox here and cat, dog in the run"):
         wrong.ended()
     again.close()
+
+
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16, torch.float8_e4m3fn])
+def test_large_frozen_tensors_of_any_precision_are_compared(dtype):
+    values = torch.arange(20_000.0).remainder(7).view(100, 200)  # exact in all of these
+
+    def frozen(weight):
+        model = nn.Linear(1, 1)
+        model.base = nn.Parameter(weight, requires_grad=False)
+        return facts(model)
+
+    assert frozen(values.to(dtype)) == frozen(values) != frozen((values + 1).to(dtype))
+
+
+@pytest.mark.parametrize(
+    "tensor",
+    [
+        torch.eye(3).to_sparse(),
+        torch.ones(3, dtype=torch.complex64),
+        torch.ones(3).to(torch.float8_e4m3fn),
+        torch.ones(3, dtype=torch.uint8).view(torch.float4_e2m1fn_x2),
+    ],
+    ids=["sparse", "complex", "float8", "float4"],
+)
+def test_constants_of_any_kind_stay_with_the_script(learner, script, tensor):
+    model = nn.Linear(1, 1)
+    model.frozen = nn.Parameter(tensor, requires_grad=False)
+    model.register_buffer("constant", tensor)
+    running = script(model, steps=0)
+    assert learner.configure().dimension == 2
+    learner.finish()
+    assert running.ended().error is None
