@@ -84,6 +84,7 @@ def attach(
             "processes": ranks.count,
             "pid": os.getpid(),
             "rate": privately.rate if privately is not None else 0.0,
+            "real_steps": optimizers is not None,
             "facts": facts_of(model, agree, ranks),
             "nesterov": has_nesterov_momentum(optimizers),
         }

@@ -9,6 +9,7 @@ From the script:
 - hello: `version`, `parameters` and `buffers` [[name, shape], …], `grown` (whether these are more
   than the script trained at first), `samples`, `evaluates`,
   `processes`, `pid`, `rate` (of a private script: the probability of a record to be in a step),
+  `real_steps` (whether the optimizer's steps are counted, and not calls of `peer.step`),
   `facts` (what must be equal at all peers besides: lists of words by name), `nesterov` (whether the
   steps are those of SGD with Nesterov momentum, which `mu` replaces);
   `rest`: what exports need besides (`gossipd.tensors`);

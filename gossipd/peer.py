@@ -12,7 +12,9 @@ Rules kept here:
   the exchange waits for this call, which has the loss;
 - between exchanges, a step only counts and looks for messages;
 - several processes (`gossipd.ranks`) look for messages at the same steps only;
-- a script that has lost its learner trains on, and attaches again after each turn.
+- a script that has lost its learner trains on, and attaches again after each turn;
+- a private script takes the steps of its turns and no others, because the daemon has counted these.
+  So it has no delay, waits for a learner that it has lost, and asks `may_step` before each step.
 """
 
 from __future__ import annotations
@@ -51,11 +53,13 @@ SUPERVISED = "GOSSIPD_SUPERVISED"
 
 @dataclass(frozen=True)
 class Privately:
-    """Of a private script (`gossipd.private`): the probability of a record to be in a step, and
-    what to call with each turn of the learner."""
+    """Of a private script (`gossipd.private`): the probability of a record to be in a step, what
+    to call with each turn of the learner, and a `check` that raises Refused if the weights must not
+    be handed in."""
 
     rate: float
     on_turn: Callable[[Message], None]
+    check: Callable[[], None] = lambda: None
 
 
 class Attachment:
@@ -103,7 +107,9 @@ class Peer:
         self._attach, self._evaluate, self._privately = attach, evaluate, privately
         self._optimizers = optimizers
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
-        self._was_called = False  # whether `step` was, since the last optimizer step
+        # Whether `step` was, since the last optimizer step. `may_step` lets private scripts assume
+        # it for their first step.
+        self._was_called = privately is not None
         self._is_replaced = False
         self._attachment: Attachment | None = None
         self._steps, self._done = 0, 0  # since the weights were last handed in; of the run
@@ -154,6 +160,19 @@ class Peer:
         if not self._was_called:
             self._go_on()
         self._was_called = False
+
+    @property
+    def is_in_job(self) -> bool:
+        """Whether the steps of this script still reach the network."""
+        return self._attach is not None and not self.finished
+
+    def may_step(self) -> bool:
+        """For `gossipd.private`, before a step: whether it belongs to a turn. An exchange that
+        still waits for a call of `step` happens now."""
+        self._check_place()
+        if self.is_in_job and self.has_done_turn():
+            self._go_on()
+        return self.is_in_job
 
     def on_replaced(self, by: object) -> None:
         """See `gossipd.training.attached`."""
@@ -283,6 +302,8 @@ class Peer:
 
     def _hand_in(self, *, ends: bool = False) -> None:
         """The turn's steps are done, or the script `ends`."""
+        if self._privately is not None:
+            self._privately.check()
         if self._attachment is None:
             self._attach_again()
             return
@@ -365,7 +386,7 @@ class Peer:
                     )
                 self._begin_momentum(message.get("mu", 0.0))
                 if self._privately is not None:
-                    self._privately.on_turn(message)
+                    self._begin_private_turn(self._privately, message)
                 self._awaits_turn, self._is_new_turn = False, True
             case "write":
                 self._write()
@@ -428,6 +449,15 @@ class Peer:
                 f"the job ends after {left} more steps, before this script's {steps}: save the"
                 " model when peer.finished is true"
             )
+
+    def _begin_private_turn(self, privately: Privately, turn: Message) -> None:
+        """Raises Refused, and leaves the job, if that has no privacy."""
+        self._delay = 0  # daemons of release 0.1.0 give private scripts a delay, too
+        try:
+            privately.on_turn(turn)
+        except Refused:
+            self.close()
+            raise
 
     def _begin_momentum(self, mu: float) -> None:
         """With `mu`, the job's algorithm replaces the optimizer's momentum in each round."""

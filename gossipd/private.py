@@ -8,7 +8,9 @@ Rules kept here:
 - an attacker who knows the random numbers can compute the records. So they come from a stream
   cipher with a key of the operating system, which is in no file or message, and never repeat.
   torch's own generator on the CPU has only 32 bits of a seed, which can be tried out;
-- each record is in one batch of a step only, of one process.
+- each record is in one batch of a step only, of one process;
+- the optimizer's real steps count, whenever the script calls `peer.step`. Each is checked before it
+  is taken (`gossipd.training.private_steps`).
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from torch.utils.data import DataLoader, Sampler
 from gossipd.attaching import attach as attach_plain
 from gossipd.line import Message, Refused
 from gossipd.peer import Peer, Privately
+from gossipd.training.private_steps import PrivateSteps, UnusedBatches
 
 # Normal numbers that are made at a time: 16 MB.
 PORTION = 1 << 21
@@ -58,7 +61,7 @@ class Secret:
 
     def normal(self, count: int) -> Tensor:
         """float64 [count], with mean 0 and variance 1."""
-        drawn = torch.empty(count, dtype=torch.float64)
+        drawn = torch.empty(count, dtype=torch.float64, device="cpu")
         for part in torch.split(drawn, PORTION):
             half = (len(part) + 1) // 2
             radius = (-2 * torch.log1p(-self.uniform(half))).sqrt()
@@ -80,6 +83,7 @@ class RandomBatches(Sampler[list[int]]):
 
     def __init__(self, secret: Secret, records: int, rate: float) -> None:
         self._secret, self._records, self._rate = secret, records, rate
+        self.unused = UnusedBatches()
 
     def __len__(self) -> int:
         return max(1, round(1 / self._rate))
@@ -87,6 +91,7 @@ class RandomBatches(Sampler[list[int]]):
     def __iter__(self) -> Iterator[list[int]]:
         for _ in range(len(self)):
             chosen = self._secret.uniform(self._records) < self._rate
+            self.unused.add(int(chosen.sum()))
             yield chosen.nonzero().flatten().tolist()
 
 
@@ -98,7 +103,8 @@ def attach(
 
     The loss must be a mean over the batch. The loader's data set must have a length, and its batch
     size becomes the mean one. `options` are those of `gossipd.attach`. Raises NotRunning, Refused
-    (also for several processes), and opacus' errors for a model with layers such as BatchNorm.
+    (also for several processes), and opacus' errors for a model with layers such as BatchNorm. The
+    optimizer raises Refused for a step that would not be private, and does nothing after the job.
     """
     from opacus import PrivacyEngine  # imported here: the learner only needs `Secret`
     from opacus.data_loader import DPDataLoader
@@ -114,22 +120,31 @@ def attach(
         noise_multiplier=0.0, max_grad_norm=1.0,
     )  # fmt: skip
     module.forbid_grad_accumulation()
-    add_no_noise, turn = private.add_noise, {"noise": 0.0}
+    steps = PrivateSteps(model, private, batches.unused)
+    add_opacus_noise = private.add_noise
 
     def add_noise() -> None:
-        add_no_noise()
+        # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.
+        multiplier, private.noise_multiplier = private.noise_multiplier, 0.0
+        try:
+            add_opacus_noise()
+        finally:
+            private.noise_multiplier = multiplier
         for weight in private.params:
             noise = secret.normal(weight.numel()).view(weight.shape)
-            noise *= turn["noise"] * private.max_grad_norm
+            noise *= multiplier * private.max_grad_norm
             noisy = noise.add_(weight.grad.cpu())
             weight.grad = noisy.to(weight.dtype).to(weight.device)
 
     def on_turn(message: Message) -> None:
         if not message["noise"]:
             raise Refused(NOT_PRIVATE)
-        turn["noise"], private.max_grad_norm = message["noise"], message["clip"]
+        private.noise_multiplier, private.max_grad_norm = message["noise"], message["clip"]
+        steps.begin_turn()
 
     private.add_noise = add_noise
     options.setdefault("samples", len(records))
-    privately = Privately(1 / len(batches), on_turn)
-    return attach_plain(model, privately=privately, **options), module, private, loader
+    privately = Privately(1 / len(batches), on_turn, steps.check)
+    peer = attach_plain(model, private, privately=privately, **options)
+    steps.guard(peer)
+    return peer, module, private, loader

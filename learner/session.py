@@ -61,6 +61,10 @@ NO_PAYLOAD = memoryview(b"")
 # The longest that another command waits, if one batch is not longer. Shorter intervals cost more
 # than they gain: each pause is an exchange with the daemon of just under a millisecond.
 PAUSE_EVERY_S = 0.2
+NOT_PRIVATE = (
+    "a job without privacy has trained this model, and this private job would send it. If it has"
+    " seen public data only, import a file with its weights alone (docs/privacy.md)"
+)
 
 
 class Session:
@@ -274,6 +278,8 @@ class Session:
         return messages.Exported(command.path, size), NO_PAYLOAD
 
     def import_model(self, command: messages.Import, payload: Received) -> Answer:
+        if self._job.privacy.active and model_file.is_without_privacy(Path(command.path)):
+            raise LearnerError("job", NOT_PRIVATE)
         model = self._trainer.module()
         found = model_file.read(Path(command.path), model, self._layout)
         fixed = slice(self._layout.trained - self._layout.fixed, self._layout.trained)

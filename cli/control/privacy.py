@@ -18,6 +18,15 @@ NOT_YET = (
 )
 LIMITS = "It is one attack, on single records; a better one may find more. See docs/privacy.md."
 HOUR_S = 3600
+# What the ε of a private job does not include, by the causes in `uncounted`.
+UNCOUNTED = {
+    "script": "the steps of a training script without gossipd.private.attach",
+    "import": "what an imported model had learnt before",
+}
+WHAT = (
+    "A model is the weights at the moment of a member's request: they may have the steps of a round"
+    "\nthat is not mixed yet. docs/privacy.md explains the other kinds."
+)
 
 
 def add_commands(commands: Commands) -> None:
@@ -123,6 +132,8 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
         if answer["declared_by_script"]:
             known = "declared by the script, not checked"
         lines.append(("job", f"{limit}; {known}"))
+        if causes := not_counted(answer):
+            lines.append(("not counted", causes))
     if owner["epsilon"]:
         limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
         spent = None if answer["spent"] is None else answer["spent"] + answer["declared"]
@@ -130,6 +141,11 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
     elif answer["taken"]:
         lines.append(("all jobs", f"no limit (privacy.epsilon); {_spent(answer['spent'])}"))
     return lines
+
+
+def not_counted(answer: dict[str, Any]) -> str:
+    """What the ε of a run does not include, '' if it is the whole."""
+    return "; ".join(UNCOUNTED.get(cause, cause) for cause in answer.get("uncounted", ()))
 
 
 def _spent(epsilon: float | None) -> str:
@@ -157,7 +173,8 @@ def sent(answer: dict[str, Any]) -> str:
     ]
     if not rows:
         return "nothing was sent"
-    return table(("HOUR", "TO", "JOB", "WHAT", "ROUNDS", "MESSAGES", "SIZE"), rows)
+    text = table(("HOUR", "TO", "JOB", "WHAT", "ROUNDS", "MESSAGES", "SIZE"), rows)
+    return f"{text}\n\n{WHAT}" if any(row["what"] == "model" for row in answer["sent"]) else text
 
 
 def _plan(target: Target, arguments: Arguments) -> None:

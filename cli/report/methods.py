@@ -5,6 +5,7 @@ from __future__ import annotations
 import statistics
 from typing import Any
 
+from cli.control.privacy import not_counted
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import duration, moment, number
@@ -46,7 +47,7 @@ def summary(facts: Facts) -> str:
         f"In each, a site did {work}{mixing}.",
         f"These layers stayed at each site: {personal}." if personal else "",
         "At the end, all sites took the average of their models." if _has_merged(facts) else "",
-        _private(job),
+        _private(job, facts.record),
         f"The job's seed is {job['seed']}.",
         _times(facts),
     ]
@@ -104,14 +105,14 @@ def _optimizer(job: dict[str, Any]) -> str:
     return rate if is_own else f"{optimizer['name']} with {rate}"
 
 
-def _private(job: dict[str, Any]) -> str:
+def _private(job: dict[str, Any], record: dict[str, Any]) -> str:
     privacy = job.get("privacy", {})
     if privacy.get("mechanism", "none") == "none":
         return ""
-    return (
-        "Training was differentially private for single records, with a limit of"
-        f" ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}."
-    )
+    limit = f"a limit of ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}"
+    if causes := not_counted(record):
+        return f"The job asked for differential privacy with {limit}; here it excludes {causes}."
+    return f"Training was differentially private for single records, with {limit}."
 
 
 def _has_merged(facts: Facts) -> bool:

@@ -4,15 +4,26 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from cli.control.privacy import not_counted
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import size
 
 KINDS = {
     "round": "the model, or its changes, after a round",
-    "model": "the whole model, for a site that joined or fell behind",
+    "changes": "the model's changes, after a round",
+    "slow": "the model, in an exchange over several rounds",
+    "lend": "the model, for a site with an earlier version",
+    "model": "the model at a site's request, also unmixed in the middle of a round",
     "merge": "the model, for the average at the end",
     "tensors": "names and shapes of the model's weights",
+    "sketch": "four sums of the model's weights, to compare it at the end",
+    "metrics": "accuracy and training loss",
+    "results": "figures of the joint and the own model, for all members",
+    "figures": "rounded figures of the table's columns, for all members",
+    "end": "the round in which training could end, for all members",
+    "job": "the job, with any figures of its columns",
+    "columns": "the job's columns, with their figures",
 }
 
 
@@ -32,6 +43,8 @@ def privacy(facts: Facts) -> list[Block]:
             ("clipping norm of a record's gradient", f"{chosen['clip']:g}"),
             ("noise, relative to this norm", ", ".join(noises) or None),
         ]
+        if causes := not_counted(facts.record):
+            rows.append(("not counted", causes))
         blocks.append(Table(("differential privacy", "value"), rows))
     if meter:
         right = f"{100 * meter['right']:.0f} (± {200 * meter['error']:.0f})"

@@ -10,7 +10,7 @@ from typing import Any
 
 from daemon.control.errors import job_invalid, refused
 from daemon.privacy.leak_meter import RESULT
-from daemon.privacy.ledger import DECLARED, declared
+from daemon.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
 from daemon.storage.backup import RESTORED
 from daemon.storage.sent import HOUR_S
 from daemon.subject import Subject
@@ -32,6 +32,8 @@ class PrivacyApi(Subject):
         - `declared`: an ε that the owner said was spent besides, `restored`: whether private
           training waits for the owner because the data directory is from a backup
         - `declared_by_script`: whether only the owner's training script knows of the limit
+        - `uncounted`: what else has got into the job's model without a count: `script` (its
+          steps), `import` (a file's weights)
         - `samples`, `batch_size`, `steps`, `rounds` of the job
         """
         node, posted = self._node, self._posted
@@ -41,6 +43,7 @@ class PrivacyApi(Subject):
         )
         by_run = await store.in_thread(declared, store)
         job = None if posted is None else posted.job
+        causes = [] if posted is None else await store.in_thread(uncounted, store, posted.run)
         return {
             "meter": json.loads(meter) if meter else None,
             "run": None if posted is None else posted.run,
@@ -50,7 +53,8 @@ class PrivacyApi(Subject):
             "declared": sum(by_run.values()),
             "declared_by_run": by_run,
             "restored": bool(restored),
-            "declared_by_script": node.session.is_declared_by_script,
+            "declared_by_script": node.session.is_declared_by_script or SCRIPT in causes,
+            "uncounted": causes,
             "samples": node.local.progress.samples,
             "batch_size": None if job is None else job.training.batch_size,
             "steps": None if job is None else job.training.local_steps,

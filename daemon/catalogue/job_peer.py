@@ -46,6 +46,7 @@ class JobPeer(LocalPeer):
         self._trainers = JobOverlay(whole.overlay, job, participation)
         store = cast("Store", JobStore(whole.store, job))
         super().__init__(cast("Overlay", self._trainers), store, EventLog(job=job))
+        self.sent, self.planned_steps = whole.sent, whole.planned_steps  # the owner's, for all jobs
 
     def send(self, peer: str, note: Note) -> None:
         """What is about training goes only to those who train this job too."""

@@ -13,21 +13,32 @@ from daemon.events import EventLog
 from daemon.exchange.neighbours import View
 from daemon.exchange.progress import Progress
 from daemon.exchange.trust import Trust
-from daemon.messages import NOTES, JobOffer, JobState, Note, Shared, TrainState
+from daemon.messages import NOTES, JobOffer, JobState, MergeStep, Note, Notice, Shared, TrainState
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
-from daemon.storage.store import Store, StoreFailed
+from daemon.storage.store import PrivateSteps, Store, StoreFailed
 from learner.protocol.messages import Judged
 from overlay.identity.ids import short
 from overlay.runtime import Overlay
+from overlay.transfer.data_link import Blob
 from overlay.wire.records import State
 
 SHARE_S = 2.0  # between two messages with metrics
+# The topics of notices with figures of a peer's model or data (`daemon.jobs.notices`).
+TELLING_TOPICS = ("figures", "results", "end")
 
 
 def about(samples: int) -> int:
     """The nearest power of two: others need not know how many records there are."""
     return 2 ** round(math.log2(samples)) if samples else 0
+
+
+class PlannedSteps(dict[str, PrivateSteps]):
+    """The private steps that running jobs will still take, by run. One job plans at a time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lock = trio.Lock()
 
 
 class LocalPeer:
@@ -44,6 +55,7 @@ class LocalPeer:
         self.progress = Progress()
         self.rounds = RoundLog(store, self.report)
         self.sent = SentLog(store, self.report)
+        self.planned_steps = PlannedSteps()
         self.paused = False  # the owner has paused training
         # By whom the job was paused or stopped for everybody, or '' (`daemon.jobs.orders`).
         self.paused_for_all = self.stopped_for_all = ""
@@ -132,7 +144,34 @@ class LocalPeer:
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):
             note = note.for_version(version)
-        self.overlay.send_note(peer, NOTES.encode(note, version))
+        body = NOTES.encode(note, version)
+        self._record(peer, note, len(body))
+        self.overlay.send_note(peer, body)
+
+    def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
+        """Enter what a member has fetched into the record of what was sent. A model is the weights
+        at that moment, so it may have steps of the round after its version."""
+        what, progress = stream.partition(" ")[0], self.progress
+        until = min(blob.version + 1, progress.rounds) if what == "model" else 0
+        size = memoryview(blob.data).nbytes
+        self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
+
+    def _record(self, peer: str, note: Note, size: int) -> None:
+        """Enter a message into the record of what was sent, if it tells of the model or data."""
+        progress = self.progress
+        match note:
+            case Shared():
+                what = "metrics"
+            case MergeStep():
+                what = "sketch"
+            case Notice(text=text, topic=what) if text and what in TELLING_TOPICS:
+                if note.peer != self.overlay.my_id:
+                    return
+            case JobOffer() if not progress.author:  # its columns may have figures of own data
+                what = "job"
+            case _:
+                return
+        self.sent.add(peer, progress.run, what, round=progress.round, size=size)
 
     def enter(self, state: str, reason: str = "", told: str = "") -> None:
         """Enter a state of training, and tell the neighbours if it changed. `told`: the

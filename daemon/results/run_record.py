@@ -26,7 +26,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.events import Event
 from daemon.node import Node
 from daemon.privacy.leak_meter import RESULT
-from daemon.privacy.ledger import declared
+from daemon.privacy.ledger import declared, uncounted
 from daemon.results.sites import table
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.store import Store
@@ -64,7 +64,7 @@ class RecordApi(Subject):
         - `events`: equal ones once, with their `count`, the first (`at`) and the last time
         - `best`: the round and the figures of the best model on this peer's held-out data
         - `sent`: what other peers were given, by peer and kind
-        - `meter`, `taken` and `declared`: as in privacy.show, of this run
+        - `meter`, `taken`, `declared` and `uncounted`: as in privacy.show, of this run
 
         What an earlier version of gossipd did not record is missing."""
         node, store = self._node, self._node.store
@@ -84,6 +84,7 @@ class RecordApi(Subject):
                 "meter": meter if meter.get("run") == run else None,
                 "taken": [asdict(steps) for steps in store.private_steps() if steps.run == run],
                 "declared": declared(store).get(run, 0.0),
+                "uncounted": uncounted(store, run),
             }
 
         answer = await store.in_thread(read)

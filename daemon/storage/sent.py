@@ -2,6 +2,8 @@
 
 Rules kept here:
 - an entry is the sum of an hour, so that weeks of training take megabytes; nothing deletes entries;
+- it has every blob that a member fetches, and every message with a figure of this peer's model or
+  data (`LocalPeer.send`). What members pass on for each other is not in it;
 - the entries are written every WRITE_S seconds and when the daemon ends. After `kill -9`, at most
   the last WRITE_S are missing;
 - if the disk is full, they wait in memory.
@@ -30,11 +32,12 @@ class SentLog:
     def __init__(self, store: Store, report: Callable[[str, dict[str, Any]], None]) -> None:
         self._store, self._report = store, report
         self._waiting: dict[tuple[int, str, str, str], Sent] = {}
+        self._writing = trio.Lock()
 
-    def add(self, peer: str, run: str, what: str, *, round: int, size: int) -> None:
-        """A peer was given `size` bytes of a run's round."""
+    def add(self, peer: str, run: str, what: str, *, round: int, size: int, until: int = 0) -> None:
+        """A peer was given `size` bytes of a run's round, or of the rounds `until` a later one."""
         hour = int(time.time() // HOUR_S)
-        self._add(Sent(hour, peer, run, what, round, round, 1, size))
+        self._add(Sent(hour, peer, run, what, round, max(round, until), 1, size))
 
     async def run(self) -> None:
         """Write until cancelled, and once more then."""
@@ -49,14 +52,15 @@ class SentLog:
 
     async def write(self) -> None:
         """Write what is new. If that fails, the entries are kept."""
-        if not self._waiting:
-            return
-        entries, self._waiting = self._waiting, {}
-        try:
-            await self._store.in_thread(self._store.add_sent, entries.values())
-        except StoreFailed:
-            for entry in entries.values():
-                self._add(entry)
+        async with self._writing:  # so that a reader also finds what is being written
+            if not self._waiting:
+                return
+            entries, self._waiting = self._waiting, {}
+            try:
+                await self._store.in_thread(self._store.add_sent, entries.values())
+            except StoreFailed:
+                for entry in entries.values():
+                    self._add(entry)
 
     def _add(self, new: Sent) -> None:
         key = new.hour, new.peer, new.run, new.what

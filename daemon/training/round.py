@@ -135,8 +135,10 @@ class Rounds:
         await self.add_exchanges(exchange.take_completed())
         restart = exchange.begin(number)
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
-        rests = await self._ledger.rests(number)
+        rests = await self._ledger.rests(number, has_ended=bool(self.ended))
         done, vectors = await self._work(RunLocal(number, restart, lie_to, rests), LocalDone)
+        if done.steps:
+            await self._ledger.on_steps()
         if not done.ended:
             self.ended = ""
         elif not self.ended:

@@ -39,7 +39,7 @@ from daemon.jobs.board import PostedJob
 from daemon.merging.exchange import STREAM as MERGE
 from daemon.merging.exchange import MergeExchange
 from daemon.merging.merge import MergeAtEnd
-from daemon.privacy.ledger import Ledger
+from daemon.privacy.ledger import IMPORT, Ledger
 from daemon.processes.learner_process import Between, Learner, LearnerDied, LearnerFailed, run_in
 from daemon.processes.reach import readable, written_for
 from daemon.training import preparation
@@ -177,6 +177,12 @@ class Run:
         """Train all rounds, then enter the state `finished`. Returns if the run has to begin anew
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
+        try:
+            await self._train()
+        finally:
+            self.ledger.release()
+
+    async def _train(self) -> None:
         local, training = self._local, self._job.training
         progress = local.progress
         self._nursery.start_soon(self._rounds.report_work)
@@ -204,6 +210,7 @@ class Run:
                 completed = progress.round if progress.round > before else None
                 await self._best.see(before + 1, self._rounds.newest)
                 await self.checkpoints.end_round(completed)
+        self.ledger.release()
         if self._ends_early:
             reason = f"no model has got better for {training.patience} rounds"
             self._rounds.repeats = self._rounds.pace.alone_rounds = 0  # nobody was missing
@@ -520,6 +527,8 @@ class Run:
             imported = replace(imported, path=path)
             self.exchange.on_model_replaced()
             self._restart_sums()
+            if self._job.privacy.active:
+                await self.ledger.note_uncounted(IMPORT)
         results = {"accuracy": imported.accuracy, "test_loss": imported.test_loss}
         progress.figures |= {"accuracy_after": imported.accuracy, "test_loss": imported.test_loss}
         progress.earlier = imported.trained - imported.round

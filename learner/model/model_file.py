@@ -23,6 +23,7 @@ from typing import IO, Any
 import torch
 from torch import Tensor, nn
 
+from gossipd.inputs.model_file import CHECKPOINT, METADATA
 from learner.errors import LearnerError
 from learner.model.state_names import COUNTER, names_in_file
 from learner.model.trained_part import effective_state, from_effective, own_state, with_additions
@@ -137,6 +138,21 @@ def checkpoint_facts(path: Path) -> Facts | None:
         return facts_from(metadata)
     except NoCheckpoint as error:
         raise _no_checkpoint(path, str(error)) from None
+
+
+def is_without_privacy(path: Path) -> bool:
+    """Whether the file says that a job without privacy has trained its model. Raises LearnerError
+    as `load` does."""
+    with _reading(path) as file:
+        metadata: Any = _header(_head(file, path), path).get("__metadata__")
+    try:
+        if CHECKPOINT in metadata:
+            job = json.loads(facts_from(metadata).job)
+        else:
+            job = json.loads(metadata[METADATA])["job"]
+        return bool(job.get("privacy", {}).get("mechanism", "none") == "none")
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        return False  # it names no job
 
 
 def load_checkpoint(

@@ -41,8 +41,8 @@ class SharedModel:
 
     def close(self) -> None:
         """No further script can get the memory."""
-        for descriptor in self.descriptors:
-            os.close(descriptor)
+        while self.descriptors:
+            os.close(self.descriptors.pop())
 
     def state(self, *, copy: bool) -> dict[str, Tensor]:
         """The model and its layout, for a checkpoint."""

@@ -6,6 +6,7 @@ Rules kept here:
 - at the end of a turn the script writes its weights to `x`. A turn that fails before changes
   nothing. If the script ends while it writes, some tensors of `x` are those of this turn;
 - a script that has ended before the job leaves its last model, which further rounds mix;
+- of a private script, no more steps are taken in than the daemon has counted for the turn;
 - the first script of a run decides the layout. It is in the checkpoints, so that a restarted peer
   can give its model to others before its script is back.
 """
@@ -47,6 +48,16 @@ NO_NOISE = (
     " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
     " end it and use gossipd.private.attach (docs/privacy.md)"
 )
+OLD_COUNT = (
+    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
+    " record is too small unless the script calls it after each step: upgrade that copy"
+)
+NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
+RESTS = (
+    "this peer only mixes now, because its privacy budget is spent or the job's last rounds settle;"
+    " the script waits. See gossipctl privacy"
+)
+TOO_MANY_STEPS = "the private script has taken {} steps where {} were counted; they are not sent"
 NOT_FINITE = (
     "the script's weights are not finite: training diverged; lower its learning rate or clip its"
     " gradients"
@@ -91,7 +102,7 @@ class ScriptTrainer:
         self._has_ended, self._turn_s = False, 0.0  # the script, and how long its last turn took
         self._rate, self._noise = 0.0, 0.0  # of a private script
         self._planned_rate = 0.0  # that of the noise
-        self._must_warn = False  # the script, before its first turn: it gets no noise
+        self._warnings: list[str] = []  # for the script, before its first turn
         self._processes = 1  # of the script
         self._server = ScriptServer(path, self._greet)
         if known is None:
@@ -201,7 +212,7 @@ class ScriptTrainer:
         self.samples, self._processes = (hello["samples"],), hello["processes"]
         self._evaluates, self._replaces = hello["evaluates"], True
         self._rate, self._has_ended = hello["rate"], False
-        self._must_warn = self._job.privacy.active and not self._rate
+        self._warnings = _privacy_warnings(self._job, hello)
         return self._welcome(self._memory, starts=not self._has_weights)
 
     def _welcome_grown(self, layout: Layout, hello: Message) -> tuple[Message, Sequence[int]]:
@@ -258,6 +269,8 @@ class ScriptTrainer:
 
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start round `round` (from 1). If it `rests`, the script waits."""
+        if rests and not self._rests and not self._has_ended:
+            self.tell("say", RESTS)
         self._round, self._rests = round, rests
 
     def repeat(self) -> None:
@@ -273,18 +286,20 @@ class ScriptTrainer:
             return
         if self._job.privacy.active and self._rate != self._planned_rate:
             raise LearnerError("script", "another script is attached, with other batches")
-        if self._must_warn:
-            self._must_warn = False
-            self._server.send("say", reason=NO_NOISE)
+        while self._warnings:
+            self._server.send("say", reason=self._warnings.pop())
         training = self._job.training
+        delay = 0 if self._rate else training.delay
         self._send(
-            "turn", round=self._round, rounds=training.rounds, steps=steps, delay=training.delay,
+            "turn", round=self._round, rounds=training.rounds, steps=steps, delay=delay,
             noise=self._noise, clip=self._job.privacy.clip, mu=self._mu,
         )  # fmt: skip
         self._is_working, began = True, time.monotonic()
         try:
             done = self._server.receive("done", self.between_steps)
             self._check_script(done["finite"])
+            if self._rate and done["steps"] > steps:
+                self._refuse(TOO_MANY_STEPS.format(done["steps"], steps))
             if done["steps"]:
                 self._server.send("write")
                 self._server.receive("written")
@@ -307,8 +322,11 @@ class ScriptTrainer:
         """Refuse a script whose weights are not finite. Its optimizer's state is lost too, so that
         only a new process can continue."""
         if not is_finite:
-            self.tell("refuse", NOT_FINITE)
-            raise LearnerError("script", NOT_FINITE)
+            self._refuse(NOT_FINITE)
+
+    def _refuse(self, reason: str) -> NoReturn:
+        self.tell("refuse", reason)
+        raise LearnerError("script", reason)
 
     @property
     def lr(self) -> float:
@@ -402,6 +420,15 @@ class ScriptTrainer:
         except LearnerError:  # the script has ended; the next turn reports that
             return []
         return [Evaluation(figures.pop("accuracy", None), figures.pop("loss", None), 0, figures)]
+
+
+def _privacy_warnings(job: Job, hello: Message) -> list[str]:
+    """What the owner of a script has to know about its part in a private job."""
+    if not job.privacy.active:
+        return []
+    if not hello["rate"]:
+        return [NO_NOISE]
+    return [NO_DELAY] * bool(job.training.delay) + [OLD_COUNT] * ("real_steps" not in hello)
 
 
 def _facts(given: Mapping[str, Sequence[Any]]) -> dict[str, tuple[str, ...]]:

@@ -5,15 +5,20 @@ import json
 
 import numpy
 import pytest
+import safetensors.torch
 import torch
 
+from cli.control.privacy import privacy
+from daemon.catalogue.catalogue import Terms
 from daemon.privacy.leak_meter import RESULT
+from daemon.processes.learner_process import LearnerFailed
 from daemon.storage.backup import RESTORED
 from daemon.storage.store import PrivateSteps
 from gossipd.peer import Privately
 from learner.job.reading import job_from_table
 from learner.job.settings import Model, Optimizer, Privacy, Robust, Training
 from learner.privacy import budget
+from learner.protocol.checkpoint_facts import checkpoint_files
 from learner.protocol.messages import RunLocal
 from tests.daemon.method_table import method_table
 from tests.gossipd.conftest import Script
@@ -42,6 +47,17 @@ def own_data(tmp_path):
 
 def steps(peer):
     return sum(one.steps for one in peer.store.private_steps())
+
+
+def methods_of(peer):
+    return method_table(
+        session=peer.session,
+        local=peer.local,
+        store=peer.store,
+        overlay=peer.overlay,
+        report=peer.local.report,
+        config=peer.config,
+    )
 
 
 def rested(peer):
@@ -131,10 +147,7 @@ async def test_a_restored_directory_trains_nothing_private_until_the_owner_speak
         await b.until_state("failed")
         assert "gossipctl privacy confirm" in b.progress.reason
         assert not steps(b)
-        methods = method_table(
-            session=b.session, local=b.local, store=b.store, overlay=b.overlay,
-            report=b.local.report, config=b.config,
-        )  # fmt: skip
+        methods = methods_of(b)
         await methods["privacy.confirm"].handler(epsilon=0.5)
         await b.until(lambda: steps(b))
         shown = await methods["privacy.show"].handler()
@@ -210,6 +223,11 @@ async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, pr
         assert one.session.is_declared_by_script
         assert not one.store.private_steps()
         assert capsys.readouterr().err.count("gossipd adds no noise") == 1
+    async with peers() as start:  # after a restart, "spent: 0.00" would be false
+        one = await start("a")
+        await one.until_state("finished")
+        shown = await methods_of(one)["privacy.show"].handler()
+        assert (shown["declared_by_script"], shown["uncounted"]) == (True, ["script"])
 
 
 async def test_a_private_job_goes_on_from_private_models_only(peers, small_job, private_job):
@@ -250,10 +268,7 @@ async def test_what_the_owner_declares_counts_for_the_run_too(peers, private_job
         one = await start("a", work_s=5.0)
         await one.session.jobs.submit(dataclasses.replace(private_job, training=alone))
         await one.until(lambda: steps(one) >= 10)
-        methods = method_table(
-            session=one.session, local=one.local, store=one.store, overlay=one.overlay,
-            report=one.local.report, config=one.config,
-        )  # fmt: skip
+        methods = methods_of(one)
         with pytest.raises(Exception, match="the learner still has the old data"):
             await methods["privacy.reset"].handler()
         await methods["privacy.confirm"].handler(epsilon=1.0)
@@ -292,3 +307,43 @@ async def test_a_spent_budget_does_not_stop_a_robust_job(peers, private_job):
 
 def spent(peer):
     peer.store.add_private_steps(PrivateSteps("0-x", 1.0, 0.5, 100))
+
+
+async def test_jobs_that_train_at_the_same_time_share_the_owners_limit(peers, private_job):
+    alone = dataclasses.replace(private_job.training, min_peers=1)
+    first = dataclasses.replace(private_job, name="first", training=alone)
+    async with peers() as start:
+        one = await start(
+            "a", job=first, work_s=5.0, privacy={"epsilon": 3.0}, learner={"jobs_at_once": 2}
+        )
+        added = await one.catalogue.add(dataclasses.replace(first, name="second"), Terms())
+        await one.until_state("finished")
+        await one.until(lambda: added.local.progress.state.startswith("finished"))
+        assert [taken.steps for taken in one.store.private_steps()] == [40, 40]
+        assert 2.9 < budget.epsilon(as_steps(one), 1e-5) <= 3.0
+
+
+async def test_a_private_job_imports_no_model_that_was_trained_without_privacy(
+    peers, small_job, private_job, tmp_path
+):
+    alone = dataclasses.replace(private_job.training, min_peers=1)
+    exported, weights = tmp_path / "exported.safetensors", tmp_path / "weights.safetensors"
+    async with peers() as start:
+        one = await start("a", job=small_job)
+        await one.until_state("finished")
+        await one.session.running().export_model(exported)
+        checkpoint = checkpoint_files(one.config.data_dir / "checkpoints" / one.progress.run)[0]
+        await one.session.jobs.submit(dataclasses.replace(private_job, training=alone))
+        await one.until(lambda: steps(one))
+        await one.until_state("finished")
+        before, show = one.model(), methods_of(one)["privacy.show"].handler
+        for file in (exported, checkpoint):
+            with pytest.raises(LearnerFailed, match="a job without privacy has trained"):
+                await one.session.running().import_model(str(file))
+        assert torch.equal(one.model(), before)
+        assert (await show())["uncounted"] == []
+
+        safetensors.torch.save_file(safetensors.torch.load_file(exported), weights)
+        await one.session.running().import_model(str(weights))
+        shown = privacy(await show() | {"spent": 2.0, "spent_by_job": 2.0})
+        assert "what an imported model had learnt before" in shown
