@@ -1,0 +1,97 @@
+"""Exported models that have weights only, as gossipd wrote them up to protocol version 12.
+
+Such a file names neither its network nor its inputs. The built-in networks are recognised by the
+names and shapes of their tensors. The shape of an input is that of the records that are given, and
+they are prepared as these releases did.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy
+import torch
+from torch import Tensor
+
+from gossipd.inputs.model_file import Model
+from gossipd.inputs.preparation import AS_STORED
+
+WEIGHTS_ONLY = "this file has only weights"
+
+
+class BareModel(Model):
+    """`facts` has what the tensors suggest. For a built-in network with several outputs, they are
+    taken for classes; `facts["target"] = "value"` or `"labels"` corrects that."""
+
+    def __init__(self, tensors: dict[str, Tensor]) -> None:
+        facts = {"model": {"name": "", "options": {}}, "preparation": AS_STORED}
+        super().__init__(facts | _built_in(tensors), tensors)
+        self.facts: dict[str, Any]
+
+    def inputs(self, given: Any) -> Tensor:
+        """See `Model.inputs`. Raises ValueError for a row or a picture, unless `facts` has the
+        names of the `inputs`, or the size of the `images`."""
+        is_picture = isinstance(given, str | Path) or hasattr(given, "convert")
+        if is_picture or isinstance(given, Mapping):
+            if ("images" if is_picture else "inputs") not in self.facts:
+                raise ValueError(f"{WEIGHTS_ONLY}: give an array like those of the training data")
+            return super().inputs(given)
+        x = given if isinstance(given, Tensor) else torch.from_numpy(numpy.array(given))
+        x = x.float() / 255 if x.dtype == torch.uint8 else x.float()
+        x = x[None] if x.ndim == 2 else x
+        self.take_shape(tuple(x.shape))
+        return x[None]
+
+    def take_shape(self, shape: tuple[int, ...]) -> None:
+        """Inputs have this shape. Raises ValueError if the weights cannot take it."""
+        known = self.facts.get("shape")
+        is_flat = self.facts["model"]["name"] in ("linear", "mlp")
+        if is_flat and known and math.prod(shape) != math.prod(known):
+            raise ValueError(f"the model needs {math.prod(known)} values a record, not {shape}")
+        if self.facts["model"]["name"] == "cnn" and known != shape:
+            self._network = None  # its last layers depend on the shape
+        self.facts["shape"] = shape
+
+    def predict(self, given: Any) -> dict[str, float]:
+        """See `Model.predict`."""
+        x = self.inputs(given)
+        with torch.no_grad():
+            return self.answer(self.network()(x))
+
+    def _maker(self, given: Any) -> Any:
+        if "outputs" not in self.facts:
+            raise ValueError(f"{WEIGHTS_ONLY}: give their module, model.network(module)")
+        return super()._maker(given)
+
+
+def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
+    """The facts of the built-in network that has such tensors, {} if there is none."""
+    places = sorted({int(first) for name in tensors if (first := name[:-7]).isdecimal()})
+    if not places or tensors.keys() != {
+        f"{p}.{kind}" for p in places for kind in ("weight", "bias")
+    }:
+        return {}
+    shapes = [tuple(tensors[f"{place}.weight"].shape) for place in places]
+    ranks, gaps = [len(shape) for shape in shapes], {b - a for a, b in itertools.pairwise(places)}
+    if not all(math.prod(shape) for shape in shapes):
+        return {}
+    # Dropout does nothing in a trained model, but it shifts the numbers of the later layers.
+    if places[0] == 1 and set(ranks) == {2} and gaps in (set(), {2}, {3}):
+        options = {"hidden": [shape[0] for shape in shapes[:-1]], "dropout": 0.5 * (3 in gaps)}
+        model = {"name": "mlp", "options": options} if gaps else {"name": "linear", "options": {}}
+        found = {"model": model, "shape": shapes[0][1:]}
+        if 3 * (side := math.isqrt(shapes[0][1] // 3)) ** 2 == shapes[0][1]:
+            found["images"] = {"size": side}
+    elif places in ([0, 2, 6, 8], [0, 2, 7, 10]) and ranks == [4, 4, 2, 2]:
+        first, second, hidden, _ = (shape[0] for shape in shapes)
+        options = {"channels": [first, second], "hidden": hidden, "dropout": 0.5 * (7 in places)}
+        side = 2 * math.isqrt(shapes[2][1] // second) + 4  # or one more
+        found = {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}
+    else:
+        return {}
+    outputs = shapes[-1][0]
+    return found | {"outputs": outputs, "target": "class" if outputs > 1 else "value"}

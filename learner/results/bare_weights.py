@@ -1,0 +1,126 @@
+"""What `gossipctl predict` has to know of a model file with weights only (`BareModel`).
+
+Rules kept here:
+- the job that trained the model says what the file does not; without it, every assumption is named
+  beside the answers;
+- the records give the shape of an input, and for a table the order of the columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from gossipd.inputs.bare_weights import WEIGHTS_ONLY, BareModel
+from gossipd.inputs.columns import plain
+from learner.data.disk import archives, arrays
+from learner.data.disk.folders import IMAGE_SUFFIXES
+from learner.data.tables.source import opened
+from learner.errors import LearnerError
+from learner.job.reading import job_from_file
+from learner.job.settings import Job
+from learner.job.tables.columns import Own
+
+NAME_THE_JOB = "name the file of the job that trained it: --trained-by job.toml"
+TARGETS = {"class": "numbered classes", "value": "a number"}
+
+
+def complete(
+    model: BareModel,
+    records: str,
+    own: Own,
+    *,
+    trained_by: str,
+    network: str,
+    build: Callable[[], None],
+) -> list[str]:
+    """Add to the model's facts what its job's file (`trained_by`, or ''), the function of its
+    `network` (or '') and the records say, and `build` the network. Returns notes for the owner.
+    Raises LearnerError, SchemaError, ValueError, OSError."""
+    facts, notes = model.facts, []
+    if network:
+        facts["model"] = {"name": network, "options": {}}
+        facts.setdefault("target", "class")
+    if trained_by:
+        _take_job(model, job_from_file(Path(trained_by)))
+    elif "target" in facts:
+        notes.append(
+            f"{WEIGHTS_ONLY}, which are taken for the network {facts['model']['name']} that"
+            f" predicts {TARGETS[facts['target']]}. If that is wrong, {NAME_THE_JOB}"
+        )
+    else:
+        raise LearnerError(
+            "model",
+            f"{WEIGHTS_ONLY}, of no built-in network: {NAME_THE_JOB}. For a training script's"
+            " model, in Python: gossipd.load(FILE).network(module)",
+        )
+    try:
+        notes += _take_records(model, records, own)
+    except ValueError as error:
+        advice = "" if trained_by else f"; {NAME_THE_JOB}"
+        raise LearnerError("data", f"{error}{advice}") from None
+    _build_with_outputs(model, build)
+    return notes
+
+
+def _take_records(model: BareModel, records: str, own: Own) -> list[str]:
+    """Returns notes for the owner. Raises ValueError if the weights cannot take such records."""
+    facts, path = model.facts, Path(records).expanduser()
+    if path.is_dir() or path.suffix.lower() in IMAGE_SUFFIXES:
+        if "images" not in facts:
+            raise ValueError(f"{WEIGHTS_ONLY}, which do not tell the size of its pictures")
+        model.take_shape((3, facts["images"]["size"], facts["images"]["size"]))
+    elif path.suffix.lower() == ".npz":
+        model.take_shape(_shape_in(path, model.preparation))
+    else:
+        predicted = {plain(name) for name in facts.setdefault("predicts", [])}
+        names = [plain(name) for name in opened(records, own).columns]
+        facts["inputs"] = [name for name in names if name not in predicted]
+        model.take_shape((len(facts["inputs"]),))
+        return ["the columns must be those of the training data, in their order"]
+    return []
+
+
+def _take_job(model: BareModel, job: Job) -> None:
+    if job.trains_script:
+        raise LearnerError(
+            "model",
+            "only the training script knows this model's network and inputs; in Python:"
+            " gossipd.load(FILE).network(module)",
+        )
+    data = job.data
+    target = data.options.get("target", [])
+    model.facts |= {
+        "model": {"name": job.model.name, "options": job.model.options},
+        "target": data.target,
+        "classes": data.classes,
+        "predicts": [target] if isinstance(target, str) else list(target),
+        "images": {"size": data.image_size},
+    }
+
+
+def _shape_in(path: Path, preparation: int) -> tuple[int, ...]:
+    """The shape of a record in an archive. Raises LearnerError."""
+    if (x := archives.read(path).get("x")) is None:
+        raise LearnerError("data", f"{path} has no array x")
+    if hasattr(x, "read"):
+        return tuple(x.prepared_by(preparation).shape[1:])
+    return tuple(arrays.inputs(x, str(path), preparation=preparation).shape[1:])
+
+
+def _build_with_outputs(model: BareModel, build: Callable[[], None]) -> None:
+    """A job does not say how many outputs its model has. It is the length of one of the tensors,
+    and only the right one gives a network that takes them."""
+    if "outputs" in model.facts:
+        build()
+        return
+    lengths = {len(tensor) for tensor in model.tensors.values() if tensor.ndim and len(tensor)}
+    first: Exception | None = None
+    for outputs in sorted(lengths):
+        model.facts["outputs"] = outputs
+        try:
+            build()
+            return
+        except (LearnerError, ValueError) as error:
+            first = first or error
+    raise first or LearnerError("model", "this file has no weights")
