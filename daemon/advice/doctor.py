@@ -19,6 +19,7 @@ from daemon.identity.joining import NEW_TICKET
 from daemon.node import Node
 from daemon.storage.kept import kept_copies
 from daemon.storage.rescue import LOST, METRICS, damaged_files, missing
+from daemon.training.preparation import difference
 from overlay.addresses import is_loopback, split_address
 
 State = Literal["ok", "note", "problem"]
@@ -52,6 +53,7 @@ def examine(node: Node) -> Iterator[Finding]:
     yield from other_learners(node)
     yield _members(node)
     yield from left_out(node)
+    yield from _preparations(node)
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", conflict.found, conflict.remedy)
     if node.signer is not None:
@@ -124,6 +126,15 @@ def left_out(node: Node) -> list[Finding]:
         Finding("others", "note", f"{name_of(peer)} is slow: {why}", CHANGE_JOB)
         for peer, why in sorted(found.slow().items()) if peer != me
     ]  # fmt: skip
+
+
+def _preparations(node: Node) -> Iterator[Finding]:
+    """The neighbours that prepare their data by another version. A peer without a trained model
+    takes theirs."""
+    local, mine = node.local, node.local.train_state()
+    for peer, version in local.view.prepare_otherwise(mine).items() if mine.trained else ():
+        found, remedy = difference(local.name_of(peer), version, mine.preparation)
+        yield Finding("data", "problem", found, remedy)
 
 
 def reach(node: Node) -> Finding:

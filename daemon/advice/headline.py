@@ -15,7 +15,7 @@ from daemon.node import Node
 Tone = Literal["good", "quiet", "attention"]
 
 # Findings of the doctor that concern the owner also while training goes on.
-SERIOUS = ("clock", "disk", "database", "certificate", "versions", "other jobs")
+SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs")
 NAMED = 2  # absent members
 CALL_THEM = "Ask their owners to start gossipd again."
 CHECK_LINE = (

@@ -318,7 +318,7 @@ class View:
         return {
             peer: state.preparation
             for peer, state in self.states().items()
-            if state.run == mine.run and state.layout and not mine.prepares_like(state)
+            if state.run == mine.run and not mine.prepares_like(state)
         }
 
     def _takes_part(self, peer: str, mine: TrainState, lead: float) -> bool:

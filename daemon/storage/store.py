@@ -318,13 +318,14 @@ class Store:
         return _rounds(rows[::-1])
 
     def first_and_last_round(self, job: str) -> list[dict[str, Any]]:
-        """The metrics of a run's oldest and newest stored round."""
-        rows = self._read(
-            "SELECT at, round, data FROM rounds WHERE id IN (SELECT min(id) FROM rounds WHERE"
-            " job = ? UNION SELECT max(id) FROM rounds WHERE job = ?) ORDER BY id",
-            (job, job),
+        """The metrics of a run's oldest and newest stored round, without those of a merge."""
+        query = (
+            "SELECT at, round, data FROM rounds WHERE job = ?"
+            " AND json_extract(data, '$.merged') IS NULL ORDER BY id {} LIMIT 1"
         )
-        return _rounds(rows)
+        return _rounds(
+            row for end in ("ASC", "DESC") for row in self._read(query.format(end), (job,))
+        )
 
     def overview(self, job: str, points: int) -> list[dict[str, Any]]:
         """The metrics of `points` rounds, evenly spread over all stored ones, oldest first: where

@@ -88,9 +88,9 @@ def of_saved_run(store: Store, saved: SavedRun) -> int:
     if meaning.get("preparation") in VERSIONS:
         return int(meaning["preparation"])
     # Version 17 saved every run that it opened, so the rounds must tell which release trained it.
-    # Only it wrote a list of the exchanges in a round's metrics.
+    # Before it, a round's metrics had no key for the merge.
     ends = store.first_and_last_round(saved.run)
-    found = {AS_SEEN if isinstance(row.get("exchanged"), list) else AS_STORED for row in ends}
+    found = {AS_SEEN if "merged" in row else AS_STORED for row in ends}
     return found.pop() if len(found) == 1 else UNKNOWN
 
 
@@ -131,8 +131,8 @@ def difference(name: str, theirs: int, mine: int) -> tuple[str, str]:
     return (
         f"{name} prepares its data by version {theirs} and this peer by version {mine}, so their"
         " models are not mixed",
-        f"agree on the version with which the run began: gossipctl train prepare {theirs} here, or"
-        f" gossipctl train prepare {mine} at {name}, after an upgrade if the command is unknown",
+        f"take the version with which the run began: gossipctl train prepare {theirs} here, or"
+        f" gossipctl train prepare {mine} at {name} (it needs gossipd 0.2 or later)",
     )
 
 

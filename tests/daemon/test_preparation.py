@@ -59,7 +59,7 @@ async def trained_by_releases(peers, job, *, saved_by, rounds_by):
         safetensors.torch.save_file(tensors, path, metadata)
     with closing(sqlite3.connect(a.config.data_dir / "state.db")) as db, db:
         db.execute("DELETE FROM meta WHERE key LIKE 'preparation %'")
-        older = "UPDATE rounds SET data = json_set(data, '$.exchanged', '') WHERE round <= ?"
+        older = "UPDATE rounds SET data = json_remove(data, '$.merged') WHERE round <= ?"
         db.execute(older, (3 * rounds_by.count("10f101a"),))
     return a.progress.run
 

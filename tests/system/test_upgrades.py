@@ -154,7 +154,9 @@ def test_a_model_of_arrays_stays_as_good_during_an_upgrade(upgrades, commit, rat
     data = {name: arrays_of(name, upgrades.folder) for name in "abc"}
     ticket = upgrades.start("a", source_of(commit), "--job", str(job), *data["a"]).ticket
     for name in "bc":
-        upgrades.start(name, source_of(commit), "--join", ticket, "--approve", *data[name])
+        peer = upgrades.start(name, source_of(commit), "--join", ticket, *data[name])
+        wait_until(lambda p=peer: p.call("job.show")["version"], START_S, f"{name} has the job")
+        peer.call("job.approve", run=peer.call("job.show")["run"])
     upgrades.trains_with_others("a", rounds=60)
     good, first = (upgrades["a"].call("model.evaluate")[key] for key in ("accuracy", "round"))
     assert good > 0.85
@@ -169,3 +171,26 @@ def test_a_model_of_arrays_stays_as_good_during_an_upgrade(upgrades, commit, rat
         assert max(losses) < 1.5 * losses[0], name
         assert peer.call("model.evaluate")["accuracy"] > good - 0.02, name
     assert upgrades.distance() < 0.05
+
+
+def test_the_owner_chooses_the_preparation_of_a_run_that_two_releases_have_trained(upgrades):
+    job = upgrades.folder / "job.toml"
+    job.write_text(ON_ARRAYS.format(rate=0.002).replace("min_peers = 3", "min_peers = 1"))
+    data = arrays_of("a", upgrades.folder)
+    for commit in ("10f101a", "0396abb"):
+        upgrades.start("a", source_of(commit), "--job", str(job), *data)
+        wait_until(lambda: upgrades["a"].call("train.status")["round_s"], START_S, "a round")
+        upgrades.trains_with_others("a")
+    a = upgrades.start("a", NEW, *data)
+    wait_until(lambda: a.call("train.status")["state"] == "failed", START_S, "the question")
+    assert "gossipctl train prepare" in a.call("train.status")["reason"]
+    a.call("train.prepare", version=1)
+    wait_until(lambda: a.call("train.status")["round_s"], START_S, "a round")
+    assert a.call("train.status")["preparation"] == 1
+
+    b = upgrades.start("b", source_of("0396abb"), "--join", a.ticket, *arrays_of("b", job.parent))
+    wait_until(lambda: b.call("job.show")["version"], START_S, "b has the job")
+    b.call("job.approve", run=b.call("job.show")["run"])
+    wait_until(lambda: b.call("train.status")["state"] == "failed", START_S, "b stays out")
+    assert "data.preparation is missing here and version 1 at a" in b.call("train.status")["reason"]
+    assert "b prepares its data by version 2" in str(a.call("node.doctor"))
