@@ -12,6 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 import argparse
+import contextlib
 import gc
 import logging
 import os
@@ -23,7 +24,8 @@ import time
 from typing import TYPE_CHECKING
 
 from learner.protocol import channel
-from learner.protocol.messages import GoOn, Working
+from learner.protocol.libraries import NO_TORCH, lacks_torch
+from learner.protocol.messages import Failed, GoOn, Working
 
 if TYPE_CHECKING:
     from learner.learner import Learner
@@ -42,8 +44,19 @@ def main() -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     threading.Thread(target=_watch_parent, args=(os.getppid(),), daemon=True).start()
     with socket.socket(fileno=arguments.fd) as sock:
-        serve(sock, _new_learner())
+        if lacks_torch():
+            _refuse_all(sock, Failed("library", NO_TORCH))
+        else:
+            serve(sock, _new_learner())
     return 0
+
+
+def _refuse_all(sock: socket.socket, failure: Failed) -> None:
+    """Give one answer to every command, so that the owner reads it in the daemon's status."""
+    with contextlib.suppress(channel.ChannelClosed):
+        while True:
+            channel.receive(sock)
+            channel.send(sock, failure)
 
 
 def _new_learner() -> Learner:

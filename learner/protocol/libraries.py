@@ -1,0 +1,13 @@
+"""What an owner reads if this installation cannot train, because it was made for relaying."""
+
+from importlib.util import find_spec
+
+NO_TORCH = (
+    "PyTorch is not installed here: to train, install gossipd again without --no-deps; to relay"
+    " only, use: gossipd start --no-learner"
+)
+
+
+def lacks_torch() -> bool:
+    """Finds it out without the seconds of an import."""
+    return find_spec("torch") is None
