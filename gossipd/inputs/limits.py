@@ -21,6 +21,8 @@ UNPACKED_BYTES = 256 << 20
 EXPANSION = 200
 # Of a model file's header, which has the meaning of all columns with every default written out.
 MAX_MODEL_HEADER_BYTES = 32 << 20
+# Of the data source two-moons, which a job can ask for in any size.
+MAX_MOON_PEERS, MAX_MOON_SAMPLES = 100_000, 20_000_000
 # Where version 2 and version 1 of Linux's control groups keep the limit of a container or service.
 CGROUPS = (("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"))
 

@@ -71,7 +71,11 @@ def one_peer_on(
     """The trainer of one part that trains on all of `samples`. A private job draws from `random`;
     its caller then sets the noise. Without `random` it is the laboratory's. Raises LearnerError."""
     model = models.build(job.model, samples.input_shape, samples.classes, job.seed, part)
-    model.to(device)
+    try:
+        model.to(device)
+    except TypeError as error:  # Apple's GPU has no float64
+        reason = f"the model cannot be moved to {device}: {error}"
+        raise LearnerError("model", f'{reason}; set learner.device = "cpu"') from error
     layout = Layout.of(
         model,
         job.model.buffers,

@@ -104,7 +104,7 @@ def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int)
         raise ValueError(f"{part.filename} is compressed in another way than numpy's")
     with archive.open(part) as file:
         start = io.BytesIO(file.read(HEADER_BYTES))
-    if not start.getvalue().startswith(npy.MAGIC_PREFIX):
+    if not start.getvalue().startswith(npy.MAGIC_PREFIX) and part.filename not in MAY_STAY_ON_DISK:
         return None
     version = npy.read_magic(start)
     read = npy.read_array_header_1_0 if version == (1, 0) else npy.read_array_header_2_0

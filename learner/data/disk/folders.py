@@ -13,15 +13,18 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import numpy
-import torch
-from torch import Tensor
 
 from gossipd.inputs.pictures import PictureDamaged, Pixels, depends_on_preparation, pixels
 from gossipd.inputs.preparation import AS_STORED, UNNAMED
-from learner.data.disk.readers import Inputs, fits_in_memory
 from learner.errors import LearnerError
+
+if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds for torch
+    from torch import Tensor
+
+    from learner.data.disk.readers import Inputs
 
 IMAGE_SUFFIXES = (
     ".png", ".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".gif", ".ppm", ".pgm", ".pnm", ".tif",
@@ -69,6 +72,8 @@ class ImageFiles:
         self.shape: tuple[int, ...] = (len(files), channels, look.size, look.size)
 
     def read(self, chosen: Tensor, epoch: int) -> Tensor:
+        import torch
+
         # With numpy, because torch would start threads for each thread that reads.
         return torch.from_numpy(self.pixels(chosen.tolist()).astype(numpy.float32) / 255)
 
@@ -171,6 +176,8 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
 
 def _files(path: Path, names: tuple[str, ...], preparation: int) -> tuple[list[Path], Tensor]:
     """The images, and y int64 [n]; a label is the index of the class in `names`."""
+    import torch
+
     folders = _class_folders(path, preparation)
     known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
@@ -197,6 +204,10 @@ def _files(path: Path, names: tuple[str, ...], preparation: int) -> tuple[list[P
 
 def _images(files: Sequence[Path], look: Look) -> Inputs:
     """x uint8 [n, channels, size, size], or a reader if that is too large for the memory."""
+    import torch
+
+    from learner.data.disk.readers import fits_in_memory
+
     images = ImageFiles(files, look)
     if fits_in_memory(images.shape):
         return torch.from_numpy(images.pixels(range(len(files))))

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy
 
-from learner.data.tables.text_form import MOST_BYTES
+from learner.data.tables.text_form import MOST_BYTES, check_plain_size
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +28,10 @@ class PlainNumbers:
 
 
 def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
-    """None if the file is no such table, or lacks one of the `targets`."""
+    """None if the file is no such table, is beyond the limits of tables, or lacks one of the
+    `targets`."""
     try:
+        check_plain_size(Path(source).expanduser())
         with Path(source).expanduser().open(encoding="utf-8-sig", newline="") as file:
             lines = iter(lambda: file.readline(MOST_BYTES), "")
             header = [name.strip() for name in next(csv.reader(lines), [])]
@@ -37,7 +39,7 @@ def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
                 return None
             with warnings.catch_warnings(action="ignore"):  # of a file without rows
                 table = numpy.loadtxt(lines, delimiter=",", ndmin=2, quotechar='"')
-    except (OSError, ValueError, csv.Error):
+    except (OSError, ValueError, MemoryError, csv.Error):
         return None
     if not len(table) or table.shape[1] != len(header) or not numpy.isfinite(table).all():
         return None

@@ -107,7 +107,7 @@ def _workbook(path: Path, wanted: str, own: Own) -> Table:
     except workbooks.WorkbookRefused as error:
         raise Unclear(str(error)) from None
     rows = dict(filled)
-    found = table_rows((number, [*map(_text, cells)]) for number, cells in filled)
+    found = table_rows((number, _AsTexts(cells)) for number, cells in filled)
     below = [rows[line] for line in found.lines]
     columns = [_sheet_column([row[place] for row in below]) for place in range(len(found.names))]
     texts = [text for column in columns for text in column.texts]
@@ -116,6 +116,19 @@ def _workbook(path: Path, wanted: str, own: Own) -> Table:
         own,
         lambda places: [found.lines[place] for place in places],
     )  # fmt: skip
+
+
+class _AsTexts(Sequence[str]):
+    """The cells of a sheet's row as texts, made when they are needed: mostly in the first rows."""
+
+    def __init__(self, cells: Sequence[float | str]) -> None:
+        self._cells = cells
+
+    def __len__(self) -> int:
+        return len(self._cells)
+
+    def __getitem__(self, place: Any) -> Any:
+        return _text(self._cells[place])
 
 
 def _text(cell: float | str) -> str:

@@ -26,7 +26,7 @@ from learner.data.tables.text_form import WINDOWS, Form, find_form
 
 # Rows that are no rows of the table, such as "Source: …" below it.
 MOST_REMARKS = 20
-MOST_REJECTED = 10_000  # lines with another number of cells; then the reading ends
+MOST_REJECTED = 1000  # lines with another number of cells; then the reading ends
 # After so many columns that are no numbers after all, all others are read as text as well.
 MOST_SURPRISES = 3
 # With one processor, pyarrow also names the row.

@@ -84,6 +84,13 @@ def find_form(path: Path, decimal: str = "") -> Form:
     return Form(encoding, separator, names, rows[place].end, mark, types, block, tuple(notes))
 
 
+def check_plain_size(path: Path) -> None:
+    """The limits of `find_form`, for a table of numbers with commas between them. Raises Unclear,
+    OSError."""
+    raw, _, _ = _sample(path)
+    sizes.check_cells(raw.count(b",") * path.stat().st_size // max(len(raw), 1))
+
+
 def _sample(path: Path) -> tuple[bytes, bool, int]:
     """The beginning of a file, whether that is all of it, and the bytes of its longest line. Raises
     Unclear, OSError."""
@@ -91,19 +98,19 @@ def _sample(path: Path) -> tuple[bytes, bool, int]:
 
     with pyarrow.input_stream(str(path)) as file:
         pieces: list[bytes] = []
-        last = b""  # the line that is not complete yet
-        lines = longest = 0
-        wanted = 1
+        wanted, lines, longest = 1, 0, 0
+        length, marks = 0, Counter[int]()  # of the line that is not complete yet
         while len(pieces) < wanted and lines < SAMPLE_BYTES:
             pieces.append(file.read(SAMPLE_BYTES))
             first, *others = pieces[-1].replace(b"\r\n", b"\n").replace(b"\r", b"\n").split(b"\n")
-            found = [last + first, *others]
-            last, lines = found[-1], lines + len(others)
-            longest = max(longest, *map(len, found))
+            length += len(first)
+            marks += _separators(first)
+            longest = max([longest, length, *map(len, others)])
             if longest > MAX_LINE_BYTES:
                 raise Unclear(LONG_LINE)
-            if others or len(pieces[-1]) < SAMPLE_BYTES:
-                sizes.check_columns(1 + max(found[0].count(mark) for mark in SEPARATORS.encode()))
+            sizes.check_columns(1 + max(marks.values(), default=0))
+            if others:
+                lines, length, marks = lines + len(others), len(others[-1]), _separators(others[-1])
             if len(pieces[-1]) < SAMPLE_BYTES:
                 return b"".join(pieces), True, longest
             if len(pieces) == wanted < MOST_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
@@ -111,11 +118,15 @@ def _sample(path: Path) -> tuple[bytes, bool, int]:
     return b"".join(pieces), False, longest
 
 
+def _separators(line: bytes) -> Counter[int]:
+    return Counter({mark: line.count(mark) for mark in SEPARATORS.encode()})
+
+
 @dataclass(frozen=True, slots=True)
 class Row:
     """A row of the sample: its cells, and its first and last line (from 1)."""
 
-    cells: list[str]
+    cells: Sequence[str]
     begin: int
     end: int
 
@@ -220,7 +231,7 @@ class SheetRows:
     notes: tuple[str, ...]
 
 
-def table_rows(sheet: Iterable[tuple[int, list[str]]]) -> SheetRows:
+def table_rows(sheet: Iterable[tuple[int, Sequence[str]]]) -> SheetRows:
     """Where the table is in a sheet, given each row's number and texts. Raises Unclear."""
     rows = [Row(cells, number, number) for number, cells in sheet if any(cells)]
     if len(rows) < 2:

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import contextlib
 import datetime
-import marshal
 import os
 import resource
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+
+import msgpack
 
 from gossipd.inputs.limits import amount, memory_bytes, unpacked_limit
 from learner.data.disk.zip_files import ZipRefused, open_zip
@@ -47,8 +48,7 @@ def filled_rows(path: Path, sheet: str) -> list[SheetRow]:
             check=False,
         )
     if done.returncode == 0:
-        rows: list[SheetRow] = marshal.loads(done.stdout)  # written by `main`, not by the file
-        return rows
+        return [(number, cells) for number, cells in msgpack.unpackb(done.stdout)]
     if done.returncode == NO_MEMORY or NO_MEMORY_IN_RUST in done.stderr:
         raise WorkbookRefused(
             f"needs more than {amount(allowed)} of memory, which is the limit for a workbook of its"
@@ -125,7 +125,7 @@ def main() -> int:
         with contextlib.suppress(ValueError, OSError):  # the limit is lower already
             resource.setrlimit(kind, (most, most))
     try:
-        sys.stdout.buffer.write(marshal.dumps(_read(int(allowed), name, sheet)))
+        sys.stdout.buffer.write(msgpack.packb(_read(int(allowed), name, sheet)))
     except MemoryError:
         return NO_MEMORY
     except WorkbookRefused as error:
