@@ -22,6 +22,7 @@ from typing import Any, get_type_hints
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
+import limits
 import surface
 from answers import from_answers
 
@@ -60,6 +61,7 @@ def pages() -> dict[str, str]:
             " settings. [Your data and your model](../data.md) has an example.",
         ),
         "combinations.md": _combinations(),
+        "limits.md": _limits(),
         "api.md": _api(),
         "command-line.md": _command_line(),
         "metrics.md": _metrics(),
@@ -196,6 +198,11 @@ def _metrics() -> str:
     return (
         f"# Metrics\n\n{NOTE}\n\n{text}\n\n{_table(('name', 'type', 'label', 'meaning'), rows)}\n"
     )
+
+
+def _limits() -> str:
+    rows = _table(("input", "what", "limit"), limits.rows())
+    return f"# Limits\n\n{NOTE}\n\n{limits.ABOVE}\n\n{rows}\n\n{limits.BELOW}\n"
 
 
 def _code(value: Any) -> str:

@@ -1,0 +1,137 @@
+"""The contents of docs/reference/limits.md: each limit of an input, from its constant."""
+
+from __future__ import annotations
+
+from cli.arguments import MAX_INPUT_BYTES
+from daemon.control import jsonrpc, listener, transfers
+from daemon.storage import backup
+from gossipd.inputs import limits, networks, pictures
+from gossipd.inputs.limits import amount
+from learner import schema
+from learner.data.disk import array_headers, arrays, zip_files
+from learner.data.tables import sizes, text_form, workbooks
+from learner.job import edges, reading
+from learner.job.files import brought_code, toml_files
+from learner.lab import experiment, weights
+from learner.protocol import checkpoint_facts
+from overlay.enrolment import tickets
+
+ABOVE = """\
+Beyond a limit, gossipd refuses the input and says what to do. *Memory* is that of the machine, or
+the lower limit of gossipd's container or service. What is compared with it is the least that the
+input needs: training takes several times as much."""
+BELOW = f"""\
+A wrong file gets at most {schema.MAX_PROBLEMS} problems at once. The ranges of single settings
+are in [Job](job.md) and [Configuration](configuration.md), the limits of connections in
+[Control API](../control-api.md#limits). What your own code and training scripts allocate is not
+limited. On macOS, a workbook's memory is checked only after its sheet is read."""
+
+
+def rows() -> list[tuple[str, ...]]:
+    """(input, what, limit); only the first row of an input names it."""
+    groups = {**_settings(), **_data(), **_others()}
+    return [
+        (name if place == 0 else "", what, limit)
+        for name, group in groups.items()
+        for place, (what, limit) in enumerate(group.items())
+    ]
+
+
+def _unpacked(least_bytes: int = limits.UNPACKED_BYTES, factor: int = limits.EXPANSION) -> str:
+    return f"{amount(least_bytes)}, or {factor} times the file's size if that is more"
+
+
+def _settings() -> dict[str, dict[str, str]]:
+    return {
+        "TOML: `gossipd.toml`, jobs, experiments": {
+            "size": amount(toml_files.MAX_FILE_BYTES),
+            "levels of tables, lists and dotted keys": f"{toml_files.MAX_LEVELS}",
+            "tables and lists": f"{toml_files.MAX_TABLES:,}",
+            "values": f"{toml_files.MAX_VALUES:,}",
+            "a number, or a key without quotes": f"{toml_files.MAX_WORD} characters",
+        },
+        "job": {
+            "size as JSON, without columns and code": amount(reading.MAX_JOB_BYTES),
+            "`data.columns` as JSON": amount(reading.MAX_WHOLE_JOB_BYTES // 2),
+            "code that it brings": f"{brought_code.MAX_CODE:,} characters",
+            "its network file": amount(edges.MAX_NETWORK_BYTES),
+            "weights of built-in and torchvision networks": (
+                f"memory, at {networks.WEIGHT_BYTES} bytes each"
+            ),
+            "values in a batch; rows × inputs of a table": "memory, at 4 bytes each",
+            "classes": f"{arrays.MAX_CLASSES:,}",
+            "`two-moons`": (
+                f"{limits.MAX_MOON_PEERS:,} peers, {limits.MAX_MOON_SAMPLES:,} samples in all"
+            ),
+        },
+        "experiment": {
+            "runs: grid × seeds × kinds": f"{experiment.MAX_RUNS:,}",
+            "weights of all peers": f"memory, at {networks.WEIGHT_BYTES} bytes each",
+            "edges of `complete` and `erdos-renyi`": f"memory, at {weights.EDGE_BYTES} bytes each",
+        },
+    }
+
+
+def _data() -> dict[str, dict[str, str]]:
+    return {
+        "any table": {
+            "columns": f"{sizes.MAX_COLUMNS:,}",
+            "cells: rows × columns": f"memory, at {sizes.CELL_BYTES} bytes each",
+        },
+        "text table": {
+            "one of the first lines": amount(text_form.MAX_LINE_BYTES),
+            "a later row": (
+                f"{amount(text_form.BLOCK_BYTES)}, or {text_form.LINES_IN_BLOCK} times the longest"
+                f" first line, up to {amount(text_form.MOST_BLOCK_BYTES)}"
+            ),
+            "unpacked, if it is `.gz`, `.bz2`, `.zst` or `.lz4`": _unpacked(),
+        },
+        "workbook": {
+            "unpacked": _unpacked(),
+            f"memory to read it: {workbooks.CELL_BYTES} bytes for each cell up to the last row and"
+            " column, and its texts": _unpacked(),
+        },
+        "Parquet": {
+            "cells": (
+                f"{sizes.PARQUET_CELLS:,}, or {sizes.PARQUET_CELLS_PER_BYTE} for each byte of the"
+                " file if that is more"
+            ),
+            "unpacked": _unpacked(),
+            "footer": amount(sizes.MAX_FOOTER_BYTES),
+        },
+        "`.npz`": {
+            f"arrays, at {array_headers.FLOAT_BYTES} or more bytes a number": "memory; and "
+            + _unpacked(array_headers.ARRAY_BYTES, array_headers.ARRAY_EXPANSION),
+            "`x` and `x_test` written by `numpy.savez`": "the disk",
+        },
+        "`.npz` and workbook": {
+            "list of parts": f"{amount(zip_files.MAX_LIST_BYTES)}, about 15,000 parts",
+        },
+        "picture": {
+            "pixels": f"{pictures.MAX_PIXELS:,}",
+            "width and height": f"{pictures.MAX_SIDE:,}",
+        },
+    }
+
+
+def _others() -> dict[str, dict[str, str]]:
+    return {
+        "model file": {
+            "header, for `predict` and `gossipd.load`": amount(limits.MAX_MODEL_HEADER_BYTES),
+            "header, for `model import`": amount(checkpoint_facts.MAX_HEADER_BYTES),
+            "size, for `model import`": f"the free disk, less {amount(transfers.RESERVE_BYTES)}",
+            "weights, for `model import`": "those of the job's model",
+        },
+        "backup": {
+            "files": "the free space on the disk",
+            f"unpacked, at {amount(backup.FILE_BYTES)} or more a file": _unpacked(),
+            "name and attributes of a file": amount(backup.MAX_HEADER_BYTES),
+        },
+        "ticket": {"size": amount(tickets.MAX_TICKET)},
+        "`gossipctl join -`, `gossipctl raw`": {"standard input": amount(MAX_INPUT_BYTES)},
+        "JSON of the control API": {
+            "size": amount(listener.MAX_BODY_BYTES),
+            "levels": f"{jsonrpc.MAX_DEPTH}",
+            "calls in a batch": f"{jsonrpc.MAX_BATCH}",
+        },
+    }
