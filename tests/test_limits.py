@@ -349,6 +349,14 @@ def test_a_network_of_torchvision_stops_at_the_memory(memory):
     models.build(job().model, (8,), 10, seed=1)  # the count has ended
 
 
+@pytest.mark.parametrize(
+    "options", [{"peers": 10**9}, {"samples": 10**30}, {"test_samples": [10**9, 1]}]
+)
+def test_two_moons_have_a_limit(options):
+    with pytest.raises(LearnerError, match="20,000,000 samples in all; ask for fewer"):
+        dataset.load(job(data={"source": "two-moons", "options": options}).data, "", "", 1)
+
+
 def test_the_laboratory_refuses_what_its_memory_cannot_hold(memory):
     memory(1 << 20)
     with pytest.raises(LearnerError, match=r"50 peers with 9,610 weights.*partition\.parts"):

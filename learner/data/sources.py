@@ -17,6 +17,7 @@ from typing import Any
 import numpy
 import torch
 
+from gossipd.inputs.limits import MAX_MOON_PEERS, MAX_MOON_SAMPLES
 from gossipd.inputs.preparation import UNNAMED
 from learner import imports
 from learner.data.disk import archives, folders
@@ -131,6 +132,13 @@ def _two_moons(options: dict[str, Any]) -> Raw:
         )  # fmt: skip
     chosen = {**wanted, **options}
     try:
+        # A size may also be a pair: one for each half circle.
+        each, held_out = (numpy.array(chosen[key], float) for key in ("samples", "test_samples"))
+        peers = int(chosen["peers"])
+        count = abs(peers * each).sum() + abs(held_out).sum()
+        if peers > MAX_MOON_PEERS or count > MAX_MOON_SAMPLES:
+            limit = f"{MAX_MOON_PEERS:,} peers and {MAX_MOON_SAMPLES:,} samples in all"
+            raise ValueError(f"the limit is {limit}; ask for fewer")
         moons = [
             make_moons(chosen["samples"], noise=chosen["noise"], random_state=peer)
             for peer in range(chosen["peers"])
@@ -138,7 +146,7 @@ def _two_moons(options: dict[str, Any]) -> Raw:
         x_test, y_test = make_moons(
             chosen["test_samples"], noise=chosen["noise"], random_state=chosen["test_seed"]
         )
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, OverflowError) as error:
         raise LearnerError("data", f"data.options: two-moons cannot be made: {error}") from error
     x, y = (numpy.concatenate(column) for column in zip(*moons, strict=True))
     return Raw(x, y, x_test, y_test)
