@@ -131,3 +131,14 @@ async def test_code_that_the_owner_has_taken_back_does_not_run_for_an_evaluation
             await table["model.evaluate"].handler(run=run)
         await a.session.jobs.permit([own], allowed=True)
         assert (await table["model.evaluate"].handler(run=run))["round"] == 6
+
+
+async def test_code_of_an_earlier_run_is_not_evaluated_once_the_owner_refuses_code(
+    two_jobs, small_job, monkeypatch
+):
+    brought = dataclasses.replace(small_job, model=Model("net.py:build", code="build = None"))
+    monkeypatch.setattr("daemon.results.stored_runs._job", lambda saved: brought)
+    async with two_jobs() as (peer, call, run, _):
+        peer.session.jobs.board.code = "refuse"
+        with pytest.raises(RpcError, match="brings code, which this peer's owner refuses"):
+            await call("model.evaluate", run=run)
