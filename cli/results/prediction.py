@@ -13,6 +13,7 @@ from cli.control.command import Arguments, Commands, present
 from cli.peer.data import add_notation, own_table
 from cli.printable import printable
 from cli.tables import number, pairs, percent, table
+from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 
 if TYPE_CHECKING:
@@ -57,6 +58,12 @@ def add_commands(commands: Commands) -> None:
         help="approve the code inside the model file, which you have read, without a question",
     )
     command.add_argument(
+        "--trained-by",
+        default="",
+        metavar="JOB",
+        help="the job's file, for a model that an early release exported with its weights only",
+    )
+    command.add_argument(
         "--config", type=Path, help="gossipd.toml with your own words for columns and values"
     )
     add_notation(command)
@@ -82,6 +89,7 @@ def _answers(arguments: Arguments, own: dict[str, Any], network: Network) -> dic
     asked = {
         "file": str(arguments.file), "records": arguments.records, "own": own,
         "keep": arguments.keep, "network": network.name, "code": network.text,
+        "trained_by": arguments.trained_by,
     }  # fmt: skip
     with with_home(network.reach) as reach:  # the library torch is not loaded in this process
         done = subprocess.run(
@@ -127,9 +135,10 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
             right = row["right"] or {}
             cells += [right or ""] if is_class else [right.get(name, "") for name in names]
         writer.writerow(map(as_text, cells))
-    written = text.getvalue()
+    whole = text.getvalue()
     # Without a mark, Excel takes the letters of UTF-8 for others.
-    path.write_text(written, "utf-8" if written.isascii() else "utf-8-sig", newline="")
+    with written(path) as file:
+        file.write(whole.encode("utf-8" if whole.isascii() else "utf-8-sig"))
 
 
 def as_text(cell: Any) -> Any:

@@ -25,6 +25,7 @@ from gossipd.inputs.limits import check_model_header
 from gossipd.inputs.networks import BUILT_IN, count_weights, of_torchvision
 from gossipd.inputs.pictures import pixels
 from gossipd.inputs.preparation import UNNAMED
+from gossipd.printable import printable, printable_lines
 
 METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
@@ -61,7 +62,7 @@ class Model:
                 raise ValueError("the model needs a row: a dictionary of column names and values")
             row = rules.row_inputs(columns, given)
             for doubt in rules.doubts(columns, given):
-                warnings.warn(f"{_printable(doubt)}; {UNSURE}", stacklevel=2)
+                warnings.warn(f"{printable(doubt)}; {UNSURE}", stacklevel=2)
             return torch.tensor([row])
         if isinstance(given, Mapping):
             return torch.tensor([rules.row_numbers(self.facts.get("inputs", ()), given)])
@@ -128,7 +129,7 @@ class Model:
                 )
             return BUILT_IN[name]
         if not name.startswith("torchvision:"):
-            raise ValueError(f"give the function that makes the network: {_printable(name)}")
+            raise ValueError(f"give the function that makes the network: {printable(name)}")
         from torchvision import models
 
         name = name.partition(":")[2]
@@ -142,14 +143,15 @@ class Model:
         try:
             found = module.load_state_dict(self.tensors, strict=False)
         except RuntimeError as error:
-            raise ValueError(f"the weights are not of this network: {_printable(error)}") from None
+            reason = printable_lines(str(error).replace("\t", ""))
+            raise ValueError(f"the weights are not of this network: {reason}") from None
         trained = {name for name, weight in module.named_parameters() if weight.requires_grad}
         is_whole = "shape" in self.facts
         missing = [name for name in found.missing_keys if is_whole or name in trained]
         if wrong := [*missing, *found.unexpected_keys]:
             named = ", ".join(wrong[:MOST_NAMED]) + ", …" * (len(wrong) > MOST_NAMED)
             raise ValueError(
-                f"the weights are not of this network; only one has {_printable(named)}"
+                f"the weights are not of this network; only one has {printable(named)}"
             )
 
     def answers(self, outputs: Tensor) -> list[dict[str, float]]:
@@ -194,6 +196,10 @@ def load(file: str | Path) -> Model:
             tensors = {name: opened.get_tensor(name) for name in names}
     except safetensors.SafetensorError as error:
         raise ValueError(f"{path} is no safetensors file ({error})") from error
+    if metadata == {"format": "pt"}:
+        from gossipd.inputs.bare_weights import BareModel  # imported here: it derives from Model
+
+        return BareModel(tensors)
     return Model(facts_of(metadata, path), tensors)
 
 
@@ -214,8 +220,3 @@ def facts_of(metadata: Mapping[str, str], path: Path) -> dict[str, Any]:
     if not is_sound:
         raise ValueError(f"{path} is damaged: what it says of its model cannot be read")
     return dict(facts)
-
-
-def _printable(said: object) -> str:
-    """A message with texts of a file, without the characters that a terminal would obey."""
-    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in " ".join(str(said).split()))

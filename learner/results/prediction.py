@@ -14,16 +14,19 @@ import json
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout
+from functools import partial
 from typing import Any
 
 import torch
 
 import gossipd
+from gossipd.inputs.bare_weights import BareModel
 from learner import imports
 from learner.errors import LearnerError
 from learner.job import references
 from learner.job.files.brought_code import is_brought
 from learner.job.tables.columns import Own
+from learner.results.bare_weights import complete
 from learner.results.new_records import portions
 from learner.schema import SchemaError
 
@@ -47,19 +50,27 @@ def answered(
     keep: Sequence[str] = (),
     network: str = "",
     code: str = "",
+    trained_by: str = "",
 ) -> dict[str, Any]:
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
     of the table; `keep`: the columns to show beside the answers; `network`: the function that makes
-    a network of own code; `code`: the text of its file, for `net.py:function`. Raises LearnerError,
-    SchemaError, ValueError, OSError."""
+    a network of own code; `code`: the text of its file, for `net.py:function`; `trained_by`: the
+    job's file, for a model with weights only. Raises LearnerError, SchemaError,
+    ValueError, OSError."""
     model = gossipd.load(file)
     if not records:
         return {"facts": model.facts}
-    with _failures_of(network):
-        _build(model, network, code)
-    target = model.facts["target"]
     notes: list[str] = []
+    build = _failures_of(network)(partial(_build, model, network, code))
+    if isinstance(model, BareModel):
+        notes += complete(
+            model, records, Own(**own), trained_by=trained_by, network=network, build=build
+        )
+    else:
+        build()
+        notes += ["--trained-by is not needed for this file, and was not read"] * bool(trained_by)
+    target = model.facts["target"]
     rows: list[dict[str, Any]] = []
     for portion in portions(model, records, Own(**own), keep, notes):
         with torch.no_grad(), _failures_of(network):

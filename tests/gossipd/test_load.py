@@ -105,7 +105,7 @@ def test_other_files_say_what_is_missing(tmp_path):
         gossipd.load(tmp_path / "a")
     weights = {"w": torch.zeros(1)}
     for metadata, reason in (
-        ({"format": "pt"}, "does not say what its inputs mean"),
+        ({"format": "np"}, "does not say what its inputs mean"),
         ({"gossipd": "{}"}, "is a checkpoint"),
         ({METADATA: "["}, "is damaged"),
         ({METADATA: '{"shape": ["sh", "-c"]}'}, "is damaged"),
