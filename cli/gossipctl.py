@@ -56,7 +56,7 @@ def main(argv: list[str] | None = None) -> int:
         try:
             return _run(sys.argv[1:] if argv is None else argv)
         finally:
-            sys.stdout.flush()
+            print(end="", flush=True)
     except BrokenPipeError:
         # 'gossipctl events | head' prints no error. Until now SIGPIPE was ignored, because a
         # connection that the daemon closes causes it too.

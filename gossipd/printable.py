@@ -35,11 +35,10 @@ def escape_output() -> None:
     sys.excepthook = traceback.print_exception  # without the colours of Python 3.13
 
 
-def escaping(stream: TextIO) -> TextIO:
-    """A stream that writes `printable` text, line ends and tabs to another one."""
-    if stream is None:  # the program was started with this output closed
-        return stream
-    return cast("TextIO", _Escaping(unescaped(stream)))
+def escaping(stream: TextIO | None) -> TextIO:
+    """A stream that writes `printable` text, line ends and tabs to another one. An output that was
+    closed at the program's start stays None."""
+    return cast("TextIO", stream and _Escaping(unescaped(stream)))
 
 
 def unescaped(stream: TextIO) -> TextIO:

@@ -9,6 +9,7 @@ import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from cli.whole_files import written
 from gossipd.client import USAGE, ControlError
 
 if TYPE_CHECKING:
@@ -73,7 +74,8 @@ def png(answer: dict[str, Any], path: Path) -> None:
         font_size=8,
     )
     try:
-        figure.savefig(path, dpi=120)
+        with written(path) as file:
+            figure.savefig(file, format=path.suffix[1:] or "png", dpi=120)
     except (OSError, ValueError) as error:
         raise ControlError(USAGE, f"cannot write {path}: {error}") from None
 

@@ -58,6 +58,10 @@ def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
 def look(**asked: Any) -> subprocess.CompletedProcess[str]:
     """Ask `learner.data` in a process of its own, which may need PyTorch. Its errors are
     printed."""
+    from learner.protocol.libraries import NO_TORCH, lacks_torch
+
+    if lacks_torch():
+        sys.exit(f"gossipd: {NO_TORCH}")
     # -P: a module of the current folder may be called `learner` as well.
     return subprocess.run(
         [sys.executable, "-P", "-m", "learner.data"],

@@ -16,6 +16,7 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from typing import Any, Literal, TypeVar
 
+from gossipd.printable import escape_output
 from learner.errors import LearnerError
 
 T = TypeVar("T")
@@ -70,7 +71,7 @@ def _here(tasks: Sequence[partial[T]], on_round: Callable[[int], None] | None) -
 
 def _in_processes(tasks: Sequence[partial[T]], workers: int) -> Ended[T]:
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(workers, context, initializer=_end_with_parent) as pool:
+    with ProcessPoolExecutor(workers, context, initializer=_begin_worker) as pool:
         numbers = {pool.submit(task): number for number, task in enumerate(tasks)}
         try:
             for future in as_completed(list(numbers)):
@@ -79,8 +80,10 @@ def _in_processes(tasks: Sequence[partial[T]], workers: int) -> Ended[T]:
             pool.shutdown(wait=False, cancel_futures=True)
 
 
-def _end_with_parent() -> None:
-    """A worker that waits for its next task would not notice that its parent was killed."""
+def _begin_worker() -> None:
+    """Escape what the worker prints, and end it with its parent: while it waits for its next task,
+    it would not notice that the parent was killed."""
+    escape_output()
     parent = multiprocessing.parent_process()
     assert parent is not None
 

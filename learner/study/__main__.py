@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from gossipd.printable import escape_output
 from learner.errors import LearnerError
 from learner.schema import SchemaError
 from learner.study.commands import MODEL_HELP, STORE
@@ -31,6 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line. Returns the exit status: 0, 1 for a job that cannot run, 2 for invalid
     input."""
     given = parser().parse_args(arguments)
+    escape_output()  # experiments, stores and data may come from other people
     # Imported here, because it loads PyTorch, and --help should not wait for it.
     module, _, function = given.act.partition(":")
     act = getattr(importlib.import_module(f"learner.study.commands.{module}"), function)

@@ -94,6 +94,7 @@ def simulate(monkeypatch):
     """Let torch's functions for devices know this one. Its generator is never drawn from."""
     real, generator = torch.get_device_module, torch.Generator()
     there = SimpleNamespace(
+        is_available=lambda: False,  # PyTorch's own code must not use it
         device_count=lambda: 1,
         get_rng_state=lambda device: generator.get_state(),
         set_rng_state=lambda state, device: generator.set_state(state),

@@ -172,3 +172,9 @@ def test_a_damaged_store_is_named_with_the_way_to_recover_it(tmp_path, call):
     status, _, errors = call("list", "--out", "lab")
     assert status == 2
     assert "results.sqlite .recover" in errors
+
+
+def test_text_of_an_experiment_does_not_control_the_terminal(write, capsys):
+    assert main(["run", str(write(before='"\\u001b[2J" = 1'))]) == 2
+    printed = "".join(capsys.readouterr())
+    assert ("\x1b" in printed, "\\x1b[2J" in printed) == (False, True)
