@@ -5,20 +5,23 @@ without these processes. They end with the learner.
 
 A confined learner has no semaphores and no named shared memory, because /dev/shm holds those of
 other programs too. The pools and queues of `multiprocessing` need them, so each process has a pipe.
+A request is a line of JSON. So is an answer, and the raw samples follow it.
 """
 
 from __future__ import annotations
 
 import functools
+import json
 import logging
 import os
 import queue
+import socket
 import threading
 from contextlib import suppress
 from multiprocessing import get_context, parent_process, util
-from multiprocessing.connection import Connection
-from typing import Any
+from typing import IO, Any, cast
 
+import numpy
 import torch
 from torch import Tensor
 from torch.utils.data import DataLoader
@@ -51,7 +54,7 @@ class InProcesses:
         self.shape, self._reference = shape, reference
         self._arguments = reference, options, number, seed, preparation
         # The pipes of idle processes. None stands for one that starts when it is needed.
-        self._idle = queue.LifoQueue[Connection | None](workers)
+        self._idle = queue.LifoQueue[IO[bytes] | None](workers)
         for _ in range(workers):
             self._idle.put(None)
 
@@ -59,8 +62,11 @@ class InProcesses:
         pipe = self._idle.get()
         try:
             pipe = pipe or self._start()
-            pipe.send((chosen.numpy(), epoch))
-            answer = pipe.recv()
+            _send(pipe, [chosen.tolist(), epoch])
+            answer = _receive(pipe)
+            values = bytearray(pipe.read(answer["size"]))
+            if len(values) < answer["size"]:
+                raise EOFError
         except (EOFError, OSError) as error:
             self._idle.put(None)
             raise LearnerError(
@@ -71,19 +77,36 @@ class InProcesses:
             self._idle.put(None)  # its answer would be taken for the next one
             raise
         self._idle.put(pipe)
-        if isinstance(answer, Exception):
-            raise answer
-        return torch.from_numpy(answer)
+        if "error" in answer:
+            raise LearnerError("data", answer["error"])
+        return torch.from_numpy(numpy.frombuffer(values, answer["type"]).reshape(answer["shape"]))
 
-    def _start(self) -> Connection:
+    def _start(self) -> IO[bytes]:
         # A new process instead of a copy of this one, which would keep the daemon's socket open.
-        context = get_context("spawn")
-        ours, theirs = context.Pipe()
-        with theirs:
-            context.Process(target=_serve, args=(theirs, *self._arguments)).start()
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            get_context("spawn").Process(target=_serve, args=(theirs, *self._arguments)).start()
+            pipe = cast("IO[bytes]", ours.makefile("rwb"))
         # It ends when its pipe closes: with this reader, or before Python waits for it at exit.
-        util.Finalize(self, ours.close, exitpriority=0)
-        return ours
+        util.Finalize(self, _close, (pipe,), exitpriority=0)
+        return pipe
+
+
+def _send(pipe: IO[bytes], message: Any, values: bytes = b"") -> None:
+    pipe.write(json.dumps(message).encode() + b"\n")
+    pipe.write(values)
+    pipe.flush()
+
+
+def _receive(pipe: IO[bytes]) -> Any:
+    if not (line := pipe.readline()).endswith(b"\n"):
+        raise EOFError
+    return json.loads(line)
+
+
+def _close(pipe: IO[bytes]) -> None:
+    with suppress(OSError):  # a request to a process that has ended may still be in the buffer
+        pipe.close()
 
 
 def call_factory(reference: str, options: dict[str, Any]) -> Any:
@@ -119,29 +142,32 @@ def _adapt_data_loaders() -> None:
 
 
 def _serve(
-    pipe: Connection,
+    end: socket.socket,
     reference: str,
     options: dict[str, Any],
     number: int,
     seed: int,
     preparation: int,
 ) -> None:
-    """Answer each request with the samples, or with the exception to raise."""
+    """Answer each request with the samples, or with the reason why they cannot be read."""
     threading.Thread(target=_end_with_parent, daemon=True).start()
     torch.set_num_threads(1)
     reader = None
-    with suppress(EOFError, ConnectionError):
+    with suppress(EOFError, ConnectionError), end, cast("IO[bytes]", end.makefile("rwb")) as pipe:
         while True:
-            chosen, epoch = pipe.recv()
+            chosen, epoch = _receive(pipe)
             try:
                 if reader is None:
                     made = call_factory(reference, options)
                     dataset = made[number] if isinstance(made, (tuple, list)) else made
                     reader = FromDataset(dataset, reference, seed, preparation)
-                answer: object = reader.read(torch.from_numpy(chosen), epoch).numpy()
+                x = reader.read(torch.tensor(chosen, dtype=torch.long), epoch).numpy()
+            except LearnerError as error:
+                _send(pipe, {"size": 0, "error": error.message})
             except Exception as error:
-                answer = error
-            pipe.send(answer)
+                _send(pipe, {"size": 0, "error": f"{reference}: {type(error).__name__}: {error}"})
+            else:
+                _send(pipe, {"size": x.nbytes, "type": x.dtype.str, "shape": x.shape}, x.tobytes())
 
 
 def _end_with_parent() -> None:
