@@ -55,9 +55,9 @@ def _topology(target: Target, arguments: Arguments) -> None:
 
     if arguments.dot and not arguments.json:
         print(text(ask(), drawing.dot, arguments))
-    elif arguments.png is not None and not arguments.json:
-        drawing.png(ask(), arguments.png)
-        print(f"wrote {arguments.png}")
+    elif arguments.png is not None:
+        drawing.png(answer := ask(), arguments.png)
+        print(text(answer, lambda _: f"wrote {arguments.png}", arguments, indent=2))
     else:
         present(ask, topology, arguments)
 
