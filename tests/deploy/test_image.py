@@ -1,0 +1,110 @@
+"""The Dockerfile, unchanged, built and run by podman.
+
+No registry is asked: in place of the base image stands an empty one with this machine's programs
+and the libraries of the tests mounted into it.
+"""
+
+import json
+import os
+import re
+import shutil
+import sys
+
+import pytest
+
+from daemon.version import VERSION
+from tests.deploy.installations import JOB, Environment, copy_source, make_root, run
+from tests.system.waiting import wait_until
+
+pytestmark = pytest.mark.long
+
+BASE_VARIABLES = (
+    "PATH=/opt/python/bin:/usr/sbin:/usr/bin",
+    "PIP_NO_INDEX=1",
+    "PIP_NO_BUILD_ISOLATION=0",  # pip reads this as "no isolation"
+)
+
+
+@pytest.fixture
+def podman(tmp_path_factory):
+    """podman with a store of its own."""
+    if os.geteuid() != 0 or not shutil.which("podman") or not shutil.which("runc"):
+        pytest.skip("needs root, podman and runc")
+    folder = tmp_path_factory.mktemp("podman")
+    options = {
+        "root": folder / "images",
+        "runroot": f"/run/gossipd-test-{os.getpid()}",  # podman refuses a long path
+        "tmpdir": folder / "state",
+        "storage-driver": "vfs",
+        "runtime": "runc",
+        "cgroup-manager": "cgroupfs",
+        "events-backend": "none",
+    }
+
+    def podman(*arguments, **more):
+        flags = [f"--{name}={value}" for name, value in options.items()]
+        # No timers for health checks in the machine's systemd.
+        variables = os.environ | {"DISABLE_HC_SYSTEMD": "true"}
+        return run("podman", *flags, *arguments, env=variables, **more)
+
+    yield podman
+    podman("rm", "--all", "--force", "--volumes", "--time=0", check=False)
+    shutil.rmtree(options["runroot"], ignore_errors=True)
+
+
+def build(podman, folder):
+    """Build the image `gossipd`. Returns the options that mount what its base borrows."""
+    source = copy_source(folder / "source")
+    dockerfile = source / "deploy" / "docker" / "Dockerfile"
+    mounts = [f"--volume={path}:{path}:ro" for path in make_root(folder / "base")]
+    python = Environment(folder / "base/opt/python")
+    python.lend_libraries()
+    (python.bin / "pip").write_text('#!/bin/sh\nexec python -m pip "$@"\n')
+    (python.bin / "pip").chmod(0o755)
+    (python.bin / "python").unlink()
+    (python.bin / "python").symlink_to(os.path.realpath(sys.executable))
+    run("tar", "--create", "--file", folder / "base.tar", "--directory", folder / "base", ".")
+    base = re.search(r"^FROM (\S+)", dockerfile.read_text(), re.MULTILINE)[1]
+    changes = [f"--change=ENV {variable}" for variable in BASE_VARIABLES]
+    podman("import", *changes, folder / "base.tar", f"docker.io/library/{base}")
+    options = "--pull-never --layers=false --format=docker --isolation=chroot --tag=gossipd"
+    podman("build", *options.split(), *mounts, "--file", dockerfile, source)
+    return mounts
+
+
+def test_the_image_is_built_and_its_peer_trains_and_exchanges_files(podman, tmp_path):
+    mounts = build(podman, tmp_path)
+    [image] = json.loads(podman("image", "inspect", "gossipd"))
+    assert image["Config"]["User"] == "gossipd"
+    assert image["Config"]["Entrypoint"][:2] == ["gossipd", "start"]
+
+    (tmp_path / "job.toml").write_text(JOB)
+    options = [
+        *mounts,
+        f"--volume={tmp_path}/job.toml:/job.toml:ro",
+        "--network=none",
+        "--ulimit=nofile=1024:1024",  # podman's own limits are higher than some machines allow
+        "--ulimit=nproc=1024:1024",
+        "--env=OMP_NUM_THREADS=1",
+        "--env=GOSSIPD_OVERLAY_MAP_PORT=false",
+    ]
+    said = podman("run", *options, "--entrypoint=echo", "gossipd", "it runs", check=False)
+    if "it runs" not in said.splitlines():
+        pytest.skip(f"the image was built, but this machine runs no containers: {said}")
+    podman("run", "--detach", "--name=peer", *options, "gossipd", "--job", "/job.toml")
+
+    def inside(*command, **more):
+        return podman("exec", "peer", *command, **more)
+
+    wait_until(lambda: "is finished" in inside("gossipctl", "status", check=False), 60, "training")
+    assert f"gossipd {VERSION}" in inside("gossipctl", "status")
+    podman("healthcheck", "run", "peer")
+    inside("gossipctl", "model", "export", "/tmp/model.safetensors")
+    podman("cp", "peer:/tmp/model.safetensors", tmp_path)
+    assert (tmp_path / "model.safetensors").stat().st_size > 1000
+    inside("gossipctl", "report", "--output", "/tmp/report.html")
+    assert "alone" in inside("cat", "/tmp/report.html")
+    inside("gossipctl", "model", "import", "/tmp/model.safetensors")
+
+    podman("stop", "--time=60", "peer")
+    assert podman("inspect", "--format={{.State.ExitCode}}", "peer").strip() == "0"

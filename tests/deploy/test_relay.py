@@ -1,0 +1,62 @@
+"""The manual's command for a machine without PyTorch, and what such a machine can do."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from daemon.version import VERSION
+from learner.protocol.libraries import NO_TORCH
+from tests.deploy.installations import JOB, Environment, run, wheel_of
+from tests.releases.programs import ROOT
+from tests.system.documents import blocks
+from tests.system.waiting import wait_until
+
+pytestmark = pytest.mark.long
+
+
+def install_as_the_manual_says(folder):
+    manual = (ROOT / "docs" / "operations.md").read_text()
+    [command] = [block for block in blocks(manual) if "--no-deps" in block]
+    environment = Environment(folder / "environment")
+    shutil.copy(wheel_of(), folder)
+    pip = f'pip() {{ "{sys.executable}" -m pip --python "{environment.bin}/python" "$@"; }}'
+    run("bash", "-ec", f"{pip}\n{command}", cwd=folder)
+    return environment
+
+
+def test_a_machine_without_pytorch_relays_and_controls_and_a_learner_says_so(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("relay")
+    environment = install_as_the_manual_says(folder)
+    files = [file for file in environment.packages.rglob("*") if file.is_file()]
+    assert sum(file.stat().st_size for file in files) < 60e6
+    (folder / "job.toml").write_text(JOB)
+
+    def ctl(name, *arguments, check=True):
+        program = environment.bin / "gossipctl"
+        return run(program, "--data-dir", folder / name, *arguments, check=check)
+
+    with ExitStack() as stack:
+
+        def start(name, *flags):
+            command = [environment.bin / "gossipd", "start", "--listen", "127.0.0.1:0", *flags]
+            command += ["--name", name, "--data-dir", folder / name]
+            variables = os.environ | {"GOSSIPD_OVERLAY_MAP_PORT": "false"}
+            daemon = subprocess.Popen(command, cwd=folder, env=variables, stdin=subprocess.DEVNULL)
+            stack.enter_context(daemon)
+            stack.callback(daemon.terminate)
+            wait_until(lambda: "members" in ctl(name, "status", check=False), 20, name)
+
+        start("relay", "--no-learner", "--job", "job.toml")
+        start("learner", "--join", re.search(r"gossipd-ticket-\S+", ctl("relay", "invite"))[0])
+        wait_until(lambda: f"{VERSION}: all" in ctl("relay", "members"), 20, "both members")
+        assert "learner" in ctl("relay", "members")
+        assert "PROBLEM" not in ctl("relay", "doctor")
+        assert "pip install networkx" in ctl("relay", "topology", check=False)
+
+        wait_until(lambda: NO_TORCH in ctl("learner", "status"), 20, "the learner's reason")
+        assert NO_TORCH in ctl("learner", "doctor", check=False)
