@@ -113,6 +113,8 @@ def test_a_wrong_file_gets_a_short_answer():
     with pytest.raises(SchemaError, match="has more mistakes") as caught:
         job(**{f"key{number}": 1 for number in range(50_000)})
     assert len(caught.value.problems) == MAX_PROBLEMS + 1
+    with pytest.raises(SchemaError, match="has more mistakes"):
+        job(data={"columns": {f"g{number}": {"kin": 1} for number in range(50_000)}})
     with pytest.raises(SchemaError, match="must be at most 1000"):
         job_from_toml("optimizer.lr = " + "9" * 400, source="job")
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.inputs.columns import folded
-from learner.schema import Problem, SchemaError, parse, setting
+from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "left out")
 YES_OR_NO = ("no", "yes")
@@ -82,8 +82,11 @@ def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
 def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
     """The columns of a job's table `data.columns`, in the order of their names. Raises
     SchemaError."""
-    found, problems = {}, []
+    found: dict[str, Column] = {}
+    problems: list[Problem] = []
     for name, given in sorted(table.items()):
+        if len(problems) > MAX_PROBLEMS:
+            break
         key = f"data.columns.{name}"
         if not isinstance(given, dict):
             problems.append(Problem(source, key, "must be a table", 'such as {kind = "number"}'))
