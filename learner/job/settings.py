@@ -8,6 +8,7 @@ are not in the job but in that peer's configuration.
 from __future__ import annotations
 
 import functools
+import hashlib
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -615,6 +616,11 @@ class Job:
     def prepared_by(self, version: int) -> Job:
         """The job with this version of the preparation of its data."""
         return replace(self, data=replace(self.data, preparation=version))
+
+    @property
+    def digest(self) -> str:
+        """16 hex digits of the SHA-256 of the canonical JSON, for programs that tell jobs apart."""
+        return hashlib.sha256(self.to_json().encode()).hexdigest()[:16]
 
     def is_same_training(self, other: Job) -> bool:
         """Whether the jobs differ only in settings in NOT_THE_TRAINING."""

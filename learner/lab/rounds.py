@@ -88,6 +88,8 @@ class Lockstep:
         honest = set(self._inboxes.honest)
         return [peer for peer in self.present if peer in honest]
 
+    judged = measured  # its first name, for programs that use it
+
     @property
     def x(self) -> Tensor:
         """All models, float32 [n, d]."""
