@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from daemon.messages import MERGES_SINCE, PREPARATION_SINCE
-from learner.job.combinations import added_in_13
+from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
 from learner.schema import as_table
 
@@ -37,11 +37,14 @@ ADDED_IN: dict[str, int] = dict.fromkeys(
 def unknown_to(version: int, job: Job, added_in: Mapping[str, int] = ADDED_IN) -> list[str]:
     """The settings that `job` uses and protocol version `version` does not have."""
     table, default = as_table(job), as_table(Job())
-    return [
+    unknown = [
         name
         for name, added in added_in.items()
         if added > version and _uses(table, default, *name.partition("=")[::2])
-    ] + (added_in_13(job) if version < 13 else [])
+    ]
+    if version < 13:
+        return unknown + added_in_13(job)
+    return unknown + (refused_in_17(job) if version <= 17 else [])
 
 
 def _uses(table: dict[str, object], default: dict[str, object], key: str, value: str) -> bool:

@@ -7,6 +7,7 @@ import pytest
 from daemon.jobs import older_peers
 from daemon.jobs.board import JobRejected
 from daemon.jobs.older_peers import ADDED_IN, unknown_to
+from learner.job.reading import job_from_table
 from learner.job.settings import LATER, Job
 
 # The settings with their possible values, as protocol version 12 had them.
@@ -66,3 +67,15 @@ async def test_a_job_that_a_neighbour_cannot_read_is_not_submitted(peers, small_
             await a.session.jobs.submit(small_job)
         assert "does not have training.rounds" in str(refused.value)
         assert a.session.jobs.board.posted is None
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        {"algorithm": {"name": "dpsgd", "contraction": 0.5}, "gossip": {"fragments": 2}},
+        {"algorithm": {"name": "a:B", "traits": {"over_rounds": True}}, "gossip": {"wire": "topk"}},
+    ],
+)
+def test_jobs_that_only_the_versions_in_between_refuse(table):
+    job = job_from_table(table, source="job")
+    assert [bool(unknown_to(version, job)) for version in (12, 13, 17, 18)] == [0, 1, 1, 0]
