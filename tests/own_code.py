@@ -1,8 +1,8 @@
 """Code from outside, as a job names it: tests.own_code:Lazy and the like."""
 
-from learner.algorithms.averaging import DPSGD
+from learner.algorithms.averaging import DGD, DPSGD, Consensus
 from learner.algorithms.base import Algorithm
-from learner.job.algorithms import Traits
+from learner.job.algorithms import TRAITS, Traits
 
 
 class Lazy(Algorithm):
@@ -31,6 +31,27 @@ class Eager(Lazy):
 
 class Declared(DPSGD):
     traits = Traits(over_rounds=True)
+
+
+class Diffusing(DGD):
+    traits = TRAITS["dgd"]
+
+
+class Agreeing(Consensus):
+    traits = TRAITS["consensus"]
+
+
+class Remembering(DPSGD):
+    """D-PSGD, if its message does not change with the models."""
+
+    def local(self, round):
+        self.sent = super().local(round)
+        return self.sent
+
+    def mix(self, mixed):
+        self.trainer.put(self.zeros())
+        self.put_fragment(mixed + self.sent)
+        self.trainer.put(self.x - self.sent)
 
 
 class Forgetful(Lazy):

@@ -24,6 +24,7 @@ def own(name, **options):
     [
         {"algorithm": own("Eager")},
         {"algorithm": own("Declared", traits={"over_rounds": True})},
+        {"algorithm": own("Remembering")},
         {"robust": {"rule": "tests.own_code:weighted"}},
         {"gossip": {"topology": "tests.own_code:ring", "options": {"step": 5}}},
     ],
@@ -36,9 +37,24 @@ def test_code_from_outside_that_does_the_same_gives_the_same(make_job, changes, 
     torch.testing.assert_close(found, expected, rtol=1e-5, atol=1e-6)
 
 
+def test_a_job_need_not_state_a_trait_that_the_base_class_gained_later(make_job):
+    found = run(make_job(algorithm=own("Diffusing", traits={"own_steps": True}))).models
+    assert torch.equal(found, run(make_job(algorithm="dgd")).models)
+
+
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
+        ({"algorithm": own("Diffusing")}, r"write algorithm.traits = \{own_steps = true"),
+        (
+            {
+                "algorithm": own(
+                    "Agreeing", contraction=0.5, traits={"own_steps": True, "over_rounds": True}
+                ),
+                "gossip": {"wire": "topk"},
+            },
+            "algorithm.contraction needs every round's whole message",
+        ),
         ({"algorithm": own("Lazzy")}, "did you mean 'Lazy'"),
         ({"algorithm": own("Lazy", options={"shar": 1})}, "unexpected keyword argument 'shar'"),
         ({"algorithm": own("ring")}, "must be a class derived from learner.algorithms.base"),
