@@ -307,13 +307,13 @@ class Session:
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if want.stream == COLUMNS:
-            return await self.attachments.provide(want)
+            blob = await self.attachments.provide(want)
+            self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
+            return blob
         if (run := self._supervisor.current) is None:
             raise FetchFailed("no learner is running")
         blob = await run.provide(peer, want)
-        size = memoryview(blob.data).nbytes
-        what = want.stream.partition(" ")[0]
-        self.local.sent.add(peer, run.run, what, round=blob.version, size=size)
+        self.local.record_blob(peer, run.run, want.stream, blob)
         return blob
 
     def _on_posted(self) -> None:

@@ -1,0 +1,62 @@
+"""Everything that tells of a peer's model or data is in its record of what was sent."""
+
+import dataclasses
+import typing
+
+import torch
+
+from cli.report.privacy import KINDS
+from daemon import messages
+from daemon.exchange.inbox import MODEL, NEWEST
+from daemon.exchange.local_peer import TELLING_TOPICS
+from daemon.jobs import notices
+from learner.job.settings import Training
+from learner.protocol.messages import Mix
+
+
+async def sent(peer):
+    await peer.local.sent.write()
+    return {entry.what: entry for entry in peer.store.sent(0, 100)}
+
+
+async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_round(
+    peers, small_job
+):
+    job = dataclasses.replace(small_job, training=Training(rounds=4, local_steps=2, min_peers=2))
+    async with peers() as start:
+        a = await start("a", job=job)
+        b = await start("b", work_s=5.0)
+        await a.until(lambda: a.progress.round == 2)
+        mixed = a.model()
+        await a.until(lambda: not torch.equal(a.model(), mixed))  # it waits for b now
+        _, model = await b.overlay.fetch(a.id, a.progress.run, MODEL, NEWEST, check=lambda _: None)
+        assert sum(isinstance(command, Mix) for command in a.learner.commands) == 2
+        assert torch.equal(torch.frombuffer(bytearray(model), dtype=torch.float32), a.model())
+        entry = (await sent(a))[MODEL]
+        assert (entry.peer, entry.last_round) == (b.id, 3)
+
+
+async def test_figures_in_messages_are_on_record_at_their_author_only(peers, small_job):
+    training = Training(rounds=4, local_steps=2, min_peers=3, evaluate_every=1, merge="end")
+    async with peers() as start:
+        job = dataclasses.replace(small_job, training=training)
+        a = await start("a", job=job, share={"metrics": True})
+        b, c = await start("b"), await start("c")
+        for peer in (a, b, c):
+            await peer.until_state("finished")
+        topics = notices.FIGURES, notices.RESULTS
+        for topic in topics:
+            a.session.notices.post(topic, "1", run=a.progress.run)
+        await b.until(lambda: all(any(b.session.notices.newest(t)) for t in topics))
+        own, others = {"job", "metrics", *topics}, {"round", "sketch"}
+        assert own | others <= (await sent(a)).keys() <= KINDS.keys()
+        assert others <= (await sent(b)).keys() <= KINDS.keys() - own
+
+
+def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
+    """A new one needs this decision, and a line in docs/privacy.md."""
+    recorded = {"JobOffer", "Shared", "MergeStep", "Notice"}
+    others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have", "Paired"}
+    names = {note.__name__ for note in typing.get_args(messages.Note)}
+    assert names == recorded | others | {"Fetched", "InJob"}
+    assert TELLING_TOPICS == (notices.FIGURES, notices.RESULTS, notices.END)
