@@ -4,12 +4,16 @@ import os
 import random
 import signal
 import sqlite3
+import subprocess
+import sys
 import time
-from contextlib import closing
+import warnings
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from cli.control.privacy import computed
 from cli.local.daemons import local_peer
 from tests.system.waiting import wait_until
 
@@ -57,3 +61,71 @@ def test_the_ledger_never_has_less_than_was_taken(tmp_path_factory, monkeypatch)
                 assert 0 < taken.stat().st_size <= in_ledger()
     with closing(sqlite3.connect(folder / "a" / "state.db")) as db:
         assert db.execute("SELECT count(*) FROM private_steps").fetchone() == (1,)  # one noise
+
+
+SCRIPT_JOB = """
+[model]
+name = "script"
+[training]
+rounds = 4
+local_steps = 5
+checkpoint_every = 1
+[privacy]
+mechanism = "records"
+epsilon = 3
+"""
+# It never calls peer.step. In the middle of two rounds, it kills its daemon, or itself.
+SCRIPT = """
+import os, signal, sys, torch, gossipd.private
+from torch.utils.data import DataLoader, TensorDataset
+model, data = torch.nn.Linear(4, 1), TensorDataset(torch.randn(100, 4))
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+peer, model, optimizer, loader = gossipd.private.attach(model, optimizer, DataLoader(data, 10))
+file, daemon = open(sys.argv[1], "a", buffering=1), int(sys.argv[2])
+def note(optimizer):
+    print(optimizer.noise_multiplier, file=file)
+    taken = len(open(sys.argv[1]).readlines())
+    if taken in (2, 12):
+        os.kill(daemon if taken == 2 else os.getpid(), signal.SIGKILL)
+optimizer.attach_step_hook(note)
+while not peer.finished:
+    for (x,) in loader:
+        optimizer.zero_grad()
+        model(x).square().mean().backward()
+        optimizer.step()
+"""
+
+
+def test_a_script_spends_no_more_than_is_on_record_through_crashes(tmp_path_factory):
+    accountants = pytest.importorskip("opacus.accountants")
+    folder = tmp_path_factory.mktemp("net")
+    (folder / "job.toml").write_text(SCRIPT_JOB)
+    options, taken = ["--job", str(folder / "job.toml")], folder / "steps"
+    variables = os.environ | {"GOSSIPD_DATA_DIR": str(folder / "a")}
+
+    def script(peer):
+        command = [sys.executable, "-W", "ignore", "-c", SCRIPT, taken, str(peer.process.pid)]
+        return subprocess.Popen(command, env=variables)
+
+    with ExitStack() as stack:
+        with local_peer("a", folder / "a", options) as peer:
+            first = stack.enter_context(script(peer))
+            stack.callback(first.kill)
+            assert peer.process.wait(5 * START_S) == -signal.SIGKILL
+        peer = stack.enter_context(local_peer("a", folder / "a", options))
+        assert first.wait(5 * START_S) == -signal.SIGKILL
+        second = stack.enter_context(script(peer))
+        stack.callback(second.kill)
+        assert second.wait(5 * START_S) == 0
+        (counted,) = peer.call("privacy.show")["taken"]
+
+    # Two rounds were lost and stay paid for; of the second one, two steps were taken.
+    noises = [float(line) for line in taken.read_text().split()]
+    assert (noises, counted["steps"]) == ([counted["noise"]] * 17, 20)
+    theirs = accountants.PRVAccountant()
+    for noise in noises:
+        theirs.step(noise_multiplier=noise, sample_rate=0.1)
+    steps = [[counted["noise"], counted["rate"], counted["steps"]]]
+    (shown,) = computed({"spent": [{"steps": steps, "delta": 1e-5}]})["spent"]
+    with warnings.catch_warnings(action="ignore"):  # it advises to change its own parameters
+        assert 2.5 < theirs.get_epsilon(1e-5) < shown <= 3
