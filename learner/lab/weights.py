@@ -128,13 +128,14 @@ class Weights:
         names: Sequence[str] = (),
         seed: str = "",
         extra_neighbours: int = 0,
+        beside: int = 0,  # the first name of `extra_neighbours`, for programs that use it
     ) -> None:
         """`names` are the peers' ids (default: their numbers, or the names in the job's edges) and
         `seed` is the network's id; they determine the peers' positions on the rings. Every peer has
         `extra_neighbours` neighbours outside the graph, whose weight is included in the own weight
         here. Raises ValueError for an unknown topology, LearnerError (job) if the edges have
         another number of peers."""
-        self._extra_neighbours = extra_neighbours
+        self._extra_neighbours = extra_neighbours or beside
         given = job.gossip.edges
         usual = peer_names(given, count) if given else [str(number) for number in range(count)]
         self._names = list(names or usual)
@@ -189,6 +190,8 @@ class Weights:
             self._present.update(chosen)
             self._topology.invalidate()
             self._made.clear()
+
+    keep = set_present  # its first name, for programs that use it
 
     def at(self, round: int) -> Round:
         if self._topology.problem:
