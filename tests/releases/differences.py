@@ -17,12 +17,75 @@ class Corrected:
     reason: str
 
 
+BEFORE_EDGES = ("0410fba", "10f101a")
+ASYNC = (
+    "Async peers mixed their neighbours' newest models, with less weight for old ones, which moved"
+    " the average of all models. Since 0396abb both ends of an edge add their share of the same"
+    " difference. ad-psgd, which had one partner in a round, does so too."
+)
+NEVER_MIXED = (
+    "With this algorithm, a peer on a slow line never mixed, and so trained alone. Since 0396abb it"
+    " exchanges over several rounds."
+)
+SHARED_TENSOR = (
+    "`super().local()` of dpsgd and qg-dsgdm gave the models themselves instead of a copy. So a"
+    " message that a subclass kept changed with them, and a change of the message changed them."
+)
+
 CORRECTED: tuple[Corrected, ...] = (
+    Corrected("jobs", "*, async", BEFORE_EDGES, ASYNC),
+    Corrected("own code", "*, async", ("10f101a",), ASYNC),
+    *(
+        Corrected("jobs", f"{algorithm}, slow lines", ("10f101a",), NEVER_MIXED)
+        for algorithm in ("dgd", "dgd-classic", "gossip-learning", "gossip-nesterov")
+    ),
+    Corrected("jobs", "variant values on slow lines", ("10f101a",), NEVER_MIXED),
+    Corrected(
+        "jobs",
+        "variant contraction, [as]*",
+        ("0396abb",),
+        "algorithm.contraction is for consensus. Beside other algorithms it kept peers on slow"
+        " lines from mixing, and made async peers move the average of all models.",
+    ),
+    *(
+        Corrected("own code", cases, ("0396abb",), SHARED_TENSOR)
+        for cases in ("cautious dpsgd, *", "cautious qg-dsgdm, *", "Pruned, *")
+    ),
+    Corrected(
+        "own code",
+        "Hooked, *",
+        ("0396abb",),
+        "dpsgd did not call take_fragment and put_fragment, which subclasses override.",
+    ),
     Corrected(
         "new tables",
         "tables: amounts as classes",
         ("10f101a",),
         "Amounts of which hardly any occurs twice became a thousand classes without samples. A new"
         " run refuses them and names data.target; a run of 10f101a goes on.",
+    ),
+    Corrected(
+        "scripts",
+        "private, calls step when it logs*",
+        ("10f101a", "0396abb"),
+        "Calls of peer.step were counted, so a round had more noisy steps than the ledger.",
+    ),
+    Corrected(
+        "scripts",
+        "private, with a delay*",
+        ("10f101a", "0396abb"),
+        "The steps of the delay were taken before the ledger had them. A private script waits now.",
+    ),
+    Corrected(
+        "scripts",
+        "private, with frozen BatchNorm*",
+        ("10f101a", "0396abb"),
+        "The layer's statistics of the records were sent without noise. They stay fixed now.",
+    ),
+    Corrected(
+        "scripts",
+        "Hugging Face with LoRA: losses",
+        ("10f101a",),
+        "A round in which the Trainer did not log had no loss. The weights are the same.",
     ),
 )

@@ -1,0 +1,11 @@
+"""The probes `jobs` and `names` in one process. Arguments: the file of cases, then the names."""
+
+import runpy
+import sys
+from pathlib import Path
+
+_, commit, cases, *names = sys.argv
+OBSERVED = {}
+for probe, arguments in (("jobs", [cases]), ("names", names)):
+    sys.argv = [probe, commit, *arguments]
+    OBSERVED[probe] = runpy.run_path(str(Path(__file__).with_name(f"{probe}.py")))["OBSERVED"]

@@ -1,0 +1,47 @@
+"""A job that a release took is taken today, means the same, and trains the same."""
+
+import json
+
+import pytest
+
+from tests.releases import job_corpus, own_code_corpus
+from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
+
+
+def observed(commit, cases, folder):
+    file = folder / f"{commit}.json"
+    file.write_text(json.dumps(cases))
+    return observe("jobs", commit, file, path=[folder])
+
+
+def leave_out_new_settings(commit, then, now):
+    """A setting that came later is judged by the training, and by the job's text."""
+    for name, before in then.items():
+        if isinstance(before, dict) and "settings" in before:
+            for old, new in zip(before["settings"], now[name]["settings"], strict=False):
+                if commit == "0410fba":  # its peers cannot train with today's: no digests meet
+                    del old["text"]
+                for key in new.keys() - old.keys():
+                    del new[key]
+
+
+@pytest.mark.long
+def test_the_jobs_of_each_release_mean_the_same_today(tmp_path):
+    own_code_corpus.write_examples(tmp_path)  # jobs on the pages name them
+    common = job_corpus.checked_combinations() | job_corpus.trained_combinations()
+    files = {commit: job_corpus.files_of(commit, tmp_path) for commit in COMMITS}
+    all_files = {name: case for cases in files.values() for name, case in cases.items()}
+    now = observed(TODAY, common | all_files, tmp_path)
+    refused = {name for name, one in now.items() if is_refused(one)}
+    differences = []
+    for commit in COMMITS:
+        then = observed(commit, common | files[commit], tmp_path)
+        taken = {name: one for name, one in then.items() if not is_refused(one)}
+        examples = {name for name in files[commit] if name.endswith(".toml")}
+        assert {name: then[name] for name in examples - taken.keys()} == {}
+        assert sum("models" in one for one in taken.values()) >= 150
+        assert sum(one == "accepted" for one in taken.values()) >= 50
+        assert {name: now[name] for name in taken.keys() & refused} == {}
+        leave_out_new_settings(commit, then, now)
+        differences += [f"{commit}: {line}" for line in unexplained("jobs", commit, then, now)]
+    assert not differences, "\n".join(differences)

@@ -1,0 +1,122 @@
+"""`gossipd lab` goes on with the store of each release, and computes only what it must."""
+
+import json
+import shutil
+import sqlite3
+from contextlib import closing
+
+import numpy as np
+import pytest
+
+from learner.study.__main__ import main
+from learner.study.store import reuse
+from learner.study.store.results import Results
+from tests.releases.programs import COMMITS, observe
+
+pytestmark = pytest.mark.long
+
+JOB = """
+[job]
+model.name = "linear"
+partition = { parts = 3, kind = "dirichlet" }
+training = { rounds = 3, local_steps = 2, mode = "MODE" }
+"""
+SYNC = JOB.replace("MODE", "sync")
+EXPERIMENTS = {
+    "grid": f"""
+        seeds = [1, 2]
+        kinds = ["gossip", "federated"]
+        conditions.loss = 0.2
+        grid.algorithm = ["dpsgd", "gt"]
+        {SYNC}""",
+    "liars": f"""
+        liars = {{ attack = "SignFlipping", each = 1 }}
+        grid."training.evaluate_every" = [1]
+        {SYNC}robust.liars = 1""",
+    "async": JOB.replace("MODE", "async"),
+    "arrays": f'{SYNC}data.source = "npz:FOLDER/arrays.npz"',
+    # Since 10f101a:
+    "models": f"snapshots = 2\n{SYNC}",
+    "measured": f'measures = true\nlandscapes = ["models"]\n{SYNC}',
+    "refused by 0396abb": f"{SYNC}gossip.fragments = 2\nalgorithm.contraction = 0.5",
+}
+KNOWN = {
+    "0410fba": ("grid", "liars", "async", "arrays"),
+    "10f101a": tuple(EXPERIMENTS),
+    "0396abb": ("grid", "liars", "async", "arrays", "models"),
+}
+COMPUTED_AGAIN = {
+    ("0410fba", "async"): reuse.CORRECTED,
+    ("10f101a", "async"): reuse.CORRECTED,
+    ("0410fba", "arrays"): reuse.UNKNOWN_DATA,
+}
+
+
+def save_arrays(folder, seed):
+    x = np.random.default_rng(seed).normal(size=(90, 4)).astype("float32")
+    np.savez(folder / "arrays.npz", x=x, y=x[:, :3].argmax(axis=1))
+
+
+def rows(store):
+    """All that is stored of runs, except the columns that a later release adds."""
+    queries = ["run, job, ended FROM runs", "* FROM peers", "* FROM measures", "* FROM points"]
+    with closing(sqlite3.connect(store / "lab-results" / "results.sqlite")) as database:
+        tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master")}
+        return [
+            database.execute(f"SELECT {query}").fetchall() if query.split()[-1] in tables else []
+            for query in queries
+        ]
+
+
+@pytest.fixture
+def lab(capsys, monkeypatch):
+    """Today's `gossipd lab` in a folder: lab(store, *arguments) gives output and error output."""
+
+    def run(store, *arguments):
+        monkeypatch.chdir(store)
+        assert main([*map(str, arguments)]) == 0
+        return capsys.readouterr()
+
+    return run
+
+
+def test_the_stores_of_each_release_go_on(tmp_path, lab):
+    files = {name: tmp_path / f"{name}.toml" for name in EXPERIMENTS}
+    for name, text in EXPERIMENTS.items():
+        files[name].write_text(f'name = "{name}"\n{text.replace("FOLDER", str(tmp_path))}')
+    save_arrays(tmp_path, seed=1)
+    tables, twice = {}, tmp_path / "continued by 0396abb"
+    for commit in COMMITS:
+        (tmp_path / commit).mkdir()
+        todo = [word for name in KNOWN[commit] for word in (tmp_path / commit, files[name])]
+        if commit == "0396abb":
+            shutil.copytree(tmp_path / "0410fba", twice)
+            todo = [twice, files["liars"], *todo]
+        tables[commit] = observe("stores", commit, *todo)
+
+    for commit in COMMITS:
+        store = tmp_path / commit
+        for name in KNOWN[commit]:
+            before = rows(store)
+            printed, said = lab(store, "run", files[name], "--json", "--workers", 1)
+            if reason := COMPUTED_AGAIN.get((commit, name)):
+                assert reason in said, (commit, name)
+                assert rows(store)[0][:-1] == before[0], "the earlier run stays"
+            else:
+                assert (said, rows(store)) == ("", before), (commit, name)
+                assert json.loads(printed) == tables[commit][str(files[name])], (commit, name)
+        listed, said = lab(store, "list")
+        assert (len(listed.splitlines()), said) == (1 + len(rows(store)[0]), "")
+        assert "round 3: accuracy of each peer" in lab(store, "show", "1").out
+        assert "algorithm.name" in lab(store, "compare", "1", "5").out
+
+    before = rows(twice)
+    assert len(before[0]) == 11, "0396abb gave the run a key, and did not compute it again"
+    assert (lab(twice, "run", files["liars"], "--json").err, rows(twice)) == ("", before)
+
+    for commit in ("10f101a", "0396abb"):
+        results = Results(tmp_path / commit / "lab-results")
+        assert [shot.round for shot in results.snapshots(*results.find("models"))] == [2, 3]
+
+    save_arrays(tmp_path, seed=2)
+    assert reuse.OTHER_DATA in lab(tmp_path / "10f101a", "run", files["arrays"], "--json").err
