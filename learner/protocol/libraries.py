@@ -3,8 +3,8 @@
 from importlib.util import find_spec
 
 NO_TORCH = (
-    "PyTorch is not installed here: to train, install gossipd again without --no-deps; to relay"
-    " only, use: gossipd start --no-learner"
+    "PyTorch is not installed here; install gossipd again without --no-deps, or only relay with"
+    " gossipd start --no-learner"
 )
 
 
