@@ -192,6 +192,8 @@ def test_accelerate_accumulates_and_saves_the_peer_with_the_rest(learner, folder
 
 @pytest.mark.parametrize("kind", ["ddp", "fsdp"])
 def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind):
+    if kind == "fsdp" and torch.__version__ < "2.7":
+        pytest.skip("FSDP2 of PyTorch 2.6 does not run on the CPU")
     script = Path(__file__).with_name("distributed_script.py")
     command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
 
