@@ -95,7 +95,8 @@ async def test_reasons_of_shared_data(peers, small_job, changes, code):
 
 async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
     async with peers() as start:
-        author, slow, other = [await start(name) for name in ("author", "slow", "other")]
+        # Long rounds, because the end of a round replaces the reason that is set here.
+        author, slow, other = [await start(name, work_s=20) for name in ("author", "slow", "other")]
         await linked(author, slow, other)
         await author.session.jobs.submit(trained(small_job, rounds=100_000))
         await slow.until_state("training")
