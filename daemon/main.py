@@ -23,7 +23,6 @@ from pathlib import Path
 import trio
 
 from daemon.address_watch import own_addresses, watch_addresses
-from daemon.advice.absences import watch_absences
 from daemon.advice.calling import call_owner
 from daemon.advice.clock_watch import watch_clock
 from daemon.advice.identity_watch import watch_identity
@@ -34,8 +33,9 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.joining import CannotJoin, given_addresses, join_network, seeds
 from daemon.identity.renewal import keep_certificate
-from daemon.jobs.authors import NotAnAuthor
-from daemon.jobs.board import JobRejected
+from daemon.job.monitors.absences import watch_absences
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobRejected
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import LEFT, Node
 from daemon.results.run_record import keep_record

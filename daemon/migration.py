@@ -20,12 +20,12 @@ import sqlite3
 from collections.abc import Iterable
 from pathlib import Path
 
-from daemon.jobs.board import run_name
-from daemon.jobs.spreading import read_offer
+from daemon.job.posting.board import run_name
+from daemon.job.posting.spreading import read_offer
+from daemon.job.training.checkpoint_folders import checkpoint_dir
 from daemon.storage.kept import data_version, keep
 from daemon.storage.rescue import is_damage
 from daemon.storage.store import Store, StoreFull
-from daemon.training.checkpoint_folders import checkpoint_dir
 
 log = logging.getLogger("gossipd")
 

@@ -10,20 +10,20 @@ from typing import Any
 
 import trio
 
-from daemon.catalogue.catalogue import Added, Catalogue
+from daemon.catalogue import Added, Catalogue
 from daemon.config.loading import reloaded
 from daemon.config.settings import Config, OverlaySettings
 from daemon.events import EventLog
-from daemon.exchange.local_peer import LocalPeer
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
+from daemon.job.local_job import Session
+from daemon.job.processes.learner_process import open_learner
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.places import Places
+from daemon.job.training.supervisor import StartLearner
 from daemon.port_mapping.keeper import PortMapping
-from daemon.processes.learner_process import open_learner
-from daemon.session import Session
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
-from daemon.training.places import Places
-from daemon.training.supervisor import StartLearner
 from learner.protocol.shared_memory import Pool
 from learner.schema import SchemaError
 from overlay.membership.signatures import MemberSigner

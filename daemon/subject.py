@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.jobs.board import PostedJob
+from daemon.job.posting.board import PostedJob
 from daemon.node import Node
 
 

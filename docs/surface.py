@@ -30,7 +30,7 @@ from daemon.api.prometheus import FIGURES
 from daemon.config.settings import Config
 from daemon.dashboard.sessions import Sessions
 from daemon.events import EventLog
-from daemon.messages import STATES
+from daemon.job.state.messages import STATES
 from learner import imports
 from learner.algorithms import ALGORITHMS
 from learner.algorithms.base import Algorithm

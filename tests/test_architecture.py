@@ -118,7 +118,7 @@ def loaded_by(statement: str) -> set[str]:
 
 def test_the_daemon_process_imports_neither_torch_nor_numpy():
     heavy = ("torch", "torchvision", "numpy", "networkx")
-    modules = loaded_by("import cli.gossipd, daemon.main, daemon.api.methods, daemon.session")
+    modules = loaded_by("import cli.gossipd, daemon.main, daemon.api.methods, daemon.job.local_job")
     assert not {name for name in modules if name.split(".")[0] in heavy}
 
 

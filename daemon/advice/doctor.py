@@ -14,12 +14,12 @@ from typing import Literal
 
 from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.identity_watch import other_daemon
-from daemon.exchange.progress import Progress
 from daemon.identity.joining import NEW_TICKET
+from daemon.job.state.progress import Progress
+from daemon.job.training.preparation import difference
 from daemon.node import Node
 from daemon.storage.kept import kept_copies
 from daemon.storage.rescue import LOST, METRICS, damaged_files, missing
-from daemon.training.preparation import difference
 from overlay.addresses import is_loopback, split_address
 
 State = Literal["ok", "note", "problem"]

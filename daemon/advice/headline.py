@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from daemon.advice.absences import Absence, absences
 from daemon.advice.doctor import duplicate, examine, exclusion, failing_learner, left_out
-from daemon.evaluation.evaluator import harmful
+from daemon.job.monitors.absences import Absence, absences
+from daemon.job.monitors.evaluator import harmful
 from daemon.node import Node
 
 Tone = Literal["good", "quiet", "attention"]

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from daemon.api.training import NO_ORDERS, checked_job
-from daemon.catalogue.catalogue import Added, Terms
+from daemon.catalogue import Added, Terms
 from daemon.control.errors import Code, RpcError, job_invalid, refused
-from daemon.jobs.authors import NotAnAuthor
-from daemon.jobs.board import JobRejected
-from daemon.jobs.orders import REMOVE
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobRejected
+from daemon.job.posting.orders import REMOVE
 from daemon.node import Node
 from daemon.subject import Subject
 

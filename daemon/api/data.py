@@ -12,9 +12,9 @@ import trio
 
 from daemon.api.training import submit
 from daemon.control.errors import RpcError, job_invalid
-from daemon.jobs.board import PostedJob
-from daemon.jobs.notices import FIGURES
-from daemon.messages import MAX_NOTICE
+from daemon.job.posting.board import PostedJob
+from daemon.job.posting.notices import FIGURES
+from daemon.job.state.messages import MAX_NOTICE
 from daemon.subject import Subject
 from learner.job.settings import Job
 from learner.job.tables import columns

@@ -15,20 +15,20 @@ from typing import Any
 import trio
 
 from daemon.control.errors import Code, RpcError
-from daemon.evaluation.best_model import FILE
-from daemon.jobs.board import is_run_name
-from daemon.node import Node
-from daemon.processes.learner_process import LearnerDied, LearnerFailed
-from daemon.processes.reach import reach_of
-from daemon.results.stored_runs import StoredRuns
-from daemon.session import NotTraining
-from daemon.subject import Subject
-from daemon.training.checkpoint_folders import (
+from daemon.job.local_job import NotTraining
+from daemon.job.monitors.best_model import FILE
+from daemon.job.posting.board import is_run_name
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.processes.reach import reach_of
+from daemon.job.training.checkpoint_folders import (
     SavedRun,
     checkpoint_dir,
     delete_runs,
 )
-from daemon.training.run import Run
+from daemon.job.training.run import Run
+from daemon.node import Node
+from daemon.results.stored_runs import StoredRuns
+from daemon.subject import Subject
 from learner.protocol.confinement import not_prevented
 from learner.protocol.messages import (
     Evaluate,

@@ -9,8 +9,8 @@ from daemon.api.tickets import PLAIN
 from daemon.control.errors import Code, RpcError, refused
 from daemon.deputies import appoint
 from daemon.identity.renewal import NotRenewed, rotate
-from daemon.jobs.authors import NotAnAuthor
-from daemon.jobs.board import JobRejected
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
 from daemon.subject import Subject

@@ -16,9 +16,9 @@ from daemon.advice.doctor import examine, reach
 from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
 from daemon.control.errors import Code, RpcError
+from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
 from daemon.subject import Subject
-from daemon.training.checkpoint_folders import disk_usage
 from daemon.version import VERSION
 from overlay.runtime import Overlay
 

@@ -13,8 +13,8 @@ import trio
 
 from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
-from daemon.exchange.mixing_graph import Rows, rows_of
 from daemon.identity.joining import needs_ticket, take_ticket
+from daemon.job.state.mixing_graph import Rows, rows_of
 from daemon.node import Node
 from daemon.subject import Subject
 from learner.job.liars.tolerance import advice, tolerated

@@ -9,8 +9,8 @@ from dataclasses import asdict
 from typing import Any
 
 from daemon.control.errors import job_invalid, refused
-from daemon.privacy.leak_meter import RESULT
-from daemon.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
+from daemon.job.privacy.leak_meter import RESULT
+from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
 from daemon.storage.backup import RESTORED
 from daemon.storage.sent import HOUR_S
 from daemon.subject import Subject

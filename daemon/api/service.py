@@ -18,8 +18,8 @@ from daemon.control.transfers import Transfers
 from daemon.dashboard.app import DashboardApp, PageGate
 from daemon.dashboard.sessions import Sessions
 from daemon.events import EventLog
+from daemon.job.local_job import Session
 from daemon.node import Node
-from daemon.session import Session
 from overlay.addresses import joined_address, split_address
 
 

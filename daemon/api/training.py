@@ -15,14 +15,14 @@ from daemon.api.network import peer_named
 from daemon.config.checks import check_allowed
 from daemon.config.settings import Config
 from daemon.control.errors import Code, RpcError, job_invalid, refused
-from daemon.jobs.authors import NotAnAuthor
-from daemon.jobs.board import JobRejected
-from daemon.jobs.orders import GO_ON, PAUSE, STOP
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobRejected
+from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.processes.reach import reach_of, reach_to_read
+from daemon.job.training import preparation
 from daemon.node import Node
-from daemon.processes.reach import reach_of, reach_to_read
 from daemon.results.stored_runs import StoredRuns
 from daemon.subject import Subject
-from daemon.training import preparation
 from gossipd.inputs.preparation import VERSIONS
 from learner.job import reasons
 from learner.job.combinations import weakness

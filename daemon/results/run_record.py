@@ -24,9 +24,9 @@ import trio
 
 from daemon.control.errors import Code, RpcError
 from daemon.events import Event
+from daemon.job.privacy.leak_meter import RESULT
+from daemon.job.privacy.ledger import declared, uncounted
 from daemon.node import Node
-from daemon.privacy.leak_meter import RESULT
-from daemon.privacy.ledger import declared, uncounted
 from daemon.results.sites import table
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.store import Store

@@ -16,7 +16,7 @@ from typing import Any, Literal
 import msgspec
 
 from daemon.control.errors import job_invalid
-from daemon.jobs.notices import RESULTS
+from daemon.job.posting.notices import RESULTS
 from daemon.node import Node
 from daemon.subject import Subject
 

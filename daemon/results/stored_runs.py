@@ -14,10 +14,10 @@ from typing import Any
 import trio
 
 from daemon.control.errors import Code, RpcError, refused
+from daemon.job.processes.reach import reach_of, written_for
+from daemon.job.training import preparation
+from daemon.job.training.checkpoint_folders import SavedRun, saved_runs
 from daemon.node import Node
-from daemon.processes.reach import reach_of, written_for
-from daemon.training import preparation
-from daemon.training.checkpoint_folders import SavedRun, saved_runs
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.protocol.confinement import environment, program, with_home

@@ -1,7 +1,7 @@
 """Remove messages with NaN or infinity before mixing.
 
 Messages of a wrong length or round, and duplicates, are already refused by the daemon
-(`daemon.exchange.inbox`).
+(`daemon.job.exchange.inbox`).
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ SCRIPT_DEFAULTS: dict[str, Any] = {
 }  # fmt: skip
 # A job is sent in one control message, which has 64 KiB.
 MAX_JOB_BYTES = 16_384
-# What many columns mean is sent apart from the job (daemon.jobs.attachments).
+# What many columns mean is sent apart from the job (daemon.job.posting.attachments).
 MAX_WHOLE_JOB_BYTES = 1 << 23
 
 

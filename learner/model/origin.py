@@ -19,7 +19,7 @@ import torch
 
 from learner.job.settings import Job
 
-RUN = re.compile(r"[0-9]+-[0-9a-f]{16}")  # VERSION-DIGEST, as daemon.jobs.board names them
+RUN = re.compile(r"[0-9]+-[0-9a-f]{16}")  # VERSION-DIGEST, as daemon.job.posting.board names them
 
 
 def origin(

@@ -25,14 +25,14 @@ with warnings.catch_warnings():
 
 import trio.lowlevel
 
-from daemon.catalogue.catalogue import Catalogue
+from daemon.catalogue import Catalogue
 from daemon.config.settings import Config
 from daemon.events import EventLog
-from daemon.exchange.local_peer import LocalPeer
-from daemon.processes.learner_process import LearnerDied, LearnerFailed
-from daemon.session import Session
+from daemon.job.local_job import Session
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.places import Places
 from daemon.storage.store import Store
-from daemon.training.places import Places
 from learner.job.settings import Data, Gossip, Job, Model, Optimizer, Partition, Training
 from learner.learner import Learner
 from learner.protocol.messages import Configure, Failed, LocalDone, RunLocal, Snapshot, Working

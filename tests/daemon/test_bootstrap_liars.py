@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from daemon.events import EventLog
-from daemon.exchange.local_peer import LocalPeer
-from daemon.exchange.neighbours import View
-from daemon.messages import TrainState
-from daemon.processes.learner_process import LearnerFailed
-from daemon.training.bootstrap import (
+from daemon.job.processes.learner_process import LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import TrainState
+from daemon.job.state.neighbours import View
+from daemon.job.training.bootstrap import (
     SILENT_DONOR_S,
     STATES_S,
     STRAGGLER_S,

@@ -6,7 +6,7 @@ import dataclasses
 import pytest
 import trio
 
-from daemon.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from learner.job.settings import Training
 from learner.protocol.messages import (
     Configure,

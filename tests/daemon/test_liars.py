@@ -7,9 +7,9 @@ import pytest
 import torch
 import trio
 
-from daemon.exchange import rounds as rounds_module
-from daemon.exchange import trust as trust_module
-from daemon.messages import NOTES, Announce
+from daemon.job.exchange import rounds as rounds_module
+from daemon.job.state import trust as trust_module
+from daemon.job.state.messages import NOTES, Announce
 from learner.job.settings import Gossip, Partition, Robust
 from learner.protocol.messages import Mix
 from overlay.transfer.data_link import FetchFailed

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from daemon.identity.credentials import Credentials
-from daemon.jobs.board import run_name
-from daemon.jobs.spreading import read_offer
+from daemon.job.posting.board import run_name
+from daemon.job.posting.spreading import read_offer
 from daemon.migration import VERSION, DirectoryTooNew, open_store
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store

@@ -11,8 +11,8 @@ import safetensors
 import safetensors.torch
 from sklearn.datasets import load_digits
 
-from daemon.messages import TrainState
-from daemon.training import preparation
+from daemon.job.state.messages import TrainState
+from daemon.job.training import preparation
 from learner.job.settings import Data, Optimizer, Partition
 from learner.protocol.checkpoint_facts import MEANING, checkpoint_files
 from learner.protocol.messages import Configure

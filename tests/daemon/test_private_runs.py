@@ -9,9 +9,9 @@ import safetensors.torch
 import torch
 
 from cli.control.privacy import privacy
-from daemon.catalogue.catalogue import Terms
-from daemon.privacy.leak_meter import RESULT
-from daemon.processes.learner_process import LearnerFailed
+from daemon.catalogue import Terms
+from daemon.job.privacy.leak_meter import RESULT
+from daemon.job.processes.learner_process import LearnerFailed
 from daemon.storage.backup import RESTORED
 from daemon.storage.store import PrivateSteps
 from gossipd.peer import Privately

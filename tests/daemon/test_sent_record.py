@@ -6,10 +6,10 @@ import typing
 import torch
 
 from cli.report.privacy import KINDS
-from daemon import messages
-from daemon.exchange.inbox import MODEL, NEWEST
-from daemon.exchange.local_peer import TELLING_TOPICS
-from daemon.jobs import notices
+from daemon.job.exchange.inbox import MODEL, NEWEST
+from daemon.job.posting import notices
+from daemon.job.state import messages
+from daemon.job.state.local_peer import TELLING_TOPICS
 from learner.job.settings import Training
 from learner.protocol.messages import Mix
 

@@ -8,10 +8,10 @@ import torch
 import trio
 import trio.testing
 
-from daemon.jobs.spreading import read_offer
-from daemon.messages import MIX, NOTES, Announce, JobOffer, JobState, Proof, TrainState
-from daemon.processes.learner_process import LearnerDied, LearnerFailed
-from daemon.session import NotTraining
+from daemon.job.local_job import NotTraining
+from daemon.job.posting.spreading import read_offer
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.state.messages import MIX, NOTES, Announce, JobOffer, JobState, Proof, TrainState
 from daemon.storage.store import StoreFull
 from learner.job.settings import Algorithm, Gossip, Job, Model, Partition, Training
 from learner.protocol.messages import (

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 import trio
 
-from daemon.exchange.edges import ASK
+from daemon.job.exchange.edges import ASK
 from learner.job.settings import Algorithm, Gossip, Partition
 from learner.protocol.messages import Export, Exported
 from tests.daemon.test_session import distance, linked, training

@@ -14,7 +14,7 @@ from tests.releases.programs import COMMITS, ROOT, TODAY
 long = pytest.mark.long
 BEFORE = COMMITS[-1]
 THEIRS = "import daemon, daemon.pidfile; print(daemon.DaemonContext is daemon.daemon.DaemonContext)"
-OURS = "import cli, daemon.jobs, daemon.version; print(daemon.version.VERSION)"
+OURS = "import cli, daemon.job.posting, daemon.version; print(daemon.version.VERSION)"
 
 
 def test_pip_may_keep_any_later_pytorch_and_the_tested_one_is_admitted():

@@ -44,7 +44,7 @@ def test_the_job_names_the_classes_as_the_folders_are_named(job, make_folders):
 
 def test_a_joining_owner_allows_what_the_job_names(job):
     from daemon.config.loading import load_config
-    from daemon.jobs.board import JobBoard
+    from daemon.job.posting.board import JobBoard
 
     config = load_config(EXAMPLE / "gossipd.toml", flags={}, environ={})
     assert JobBoard(config.learner.allow, source=config.data.source).refusal(job) == ""

@@ -14,7 +14,7 @@ from typing import Any, cast
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from daemon.messages import NOTES
+from daemon.job.state.messages import NOTES
 from overlay.enrolment.protocol import ENROL, Apply, Authority, Denied, serve_enrolment
 from overlay.identity.certificates import Chain, check_chain
 from overlay.membership.signatures import Forged

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from daemon.messages import (
+from daemon.job.state.messages import (
     Announce,
     Have,
     JobOffer,

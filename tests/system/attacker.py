@@ -26,7 +26,7 @@ import trio
 from msgspec.structs import replace
 
 from daemon.identity.credentials import Credentials
-from daemon.messages import MIX, NOTES, Announce, TrainState
+from daemon.job.state.messages import MIX, NOTES, Announce, TrainState
 from overlay.addresses import split_address
 from overlay.enrolment.protocol import Enrolled, enrol
 from overlay.enrolment.tickets import read_ticket

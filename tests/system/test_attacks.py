@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from benchmarks.helpers.processes import rss_mb
 from cli.local.daemons import local_peer
-from daemon.jobs.authors import PURPOSE
-from daemon.messages import NOTES, JobOffer, JobRequest, Proof
+from daemon.job.posting.authors import PURPOSE
+from daemon.job.state.messages import NOTES, JobOffer, JobRequest, Proof
 from learner.job.settings import Job
 from overlay.enrolment.protocol import ENROL, Authority, Denied, Renew, enrol
 from overlay.enrolment.tickets import read_ticket, write_ticket

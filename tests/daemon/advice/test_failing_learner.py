@@ -8,8 +8,8 @@ import trio
 from daemon.advice.calling import occasions
 from daemon.advice.doctor import examine
 from daemon.advice.headline import headline
-from daemon.catalogue.catalogue import Terms
-from daemon.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.catalogue import Terms
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from learner.protocol.messages import Configure, RunLocal
 from tests.daemon.advice.test_calling import calls, watched  # noqa: F401
 from tests.daemon.test_session import training

@@ -6,12 +6,12 @@ import json
 import pytest
 import trio
 
-from daemon.advice import absences as absence_list
 from daemon.advice import doctor
 from daemon.advice import headline as headlines
-from daemon.advice.absences import absences, watch_absences
 from daemon.advice.headline import headline
-from daemon.processes.learner_process import LearnerFailed
+from daemon.job.monitors import absences as absence_list
+from daemon.job.monitors.absences import absences, watch_absences
+from daemon.job.processes.learner_process import LearnerFailed
 from learner.job.settings import Partition
 from learner.protocol.messages import Configure
 

@@ -9,9 +9,9 @@ from daemon.advice.graph_report import describe
 from daemon.api.overlay import OverlayApi
 from daemon.api.training import TrustApi, submit
 from daemon.control.errors import Code, RpcError
-from daemon.exchange.progress import Progress
-from daemon.processes.learner_process import LearnerDied, LearnerFailed
-from daemon.session import NotTraining
+from daemon.job.local_job import NotTraining
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.state.progress import Progress
 from learner.job.settings import Gossip, Job, Partition, Robust, Training
 from overlay.identity.ids import spelled
 from tests.daemon.method_table import method_table

@@ -16,7 +16,7 @@ from daemon.control.jsonrpc import Method, answer
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import NotRenewed
-from daemon.jobs.authors import NotAnAuthor
+from daemon.job.posting.authors import NotAnAuthor
 from daemon.node import Node
 from daemon.storage.store import Store, StoreFull
 from overlay.enrolment.protocol import Denied, Enrolled, Unreachable

@@ -7,7 +7,7 @@ import pytest
 
 from daemon.api.prometheus import FIGURES, MAX_REPORTED, render
 from daemon.events import EventLog
-from daemon.exchange.local_peer import LocalPeer
+from daemon.job.state.local_peer import LocalPeer
 from overlay.transfer.data_link import Speeds
 from overlay.transport.traffic import Traffic
 

@@ -5,9 +5,9 @@ import dataclasses
 import pytest
 import trio
 
-from daemon.catalogue.catalogue import Terms
-from daemon.jobs.board import JobRejected
-from daemon.jobs.orders import REMOVE
+from daemon.catalogue import Terms
+from daemon.job.posting.board import JobRejected
+from daemon.job.posting.orders import REMOVE
 from learner.job.settings import Job, Model, Partition, Training
 
 FIRST = Job(
@@ -61,7 +61,7 @@ async def test_two_jobs_train_beside_each_other(peers):
 
 
 async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypatch):
-    monkeypatch.setattr("daemon.training.places.TURN_S", TURN_S)
+    monkeypatch.setattr("daemon.job.training.places.TURN_S", TURN_S)
     async with peers() as start:
         a, b = [await start(n, job=FIRST if n == "a" else None, work_s=1.0) for n in "ab"]
         added = await second_job(a, b)

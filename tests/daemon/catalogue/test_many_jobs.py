@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 import trio
 
-from daemon.catalogue.catalogue import Terms
+from daemon.catalogue import Terms
 from learner.job.settings import Job
 
 # Beyond 7 members, a peer has six links, however many there are.

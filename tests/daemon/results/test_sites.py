@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.control.errors import RpcError
-from daemon.jobs.notices import RESULTS
+from daemon.job.posting.notices import RESULTS
 from daemon.results.sites import SitesApi
 from learner.job.settings import Privacy
 

@@ -1,0 +1,220 @@
+"""The exchanges of an async job, in which no peer waits for another one.
+
+Theory of operation. After its local work, a peer adds the steps over those edges on which both ends
+have the other's message (`edges`), and makes the result available as its next message. So a slow
+peer has few exchanges, and delays no other. If all peers are equally fast, this is W @ X with a
+delay of one round.
+
+Rules kept here:
+- as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
+  equally fast peers would stay in the same pairs;
+- the weight of an edge is 1 / (1 + the larger number of exchanges that one of its ends has open at
+  a time), so the steps of a round never overshoot the average;
+- before its last round is complete, a peer waits for the exchanges that are open, and begins none.
+  It goes on giving its last message, which slower peers mix in each of their rounds;
+- neighbours that speak an earlier protocol version mix this peer's newest message, and give theirs.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+
+import trio
+
+from daemon.job.exchange.edges import ANSWER, ASK, Edges, Exchanged
+from daemon.job.exchange.inbox import Gathered, Received
+from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
+from daemon.job.exchange.outbox import Outbox, Outgoing, TakeModel
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Paired, Passed
+from daemon.job.state.mixing_graph import row_and_receivers
+from daemon.job.state.neighbours import participants, tolerated_lead
+from learner.job.settings import Job
+from learner.protocol.messages import Configured, Mixed
+from overlay.topology.mixing_graph import Row
+from overlay.transfer.data_link import Blob
+from overlay.wire.messages import Want
+
+# The protocol version since which async peers exchange by edges.
+BY_EDGES = 14
+AT_LEAST, AT_MOST = 2, 64  # exchanges that are open at a time
+
+
+class AsyncExchange:
+    """The exchanges of one run. Has the same interface as RoundExchange."""
+
+    lockstep = False
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        nursery: trio.Nursery,
+        *,
+        run: str,
+        job: Job,
+        ready: Configured,
+        take_model: TakeModel,
+    ) -> None:
+        self._local, self._run, self._job, self._ready = local, run, job, ready
+        self._outbox = Outbox(
+            layout=ready.layout, samples=ready.samples, take_model=take_model, rounds=lambda: 1
+        )
+        self._edges = Edges(
+            local,
+            nursery,
+            run=run,
+            ready=ready,
+            newest=self._outbox.newest,
+            accepts=self._accepts,
+            share=self._share,
+            at_once=self._at_once,
+        )
+        self._older_pairs = OlderPairs(local, nursery, run=run, ready=ready)
+        self._row: Row = {}  # of the newest message's round
+        self._partners: tuple[str, ...] = ()  # whose messages this peer mixes
+        self._finished: tuple[str, ...] = ()  # of these, those that only give their last message
+        self._receivers: Collection[str] = ()  # that mix this peer's
+        self._round_s = 0.0
+        self._is_ending = False
+        self.epoch = 0  # a digest of the participating peers
+
+    @property
+    def lead(self) -> int:
+        """How many rounds a peer that was cut off may be behind before it takes up another one."""
+        return tolerated_lead(self._local.overlay.graph.topology.period)
+
+    # Messages and requests from neighbours.
+
+    def on_note(self, peer: str, note: Announce | Passed | Have | Paired) -> None:
+        """A neighbour's message about an exchange. No round waits for an announcement."""
+        if isinstance(note, Have):
+            self._edges.on_have(peer, note)
+        elif isinstance(note, Paired) and self._job.traits.pairs:
+            self._older_pairs.on_paired(peer, note.round)
+
+    def on_linked(self, peer: str) -> None:
+        """A new link: an open exchange goes on over it."""
+        self._edges.on_linked(peer)
+
+    def on_lost(self, peer: str) -> None:
+        """A neighbour has left, or is no longer one."""
+        self._edges.forget(peer)
+
+    on_restarted = on_lost
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        """The blob that a neighbour requests. Raises FetchFailed."""
+        if want.stream in (ASK, ANSWER):
+            return self._edges.provide(peer, want.stream)
+        if want.stream == MODEL_TO_AVERAGE:
+            return self._older_pairs.provide()
+        return await self._outbox.find(peer, want, completed=self._local.progress.round)
+
+    # The steps of a round.
+
+    def begin(self, number: int) -> bool:
+        """Begin round `number`. Returns whether the participating peers have changed since the last
+        round."""
+        previous, self.epoch = self.epoch, participants(self._local.overlay)
+        return previous not in (0, self.epoch)
+
+    def on_model_replaced(self) -> None:
+        """This peer's model was replaced by another one."""
+        self._outbox.on_model_replaced()
+        self._edges.on_model_replaced()
+
+    def skip(self, rounds: int) -> None:
+        """No-op: exchanges do not belong to rounds."""
+
+    def take_completed(self) -> tuple[Exchanged, ...]:
+        """Nothing: `exchange` returns the completed exchanges."""
+        return ()
+
+    async def finish_run(self) -> tuple[Exchanged, ...]:
+        """Nothing: the last round has waited for the open exchanges."""
+        return ()
+
+    async def exchange(self, number: int, local_s: float) -> Gathered:
+        """The messages that have arrived since the last round. `local_s` is the duration of the
+        local training before."""
+        self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
+        linked = self._row.keys() & self._local.overlay.links.keys()
+        mine, view = self._local.train_state(), self._local.view
+        self._finished = view.finished(mine, linked)
+        training = view.partners(mine, linked - {*self._finished}, lead=math.inf)
+        self._partners = (*training, *self._finished)
+        self._round_s, began = local_s, trio.current_time()
+        self._is_ending = number >= self._job.training.rounds
+        done = await self._edges.finish() if self._is_ending else self._edges.take_completed()
+        received = {e.peer: Received(e.offer.version, e.theirs, e.offer.layout) for e in done}
+        weights = {exchanged.peer: exchanged.weight for exchanged in done}
+        return Gathered(
+            received,
+            weights,
+            1.0 - math.fsum(weights.values()),
+            self._partners,
+            waited_s=trio.current_time() - began,
+            exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
+            earlier=tuple(exchanged.mine for exchanged in done),
+            ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in done},
+            steps=self._older_pairs.take(),
+        )
+
+    def without_partners(self) -> Gathered:
+        """The result of a round that is done alone. No neighbour needs its message."""
+        self.on_model_replaced()
+        return Gathered()
+
+    def offer(self, number: int, outgoing: Outgoing) -> None:
+        """After mixing: make this peer's message available, and open exchanges with those that are
+        free."""
+        self._outbox.put(number, outgoing)
+        self._older_pairs.offer(self._outbox.newest(""))
+        for peer in self._local.overlay.links:
+            pair = MIX if peer in self._partners else NOTHING
+            announced = Announce(self._run, number, pair, len(self._partners), self.epoch)
+            self._local.send(peer, announced)
+        if self._is_ending:
+            return
+        one_way = {
+            peer: self._weight(peer)
+            for peer in self._partners
+            if peer not in self._receivers
+            or peer in self._finished
+            or (self._is_older(peer) and not self._job.traits.pairs)
+        }
+        mutual = {peer for peer in self._partners if not self._is_older(peer)} - one_way.keys()
+        self._edges.begin(mutual, one_way=one_way)
+
+    def settle(self, gathered: Gathered, mixed: Mixed) -> None:
+        """No-op: nothing is kept of what was mixed."""
+
+    def finish(self, number: int) -> None:
+        """No-op: no state is kept per round."""
+
+    # Internals.
+
+    def _accepts(self, peer: str) -> bool:
+        """Whether to exchange with a neighbour that asks: one of the mixing graph that trains this
+        run."""
+        local, graph = self._local, self._local.overlay.graph
+        if self._is_ending or peer not in graph.topology.links(graph.me):
+            return False
+        return bool(local.view.partners(local.train_state(), {peer}, lead=math.inf))
+
+    def _at_once(self) -> int:
+        alone_s = self._edges.shortest_s()
+        fitting = self._round_s / alone_s if alone_s else AT_MOST
+        return int(min(AT_MOST, max(AT_LEAST, fitting)))
+
+    def _share(self, peer: str) -> float:
+        """Earlier versions always add half of a difference."""
+        return HALF if self._is_older(peer) else self._weight(peer)
+
+    def _weight(self, peer: str) -> float:
+        given = self._row.get(peer)
+        return 1 / (1 + min(len(self._partners), self._at_once())) if given is None else given
+
+    def _is_older(self, peer: str) -> bool:
+        return self._local.overlay.version_of(peer) < BY_EDGES

@@ -1,0 +1,85 @@
+"""The algorithm ad-psgd with neighbours that speak protocol version 12 or 13.
+
+There, a peer fetches the model x_j of one random neighbour, as it was after that neighbour's last
+mixing, and moves its own model x_i to the average. The neighbour has to take the opposite step,
+(x_i − x_j) / 2: it fetches this step and adds it at its next mixing. This peer only takes the
+neighbour's part. Peers of later versions exchange by edges (`async_rounds`).
+
+Rules kept here:
+- a model is given to one neighbour between two mixings. With several, the sum of the opposite steps
+  would overshoot the average;
+- no more than MAX_STEPS steps wait to be mixed, or are being fetched from the same neighbour;
+  others are lost.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+
+import trio
+
+from daemon.job.exchange.inbox import Unfit, check_fit
+from daemon.job.state.local_peer import LocalPeer
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import Configured
+from overlay.identity.ids import short
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.messages import Offer
+
+log = logging.getLogger("gossipd.train")
+
+# The names of the streams: a model for averaging, and the opposite step for its owner.
+MODEL_TO_AVERAGE, OPPOSITE_STEP = "lend", "owed"
+MAX_STEPS = 8
+
+
+class OlderPairs:
+    """The exchanges of one run."""
+
+    def __init__(
+        self, local: LocalPeer, nursery: trio.Nursery, *, run: str, ready: Configured
+    ) -> None:
+        self._local, self._nursery, self._run, self._ready = local, nursery, run, ready
+        self._model: Blob | None = None  # until a neighbour fetches it
+        self._steps: list[Buffer] = []  # for the next mixing
+        self._fetching: Counter[str] = Counter()  # steps that are being fetched, by peer
+
+    def offer(self, model: Blob | None) -> None:
+        """The model after a mixing can be fetched."""
+        self._model = model
+
+    def provide(self) -> Blob:
+        """The model, for the first neighbour that asks. Raises FetchFailed."""
+        if self._model is None:
+            raise FetchFailed("another neighbour averages with this peer's model")
+        model, self._model = self._model, None
+        return model
+
+    def on_paired(self, peer: str, round: int) -> None:
+        """A neighbour has averaged with this peer's model: fetch the opposite step."""
+        if len(self._steps) < MAX_STEPS and self._fetching[peer] < MAX_STEPS:
+            self._fetching[peer] += 1
+            self._nursery.start_soon(self._fetch_step, peer, round)
+
+    def take(self) -> tuple[Buffer, ...]:
+        """The steps to add, float32 [values] each, as bytes."""
+        steps, self._steps = tuple(self._steps), []
+        return steps
+
+    async def _fetch_step(self, peer: str, round: int) -> None:
+        def check(offer: Offer) -> None:
+            check_fit(offer, self._ready.layout, self._ready.message_bytes)
+
+        try:
+            _, step = await self._local.overlay.fetch(
+                peer, self._run, OPPOSITE_STEP, round, check=check
+            )
+        except FetchFailed as error:
+            log.info("the opposite step from %s is lost: %s", short(peer), error)
+            if isinstance(error, Unfit):
+                self._local.trust.refuse(peer, error.cause, str(error))
+        else:
+            self._steps.append(step)
+        finally:
+            self._fetching -= Counter((peer,))  # this also removes entries that reach 0

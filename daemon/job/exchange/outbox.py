@@ -1,0 +1,110 @@
+"""The messages that neighbours can fetch from this peer: its last rounds, and its model for joining
+peers.
+
+Rules kept here:
+- two rounds are kept, because neighbours in lockstep are at most one round apart; more if the
+  mixing graph changes (`neighbours.tolerated_lead`);
+- the model, or the fragment of it that a peer requests, is copied from the learner at the request,
+  and kept until another one is requested or the next round is complete;
+- an attacker (for tests) has a forged message for each neighbour, which it also gives as its model.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from daemon.job.exchange.inbox import MODEL, NEWEST, STREAM
+from learner.protocol.channel import Buffer
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.messages import Want
+
+
+class TakeModel(Protocol):
+    """Copies the model from the learner."""
+
+    async def __call__(self, fragment: int = 0, *, sent: bool = False) -> tuple[int, Buffer]:
+        """Returns (completed rounds, model float32 [dimension]), or with `fragment` > 0 this part
+        of the model; with `sent` see `messages.Snapshot`. Raises FetchFailed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outgoing:
+    """A round's message, float32 [values] as bytes; `lies` are an attacker's forged messages."""
+
+    message: Buffer
+    lies: Mapping[str, Buffer] = field(default_factory=dict)
+
+    @classmethod
+    def split(cls, vectors: Buffer, size_bytes: int, lie_to: Sequence[str]) -> Outgoing:
+        """Split the learner's reply: the message, then a forged one for each peer of `lie_to`."""
+        if not lie_to:
+            return cls(vectors)
+        starts = range(0, len(vectors), size_bytes)
+        message, *lies = [vectors[start : start + size_bytes] for start in starts]
+        return cls(message, dict(zip(lie_to, lies, strict=True)))
+
+
+class Outbox:
+    """The blobs of one run; every offer contains `layout` and `samples`."""
+
+    def __init__(
+        self, *, layout: str, samples: int, take_model: TakeModel, rounds: Callable[[], int]
+    ) -> None:
+        """`rounds()` returns how many rounds are kept."""
+        self._kept = rounds
+        self._layout = layout
+        self._samples = samples
+        self._take_model = take_model
+        self._rounds: dict[int, Blob] = {}
+        self._lies: dict[int, dict[str, Blob]] = {}
+        self._model: Blob | None = None
+        self._model_of = 0, 0  # the round in which `_model` was taken, and which part it is
+        self._is_outdated = False
+
+    def put(self, number: int, outgoing: Outgoing) -> None:
+        """Make round `number`'s message available."""
+        message = self._blob(outgoing.message, number)
+        forged = {peer: self._blob(lie, number) for peer, lie in outgoing.lies.items()}
+        self._rounds[number], self._lies[number] = message, forged
+        self._is_outdated = False
+        for old in sorted(self._rounds)[: -self._kept()]:
+            del self._rounds[old], self._lies[old]
+
+    async def find(self, peer: str, want: Want, *, completed: int) -> Blob:
+        """The blob that a neighbour requests, after `completed` rounds here. Raises FetchFailed."""
+        if want.stream == STREAM:
+            return self._round(peer, want.version)
+        name, _, fragment = want.stream.partition(" ")
+        if name == MODEL and (not fragment or fragment.isdecimal()):
+            return await self._newest_model(peer, completed, int(fragment or 0))
+        raise FetchFailed(f"there is no stream {want.stream[:20]!r}")
+
+    def newest(self, peer: str) -> Blob | None:
+        """The last round's message for this neighbour. None before the first round, or if the model
+        was replaced since."""
+        return self._round(peer, NEWEST) if self._rounds and not self._is_outdated else None
+
+    def on_model_replaced(self) -> None:
+        """The last message no longer belongs to this peer's model."""
+        self._is_outdated = True
+
+    def _round(self, peer: str, version: int) -> Blob:
+        wanted = max(self._rounds, default=NEWEST) if version == NEWEST else version
+        if wanted not in self._rounds:
+            raise FetchFailed(f"round {version} is not served")
+        return self._lies[wanted].get(peer, self._rounds[wanted])
+
+    async def _newest_model(self, peer: str, completed: int, fragment: int) -> Blob:
+        if any(self._lies.values()):
+            return self._round(peer, NEWEST)
+        model = self._model
+        if model is None or self._model_of != (completed, fragment):
+            number, vector = await self._take_model(fragment)
+            model = self._model = self._blob(vector, number)
+            self._model_of = completed, fragment
+        return model
+
+    def _blob(self, data: Buffer, version: int) -> Blob:
+        return Blob(version, self._layout, self._samples, data)

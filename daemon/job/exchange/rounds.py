@@ -1,0 +1,434 @@
+"""The exchange of a lockstep (sync) round with the neighbours: offer this peer's message, announce
+it, fetch theirs, wait for them, compute the weights.
+
+Rules kept here:
+- a round waits for its partners as long as `waiting` allows;
+- if this peer continues without a partner's message, it tells the partner, which then does not mix
+  this peer's message either;
+- a round does not wait for a partner on a slow connection, but the two still announce their rounds,
+  so that neither runs ahead. If the algorithm allows it, they exchange over several rounds
+  (`edges`);
+- some algorithms keep a sum over all peers (trackers, masses). When a peer joins or leaves, all
+  peers restart this sum. Peers that have restarted do not mix with peers that have not: each
+  announcement contains the `epoch`, a digest of the participating peers, and messages of another
+  epoch are ignored.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import trio
+
+from daemon.job.exchange.copies import CHANGES, Copies
+from daemon.job.exchange.edges import ANSWER, ASK, Edges, Exchanged
+from daemon.job.exchange.inbox import Gathered, Inbox, Received
+from daemon.job.exchange.outbox import Outbox, Outgoing, TakeModel
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import MIX, NOTHING, SLOW, Announce, Have, Paired, Passed
+from daemon.job.state.mixing_graph import row_and_receivers
+from daemon.job.state.neighbours import mixing_row, participants, tolerated_lead
+from daemon.job.state.waiting import SILENT_S, max_duration_s, straggler_deadline
+from learner.job.settings import Job
+from learner.protocol.messages import Configured, Mixed
+from overlay.topology.mixing_graph import Row
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.messages import Want
+
+# If Byzantine partners are possible, a partner that was late in this many successive rounds is not
+# waited for until it is in time again. In any job, its connection is slow if a transfer then
+# stalls: on a full line, requests wait behind other data, so that no round's transfer ever begins.
+LATE_ROUNDS = 3
+# A slow connection is tried again after this many rounds, then after twice as many each time.
+RETRY_ROUNDS = 10
+# A round waits for a partner without a link for at most this part of the time that it has taken.
+# Otherwise a member could delay all rounds by breaking its links.
+LOST_SHARE = 0.25
+# How often the missing messages are checked if nothing else happens.
+CHECK_S, MIN_CHECK_S = 1.0, 0.05
+
+
+@dataclass(slots=True)
+class Partner:
+    """What a run's exchange remembers of one neighbour.
+
+    This peer may have found the connection too slow for a round; it tries it again in the round
+    `retry_at`. A try costs bandwidth but no time, because the round does not wait for this
+    connection alone."""
+
+    last_notes: dict[type, Announce | Passed] = field(default_factory=dict)  # for a new link
+    late_rounds: int = 0  # successive ones without its message
+    is_slow: bool = False
+    retry_after: int = RETRY_ROUNDS // 2  # rounds
+    retry_at: int = 0
+
+
+class RoundExchange:
+    """The exchanges of one run, one per round."""
+
+    lockstep = True
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        nursery: trio.Nursery,
+        *,
+        run: str,
+        job: Job,
+        ready: Configured,
+        take_model: TakeModel,
+    ) -> None:
+        self._local, self._run, self._job, self._ready = local, run, job, ready
+        self.epoch = 0  # a digest of the participating peers
+        self._partners: defaultdict[str, Partner] = defaultdict(Partner)
+        self._liars = job.robust.liars if job.robust.active else 0
+        self._max_duration_s = math.inf  # of a transfer that is not too slow for a round
+        # With gossip.wire topk, messages are changes of copies.
+        self._copies = Copies(ready, take_model) if job.gossip.sends_changes else None
+        self._inbox = Inbox(
+            local.overlay,
+            nursery,
+            run=run,
+            layout=ready.layout,
+            size_bytes=ready.message_bytes,
+            changed=local.touch,
+            refuse=local.trust.refuse,
+            stream=None if self._copies is None else self._copies.stream,
+            check=None if self._copies is None else self._copies.check,
+        )
+        self._outbox = Outbox(
+            layout=ready.layout,
+            samples=ready.samples,
+            take_model=take_model,
+            rounds=lambda: self.lead + 1,
+        )
+        self._edges = Edges(
+            local,
+            nursery,
+            run=run,
+            ready=ready,
+            newest=self._newest,
+            accepts=self._is_slow,
+            check=None if self._copies is None else self._copies.check_whole,
+        )
+
+    @property
+    def lead(self) -> int:
+        """How many rounds neighbours may be apart."""
+        return tolerated_lead(self._local.overlay.graph.topology.period)
+
+    # Messages and requests from neighbours.
+
+    def on_note(self, peer: str, note: Announce | Passed | Have | Paired) -> None:
+        """A neighbour's message about a round."""
+        completed = self._local.progress.round
+        match note:
+            case Announce():
+                if note.round == completed + 1:
+                    self._pull(peer, note)
+            case Passed():  # the neighbour did not mix this peer's message
+                if completed < note.round <= completed + self.lead + 1:
+                    self._inbox.give_up(peer, note.round)
+            case Have():
+                self._edges.on_have(peer, note)
+            case Paired():
+                pass  # only in async jobs
+
+    def on_linked(self, peer: str) -> None:
+        """A new link: repeat what the neighbour may have missed while there was none."""
+        for note in self._partners[peer].last_notes.values():
+            self._local.send(peer, note)
+        self._edges.on_linked(peer)
+
+    def on_lost(self, peer: str) -> None:
+        """A neighbour has left, or is no longer one. It may return over a faster connection."""
+        self._partners.pop(peer, None)
+        self._inbox.forget(peer)
+        self._edges.forget(peer)
+        if self._copies is not None:
+            self._copies.forget(peer)
+
+    def on_restarted(self, peer: str) -> None:
+        """A neighbour's learner has restarted: it repeats its round, and its message is another
+        one. It has lost an open exchange."""
+        self._inbox.forget(peer)
+        self._edges.forget(peer)
+        if self._copies is not None:
+            self._copies.on_restarted(peer)
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        """The blob that a neighbour requests. Raises FetchFailed."""
+        if want.stream in (ASK, ANSWER):
+            if not self._job.exchanges_over_rounds:
+                raise FetchFailed("this job has no exchanges over several rounds")
+            if self._copies is not None and not self._edges.is_busy:
+                await self._copies.take()
+            return self._edges.provide(peer, want.stream)
+        if want.stream.startswith(CHANGES) and self._copies is not None:
+            return await self._copies.find(peer, want)
+        return await self._outbox.find(peer, want, completed=self._local.progress.round)
+
+    # The steps of a round.
+
+    def begin(self, number: int) -> bool:
+        """Begin round `number`. Returns whether the participating peers have changed since the last
+        round. The messages of faster neighbours are fetched while this peer trains."""
+        for partner in self._partners.values():
+            partner.is_slow = partner.is_slow and number < partner.retry_at
+        view = self._local.view
+        for peer in self._inbox.peers() - self._local.overlay.links.keys():
+            if view.state(peer) is None:  # its link was lost and did not come back
+                self.on_lost(peer)
+        for peer in self._local.overlay.links:
+            if (note := view.announced(peer, number)) is not None:
+                self._pull(peer, note)
+        previous, self.epoch = self.epoch, participants(self._local.overlay)
+        return previous not in (0, self.epoch)
+
+    def on_model_replaced(self) -> None:
+        """This peer's model was replaced by another one."""
+        self._outbox.on_model_replaced()
+        if self._copies is not None:
+            self._copies.on_model_replaced()
+        self._edges.on_model_replaced()
+
+    def skip(self, rounds: int) -> None:
+        """This peer takes up a later round. No slow connection is tried earlier for that."""
+        for partner in self._partners.values():
+            partner.retry_at += rounds
+
+    def take_completed(self) -> tuple[Exchanged, ...]:
+        """The completed exchanges over several rounds, to be added before the local training."""
+        return tuple(map(self._completed, self._edges.take_completed()))
+
+    def _completed(self, exchanged: Exchanged) -> Exchanged:
+        """The learner gets an exchange; its connection may be fast enough for a round again."""
+        # In a round all partners share the connection, so it must be fast enough for all of them.
+        neighbours = len(self._local.view.states())
+        duration_s = exchanged.duration_s * neighbours
+        if self._copies is not None:  # from now on only changes are sent
+            round = self._local.progress.round + 1
+            duration_s = self._copies.on_exchanged(exchanged, round, neighbours)
+            if exchanged.peer not in self._local.overlay.links:
+                self._copies.forget(exchanged.peer)
+        if duration_s <= self._max_duration_s:
+            self._found_fast(exchanged.peer)
+        return exchanged
+
+    async def finish_run(self) -> tuple[Exchanged, ...]:
+        """End the run: wait for the exchange over several rounds that is open."""
+        self._inbox.close()
+        return tuple(map(self._completed, await self._edges.finish()))
+
+    def offer(self, number: int, outgoing: Outgoing) -> None:
+        """After the local work: make this peer's message available."""
+        if self._copies is None:
+            self._outbox.put(number, outgoing)
+        else:
+            self._copies.put(number, outgoing.message)
+
+    async def exchange(self, number: int, local_s: float) -> Gathered:
+        """Announce this peer's message and gather the others'. `local_s` is the duration of the
+        local training before."""
+        row, partners, receivers = self._find_partners(number)
+        self._announce(number, receivers)
+        began, view = trio.current_time(), self._local.view
+        early_s = view.early_s(partners, number, began)
+        if self._copies is not None:
+            await self._copies.prepare([peer for peer in receivers if not self._is_slow(peer)])
+        if self._job.exchanges_over_rounds:
+            slow_ones = [peer for peer in partners if self._is_slow(peer)]
+            if slow_ones and self._copies is not None and not self._edges.is_busy:
+                with suppress(FetchFailed):
+                    await self._copies.take()
+            self._edges.begin(slow_ones)
+        await self._gather(number, partners, local_s)
+        received = self._arrived(number, partners)
+        for peer in received:  # a slow connection over which a message arrived in time is fast
+            self._found_fast(peer)
+        slow = tuple(p for p in partners if self._is_slow(p) and p not in received)
+        degrees = {p: view.degree(p, number) for p in received}
+        known = {p: len(partners) if degree is None else degree for p, degree in degrees.items()}
+        own = len(receivers) if self._rule == "push" else len(partners)
+        own_weight, weights = mixing_row(self._rule, own, known, row)
+        return Gathered(
+            received,
+            weights,
+            own_weight,
+            partners,
+            missing=len(partners) - len(received) - len(slow),
+            waited_s=trio.current_time() - began,
+            slow=slow,
+            early_s=early_s,
+            exchange_s=self._edges.duration_s(),
+            copies=() if self._copies is None else self._copies.held,
+        )
+
+    def without_partners(self) -> Gathered:
+        """The result of a round that is done alone. No neighbour needs its message."""
+        self.on_model_replaced()
+        return Gathered(copies=() if self._copies is None else self._copies.held)
+
+    def settle(self, gathered: Gathered, mixed: Mixed) -> None:
+        """After mixing, record which copies the learner holds."""
+        if self._copies is None:
+            return
+        self._copies.on_mixed(gathered.received, self._local.overlay.links)
+        for peer in [tuple(gathered.received)[index] for index in mixed.rejected]:
+            self._copies.forget(peer)
+
+    def finish(self, number: int) -> None:
+        """Round `number` is mixed."""
+        self._inbox.finish(number)
+
+    def _newest(self, peer: str) -> Blob | None:
+        """The last message for a neighbour, whole."""
+        return self._outbox.newest(peer) if self._copies is None else self._copies.taken()
+
+    # The partners of a round.
+
+    @property
+    def _rule(self) -> str:
+        """The mixing rule; `push` if the sender determines the weights."""
+        return "push" if self._job.traits.pushes else self._job.gossip.mixing
+
+    def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
+        """This peer's row of the mixing matrix, the partners whose messages it mixes, and those
+        that mix its message (the same partners unless the graph is directed)."""
+        overlay, view, mine = self._local.overlay, self._local.view, self._local.train_state()
+        row, receivers = row_and_receivers(overlay.graph, number)
+        linked = overlay.links.keys()
+        return (
+            row,
+            view.partners(mine, row.keys() & linked, lead=self.lead),
+            view.partners(mine, receivers & linked, lead=self.lead),
+        )
+
+    def _announce(self, number: int, receivers: tuple[str, ...]) -> None:
+        """Tell all neighbours, because those without a part in this round also need its number."""
+        for peer in self._local.overlay.links:
+            pair = NOTHING if peer not in receivers else SLOW if self._finds_slow(peer) else MIX
+            note = Announce(self._run, number, pair, len(receivers), self.epoch)
+            self._tell(peer, note)
+
+    def _tell(self, peer: str, note: Announce | Passed) -> None:
+        self._partners[peer].last_notes[type(note)] = note
+        self._local.send(peer, note)
+
+    def _pull(self, peer: str, note: Announce) -> None:
+        """Fetch a neighbour's message unless one side finds the connection too slow."""
+        if note.pair == MIX and not self._finds_slow(peer):
+            self._inbox.pull(peer, note.round)
+
+    def _arrived(self, number: int, partners: Sequence[str]) -> dict[str, Received]:
+        """The messages of this round, by peer."""
+        found = {
+            peer: self._inbox.got(peer, number)
+            for peer in partners
+            if not self._is_of_another_epoch(peer, number)
+        }
+        return {peer: received for peer, received in found.items() if received is not None}
+
+    def _is_of_another_epoch(self, peer: str, number: int) -> bool:
+        epoch = self._local.view.epoch(peer, number)
+        return self._ready.keeps_sum and epoch not in (None, self.epoch)
+
+    # Waiting.
+
+    async def _gather(self, number: int, partners: tuple[str, ...], local_s: float) -> None:
+        """Wait for the partners' messages of this round. Tell the partners without whose messages
+        this peer continues."""
+        began, others_s = trio.current_time(), math.inf
+        while True:
+            now, durations_s = trio.current_time(), self._durations_s(partners)
+            self._max_duration_s = max_duration_s(durations_s.values(), local_s)
+            missing = [peer for peer in partners if not self._inbox.got(peer, number)]
+            if self._liars and len(missing) <= self._liars:
+                others_s = min(others_s, now)
+            until = straggler_deadline(began, others_s, local_s)
+            lost_s = {peer: self._local.view.lost_for_s(peer) for peer in missing}
+            lost_longest_s = LOST_SHARE * (now - began + local_s)
+            if now >= until or not any(
+                self._may_arrive(peer, number, durations_s, now) and lost_s[peer] <= lost_longest_s
+                for peer in missing
+            ):
+                break
+            soon_s = max(MIN_CHECK_S, lost_longest_s) if any(lost_s.values()) else CHECK_S
+            with trio.move_on_at(min(until, now + min(CHECK_S, soon_s))):
+                await self._local.changed()
+        for peer, partner in self._partners.items():
+            partner.late_rounds = partner.late_rounds + 1 if peer in missing else 0
+        for peer in missing:
+            self._local.view.on_missing(peer, number)
+            self._continue_without(peer, number, durations_s)
+
+    def _may_arrive(
+        self, peer: str, number: int, durations_s: Mapping[str, float], now: float
+    ) -> bool:
+        """Whether to wait for a partner's announcement or message."""
+        view = self._local.view
+        if self._liars and self._partners[peer].late_rounds >= LATE_ROUNDS:
+            return False
+        if view.may_announce(peer, self._run, number):
+            return now < view.heard_at(peer) + SILENT_S
+        transfer = self._inbox.transfer(peer)
+        return (
+            view.offers(peer, number)
+            and not self._finds_slow(peer)
+            and not self._inbox.failed(peer, number)
+            and not self._is_of_another_epoch(peer, number)
+            and transfer is not None
+            and now < transfer.stalls_at()
+            and durations_s.get(peer, 0.0) <= self._max_duration_s
+        )
+
+    def _continue_without(self, peer: str, number: int, durations_s: Mapping[str, float]) -> None:
+        """Do not mix a partner's message in this round, and tell the partner."""
+        if self._is_slow(peer) or self._local.view.has_passed(peer, number):
+            return
+        transfer, slow = self._inbox.transfer(peer), False
+        if transfer is not None and self._local.view.offers(peer, number):
+            is_often_late = self._partners[peer].late_rounds >= LATE_ROUNDS
+            if trio.current_time() < transfer.stalls_at():
+                slow = durations_s.get(peer, 0.0) > self._max_duration_s
+            elif is_often_late and not self._inbox.failed(peer, number):
+                slow = True
+                self._inbox.forget(peer)  # the next try gets as much time as a first transfer
+        if slow:
+            self._found_slow(peer, number)
+        self._inbox.give_up(peer, number)
+        self._tell(peer, Passed(self._run, number, slow))
+
+    # Slow connections.
+
+    def _durations_s(self, partners: Sequence[str]) -> dict[str, float]:
+        """The duration of each partner's last transfer, estimated while it runs. Transfers that
+        ended without any data are left out."""
+        now, transfers = trio.current_time(), {p: self._inbox.transfer(p) for p in partners}
+        return {
+            peer: t.duration_s(now)
+            for peer, t in transfers.items()
+            if t is not None and (t.fraction or t.ended_s is None)
+        }
+
+    def _found_slow(self, peer: str, number: int) -> None:
+        """A transfer takes too long for round `number`: set the round of the next try."""
+        partner = self._partners[peer]
+        if not partner.is_slow:
+            partner.is_slow, partner.retry_after = True, 2 * partner.retry_after
+            partner.retry_at = number + partner.retry_after
+
+    def _found_fast(self, peer: str) -> None:
+        partner = self._partners[peer]
+        partner.is_slow, partner.retry_after = False, RETRY_ROUNDS // 2
+
+    def _finds_slow(self, peer: str) -> bool:
+        return self._partners[peer].is_slow
+
+    def _is_slow(self, peer: str) -> bool:
+        """Whether this peer or the other one finds their connection too slow for a round."""
+        return self._finds_slow(peer) or self._local.view.is_slow(peer)

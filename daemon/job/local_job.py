@@ -1,0 +1,331 @@
+"""The session connects the overlay to the learner.
+
+It passes the overlay's events and the neighbours' messages to the job, to the view of the
+neighbours and to the current run, and executes the owner's commands.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from daemon.config.settings import Config
+from daemon.job.monitors.early_end import EarlyEnd
+from daemon.job.posting.attachments import STREAM as COLUMNS
+from daemon.job.posting.attachments import Attachments
+from daemon.job.posting.authors import Authors
+from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.left_out import LeftOut
+from daemon.job.posting.member_versions import MemberVersions
+from daemon.job.posting.notices import Notices
+from daemon.job.posting.orders import Orders
+from daemon.job.posting.spreading import JobSpreader
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import (
+    NOTES,
+    Announce,
+    Fetched,
+    Have,
+    JobOffer,
+    JobRequest,
+    JobState,
+    MergeStep,
+    Note,
+    Notice,
+    Paired,
+    Passed,
+    Shared,
+    TrainState,
+)
+from daemon.job.state.mixing_graph import topology_of
+from daemon.job.state.neighbours import DuplicateAnnouncement
+from daemon.job.state.trust import DUPLICATE
+from daemon.job.training.places import Places
+from daemon.job.training.run import Exchanges, Run
+from daemon.job.training.supervisor import StartLearner, Supervisor
+from learner.job.settings import Job
+from learner.job.wires import with_wire
+from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.wire.codec import WireError
+from overlay.wire.messages import Want
+
+
+class NotTraining(Exception):
+    """No learner is running; the message says why."""
+
+
+class Session:
+    """One peer's training while the daemon runs. Implements the overlay's Listener."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        config: Config,
+        start_learner: StartLearner,
+        job: str = "",
+        places: Places | None = None,
+    ) -> None:
+        """`start_learner` as in Supervisor. `job`: the id of an added job (`daemon.catalogue`).
+        `places`: shared with the other jobs of this peer."""
+        self.local, self._is_added = local, bool(job)
+        self.attachments = Attachments(local, config.data_dir)
+        self.notices = Notices(local)
+        authors = Authors(config.learner.jobs_from, local.overlay, job)
+        self.orders = Orders(local, self.notices, authors)
+        self.jobs = JobSpreader(
+            local,
+            JobBoard(
+                config.learner.allow,
+                source=config.data.source,
+                approve=config.learner.approve,
+                only_private=config.privacy.require,
+                code=config.learner.code,
+                file=config.file,
+            ),
+            authors,
+            self._on_posted,
+            self.attachments,
+            config.learner.allow,
+        )
+        self.left_out = LeftOut(local, self.notices, self.jobs.board)
+        self.versions = MemberVersions(local, self.notices)
+        self._early_end = EarlyEnd(local, self.notices)
+        self._supervisor = Supervisor(
+            local, self.jobs.board, config, start_learner, self.attachments, places or Places()
+        )
+        self._has_learner = config.learner.enabled
+        local.shares_metrics = config.share.metrics
+        self._supervises_script = bool(config.learner.script)
+        if not self._has_learner:
+            local.progress.state = "off"
+
+    async def restore(self) -> None:
+        """Restore the state of the previous start of the daemon."""
+        await self.local.trust.restore()
+        self.notices.restore()
+        await self.jobs.restore()
+        await self._supervisor.restore()
+
+    async def run(self) -> None:
+        """Train and store the metrics, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.notices.run)
+            if not self._is_added:
+                nursery.start_soon(self.versions.tell)
+            if self._has_learner or not self._is_added:
+                nursery.start_soon(self.local.rounds.run)
+                nursery.start_soon(self.local.sent.run)
+            if self._has_learner:
+                nursery.start_soon(self.left_out.tell)
+                nursery.start_soon(self._early_end.agree)
+                nursery.start_soon(self._supervisor.obey)
+                nursery.start_soon(self._supervisor.supervise)
+                nursery.start_soon(self._supervisor.script.run)
+
+    async def save(self) -> None:
+        """Save a checkpoint, also in the middle of a round, before the process ends. A training
+        script that this daemon has started ends as well."""
+        await self._supervisor.save()
+        if self._supervises_script:
+            await self._supervisor.finish_script("the daemon stops")
+
+    # The owner's commands.
+
+    async def submit(self, job: Job) -> PostedJob:
+        """Make `job` the network's job. It gets a wire format if it leaves the choice to gossipd,
+        and ends with one model unless it says otherwise. Raises as `JobSpreader.submit`."""
+        posted = await self.jobs.submit(with_wire(job, self.jobs.wire_for(job).wire))
+        if not job.training.merge and job.can_merge:
+            self.orders.merge()
+        return posted
+
+    def pause(self, paused: bool) -> None:
+        """Pause after the current batch, or continue."""
+        self.local.paused = paused
+        self.local.touch()
+
+    async def stop(self, stopped: bool) -> None:
+        """Save a checkpoint and end the learner, or start it again. The choice is stored for the
+        next start of the daemon. Raises StoreFailed."""
+        await self._supervisor.stop(stopped)
+        self.local.paused = False
+
+    async def load_again(self) -> None:
+        """Save a checkpoint and start a new learner, which reads the data again."""
+        with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
+            await self._supervisor.save()
+            self._supervisor.restart()
+
+    async def block(self, peer: str, blocked: bool) -> None:
+        """Exclude a peer from this peer's training, or include it again. Raises StoreFailed."""
+        await self.local.trust.block(peer, blocked)
+        if blocked:
+            for exchange in self._exchanges:
+                exchange.on_lost(peer)
+        self.local.touch()
+
+    @property
+    def is_declared_by_script(self) -> bool:
+        """Whether only the owner's training script knows how private the current run is."""
+        run = self._supervisor.current
+        return run is not None and run.ledger.is_declared
+
+    def replan(self) -> None:
+        """The ledger of private training was changed by the owner."""
+        if (run := self._supervisor.current) is not None:
+            run.ledger.replan()
+
+    def reconfigure(self, config: Config) -> None:
+        """Apply the settings that can change while running: `learner.allow`, `jobs_from`,
+        `approve` and `code`, and `share.metrics`."""
+        self.jobs.board.approve = config.learner.approve
+        self.jobs.board.code = config.learner.code
+        self.local.shares_metrics = config.share.metrics
+        self.jobs.allow(config.learner.allow, config.learner.jobs_from)
+        self.orders.obey()
+
+    def running(self) -> Run:
+        """The current run. Raises NotTraining."""
+        if (run := self._supervisor.current) is None:
+            progress = self.local.progress
+            no_reason = "no learner is ready"
+            if progress.state == "starting":
+                no_reason = "the learner is loading its data and its model; try again in a minute"
+            raise NotTraining(f"{progress.state}: {progress.reason or no_reason}")
+        return run
+
+    # The overlay's Listener.
+
+    def report(self, kind: str, data: dict[str, Any]) -> None:
+        """An event of a member or a link."""
+        self.local.report(kind, data)
+        self.follow(kind, data)
+
+    def follow(self, kind: str, data: dict[str, Any]) -> None:
+        """Act on such an event."""
+        if kind == "member.revoked":
+            self.jobs.check_author()
+            self.orders.obey()
+        if kind == "link.down" and "peer" in data and self._may_return(data):
+            self.local.view.on_lost(data["peer"])
+        elif kind in ("link.down", "member.dead", "member.expired") and "peer" in data:
+            self.local.view.forget(data["peer"])
+            for exchange in self._exchanges:
+                exchange.on_lost(data["peer"])
+
+    def _may_return(self, link: dict[str, Any]) -> bool:
+        """Whether a link was lost by itself, so that both peers connect again at once."""
+        return bool(link.get("lost")) and self.local.overlay.members.is_live(link["peer"])
+
+    def note(self, peer: str, body: bytes) -> None:
+        """A message from a neighbour's session. Raises WireError if it is invalid."""
+        self.on_note(peer, NOTES.decode(body))
+
+    def on_note(self, peer: str, note: Note) -> None:
+        """The same, decoded."""
+        local, run = self.local, self._supervisor.current
+        is_blocked, now = local.trust.blocks(peer), trio.current_time()
+        match note:
+            case JobState() | JobRequest() | JobOffer():
+                if not is_blocked:
+                    self.jobs.on_note(peer, note)
+                    if isinstance(note, JobRequest) and self._is_added:  # who asks lacks these too
+                        self.notices.on_linked(peer)
+            case TrainState():
+                self._check_round(note)
+                if local.view.on_state(
+                    peer, note.from_version(local.overlay.version_of(peer)), now
+                ):
+                    for exchange in self._exchanges:
+                        exchange.on_restarted(peer)
+            case Shared():
+                local.view.on_shared(peer, note)
+            case Notice():
+                if not is_blocked:
+                    self.notices.on_note(peer, note)
+                    self.orders.obey()
+            case Announce() | Passed() | Have() | Paired():
+                is_relevant = self._update_view(peer, note, now)
+                if is_relevant and not is_blocked and run is not None and note.run == run.run:
+                    run.exchange.on_note(peer, note)
+            case MergeStep() | Fetched():
+                if isinstance(note, MergeStep):
+                    local.view.on_merging(peer, note)
+                if not is_blocked and run is not None and note.run == run.run:
+                    run.merging.on_note(peer, note)
+        local.touch()
+
+    @property
+    def _exchanges(self) -> Exchanges:
+        """Those of the current run."""
+        run = self._supervisor.current
+        return () if run is None else run.exchanges
+
+    def _update_view(self, peer: str, note: Announce | Passed | Have | Paired, now: float) -> bool:
+        """Record a neighbour's message about a round. Returns whether the run may need it."""
+        view = self.local.view
+        if isinstance(note, Passed):
+            view.on_passed(peer, note)
+        if not isinstance(note, Announce):
+            return True
+        self._check_round(note)
+        try:
+            return view.on_announce(peer, note, now)
+        except DuplicateAnnouncement as error:
+            self.local.trust.refuse(peer, DUPLICATE, str(error))
+            return False
+
+    def _check_round(self, note: TrainState | Announce) -> None:
+        """Raises WireError for a round beyond the job's last one, which would mislead all peers."""
+        posted = self.jobs.board.posted
+        if posted is None or note.run != posted.run:
+            return
+        if note.round > posted.job.training.rounds:
+            raise WireError(f"round {note.round} of {posted.job.training.rounds}")
+
+    def linked(self, peer: str) -> None:
+        """Tell a new neighbour the current job and this peer's state of training."""
+        self.jobs.on_linked(peer)
+        self.notices.on_linked(peer)
+        self.local.view.on_linked(peer)
+        self.local.send(peer, self.local.train_state())
+        for exchange in self._exchanges:
+            exchange.on_linked(peer)
+
+    def may_change_network(self) -> bool:
+        """Whether this peer may join another network: it knows no other member and no job."""
+        return len(self.local.overlay.members.records()) == 1 and self.jobs.board.posted is None
+
+    def network_adopted(self, network_id: str) -> None:
+        """This peer has joined a network."""
+        self.local.remember({"network": network_id})
+        self.local.report("network.joined", {"network": network_id})
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        """The blob that a neighbour requests. Raises FetchFailed."""
+        if self.local.trust.blocks(peer):
+            raise FetchFailed("this peer's owner has blocked you")
+        if want.stream == COLUMNS:
+            blob = await self.attachments.provide(want)
+            self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
+            return blob
+        if (run := self._supervisor.current) is None:
+            raise FetchFailed("no learner is running")
+        blob = await run.provide(peer, want)
+        self.local.record_blob(peer, run.run, want.stream, blob)
+        return blob
+
+    def _on_posted(self) -> None:
+        """The current job has changed."""
+        local = self.local
+        if (posted := self.jobs.board.posted) is not None:
+            choice = topology_of(posted.job.gossip, may_call=not posted.refused)
+            local.overlay.set_topology(choice)
+            author = posted.brief()["author"]
+            is_own = author in (None, local.overlay.my_id)
+            local.progress.begin_run(posted.run, "" if is_own else local.name_of(author))
+            self.notices.begin_run(posted.run)
+            self.orders.obey()
+        local.trust.forget_run()
+        self._supervisor.restart()

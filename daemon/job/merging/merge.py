@@ -1,0 +1,183 @@
+"""The merge at the end of a job (`learner.job.merging`), as one peer goes through it.
+
+Theory of operation. In each step, a peer averages with one partner of a graph whose period gives
+all peers their exact average. Then models are equal, and the next period only compares sketches. A
+lost exchange or a peer that has left shows there as a difference, and the graph is repeated. A peer
+that comes too late takes the model of those who have finished.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import trio
+
+from daemon.job.exchange.outbox import Outgoing
+from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
+from daemon.job.processes.learner_process import Learner
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.neighbours import mixing_row
+from daemon.job.state.trust import NOT_FINITE
+from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
+from learner.job.settings import Job
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import (
+    Configured,
+    Evaluate,
+    Evaluated,
+    Merge,
+    Merged,
+    MergeOffered,
+    OfferMerge,
+)
+from learner.protocol.shared_memory import Payload
+from overlay.topology.mixing_graph import Row, Topology
+
+# How long a step waits for a partner that takes part: as long as this many rounds, but not less
+# than LEAST_S.
+PATIENCE_ROUNDS, LEAST_S = 10, 60.0
+
+StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
+
+
+class MergeAtEnd:
+    """The merge of one run."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        learner: Learner,
+        *,
+        run: str,
+        job: Job,
+        ready: Configured,
+        lies: bool,
+    ) -> None:
+        """`lies` as in `Rounds`."""
+        self._local, self._learner, self._job, self._lies = local, learner, job, lies
+        self._is_exact, self._left_out = not job.robust.active, frozenset[str]()
+        self._fragments = job.gossip.fragments
+        self.exchange = MergeExchange(
+            local,
+            run=run,
+            layout=ready.layout,
+            size_bytes=ready.merge_bytes,
+            equal=EQUAL[merging_job(job).gossip.wire],
+            fragments=job.gossip.fragments,
+        )
+
+    async def run(self, start_from: StartFrom) -> dict[str, Any] | None:
+        """Merge this peer's model with those of the others. `start_from` as in `Bootstrapper`.
+        Returns the metrics, None if there was nobody. Raises LearnerFailed, LearnerDied."""
+        local, began, traffic = self._local, trio.current_time(), self._local.overlay.traffic()
+        await self._links()
+        first = step = self._begun(max(1, self.exchange.others_step)) * self._fragments
+        models, distance, quiet, agrees = 0, None, 0, False
+        merged = local.progress.merged = {"models": 0, "equal": False}
+        while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
+            await self._until_merging()
+            step += 1
+            done = await self._step(step)
+            apart = await self._average(step, done.models)
+            if done.models:
+                distance = apart
+                models, quiet, agrees = models + 1, 0, False
+                merged["models"] = models
+            elif not done.differs:
+                quiet, agrees = quiet + 1, agrees or done.agrees
+        agrees = agrees or await self._take_result(start_from)
+        if not self.exchange.others_step:
+            local.progress.merged = None
+            return None
+        merged["equal"] = agrees
+        seen, _ = await self._learner.call(Evaluate(), Evaluated)
+        return {
+            "accuracy_before": None,
+            "accuracy_after": seen.accuracy,
+            "test_loss": seen.test_loss,
+            "consensus_distance": 0.0 if agrees else distance,
+            "round_s": trio.current_time() - began,
+            "bytes_sent": local.overlay.traffic().data_sent - traffic.data_sent,
+            "bytes_received": local.overlay.traffic().data_received - traffic.data_received,
+            "missing": 0,
+            "merged": models,
+        }
+
+    @property
+    def _graph(self) -> Topology:
+        """The graph of the merge, without the members that say that they do not take part."""
+        local, overlay = self._local, self._local.overlay
+        if self._is_exact and (overlay.graph.exact is None or self._left_out != local.left_out):
+            self._left_out = local.left_out
+            overlay.average_exactly(self._left_out)
+        return overlay.graph.exact or overlay.graph.topology
+
+    def _is_over(self, steps: int, quiet: int) -> bool:
+        """Whether the merge ends after so many steps, the last of them `quiet`: no partner had
+        another model than this peer."""
+        if not self._is_exact:
+            members = len(self._local.overlay.graph.learners())
+            return steps >= robust_exchanges(members) * self._fragments
+        period = self._graph.period * self._fragments
+        return quiet >= period or steps >= MOST_PASSES * period
+
+    def _begun(self, step: int) -> int:
+        """The number of the graph in a step, from 0: it is the same for all fragments."""
+        return (step - 1) // self._fragments
+
+    async def _links(self) -> None:
+        """Wait for the links to this peer's partners."""
+        overlay = self._local.overlay
+        with trio.move_on_after(LINK_S):
+            while not self._graph.links(overlay.my_id) <= overlay.links.keys():
+                with trio.move_on_after(CHECK_S / 10):
+                    await self._local.changed()
+
+    async def _until_merging(self) -> None:
+        """Wait while training is paused."""
+        while pause := self._local.pause:
+            self._local.enter("paused", pause)
+            await self._local.changed()
+        self._local.enter("training")
+
+    async def _step(self, step: int) -> Step:
+        local, learner = self._local, self._learner
+        lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
+        offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
+        size = memoryview(message).nbytes // (1 + len(lie_to))
+        limit_s = max(LEAST_S, PATIENCE_ROUNDS * local.progress.pace_s)
+        return await self.exchange.exchange(
+            step,
+            Outgoing.split(message, size, lie_to),
+            offered.sketch,
+            lambda: self._row(step),
+            limit_s=limit_s,
+        )
+
+    def _row(self, step: int) -> Row:
+        return self._graph.row(self._local.overlay.my_id, self._begun(step))
+
+    async def _average(self, step: int, models: dict[str, Buffer]) -> float | None:
+        """Average with these models, if there are any. Returns how far they were apart."""
+        row = self._row(step)
+        degrees = {peer: len(self._graph.row(peer, self._begun(step))) for peer in models}
+        own_weight, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
+        payload: list[Payload] = list(models.values())
+        command = Merge(step, own_weight, tuple(weights[peer] for peer in models), tuple(models))
+        merged, _ = await self._learner.call(command, Merged, payload)
+        for index in merged.rejected:
+            self._local.trust.refuse(command.senders[index], NOT_FINITE, "in the merge")
+        return merged.distance
+
+    async def _take_result(self, start_from: StartFrom) -> bool:
+        """Take the model of those who have finished, unless this peer has it. Returns whether it
+        has now."""
+        local, number = self._local, self._local.progress.round
+        finished = local.view.finished(local.train_state(), local.overlay.links)
+        equal, others = self.exchange.compare(finished)
+        if self._is_exact and others:
+            is_taken = await start_from(others) is not None
+            local.progress.round = number
+            return is_taken
+        return self._is_exact and bool(equal)

@@ -1,0 +1,277 @@
+"""The network's job. It has a version and spreads from neighbour to neighbour.
+
+Rules kept here:
+- the job with the highest (version, digest) wins at every peer, so all peers end with the same job.
+  If a job's author is revoked, every other job wins against it; until there is one, it stays
+  current;
+- the digest is that of the text as the author posted it, so that it is the same in every version of
+  this program;
+- a job is checked as strictly as a file before it is accepted, and stored before it is sent on;
+- a job from the network that needs code which this peer's owner did not allow does not run here,
+  but is sent on, because other owners may allow it;
+- another member's job that would train on this owner's private data waits for the owner's
+  approval (`learner.approve`), and so does every job that brings code along.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
+from learner.job.data_sources import OWN, is_public
+from learner.job.reading import job_from_json
+from learner.job.reasons import CODE, PRIVACY
+from learner.job.settings import Job
+from learner.schema import SchemaError, as_table, flat, toml_value
+from overlay.identity.certificates import read_chain
+
+CODE_KEYS = ("model.code", "model.attached")  # owners see the text itself
+MAX_SHOWN = 60  # characters of a setting
+BRINGS_CODE = (
+    "the job brings code along ({name}), which this peer's owner refuses (learner.code in {file})"
+)
+NOT_PRIVATE = (
+    "the job has no privacy, which this peer's owner requires (privacy.require in {file}); submit"
+    ' one with privacy.mechanism = "records"'
+)
+
+
+@dataclass(frozen=True, slots=True)
+class PostedJob:
+    """A job of the network. `text` is its JSON as its author signed it. `refused` says why this
+    peer does not run it, '' if it does."""
+
+    version: int
+    job: Job
+    text: str
+    proof: Proof
+    refused: str = ""
+
+    @property
+    def offer(self) -> JobOffer:
+        """The message that sends this job to a neighbour."""
+        return JobOffer(self.version, self.text, self.proof)
+
+    @property
+    def digest(self) -> str:
+        """See `digest_of`."""
+        return digest_of(self.text)
+
+    @property
+    def run(self) -> str:
+        """The name of the run. Submitting the same job again starts another run."""
+        return run_name(self.version, self.text)
+
+    @property
+    def rank(self) -> tuple[int, str]:
+        """The job with the highest rank wins."""
+        return self.version, self.digest
+
+    def brief(self) -> dict[str, Any]:
+        """The job's summary for the control API."""
+        return {
+            "name": self.job.name,
+            "version": self.version,
+            "digest": self.digest,
+            "run": self.run,
+            "refused": self.refused,
+            "author": read_chain(self.proof.chain).peer_id if self.proof.chain else None,
+        }
+
+
+def digest_of(text: str) -> str:
+    """The first 16 hex digits of the SHA-256 of a job's text."""
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def run_name(version: int, text: str) -> str:
+    """The name of a job's run."""
+    return f"{version}-{digest_of(text)}"
+
+
+def is_run_name(word: str) -> bool:
+    """Whether `word` has the form of `run_name`."""
+    return re.fullmatch(r"[0-9]+-[0-9a-f]{16}", word) is not None
+
+
+@dataclass(frozen=True, slots=True)
+class Approval:
+    """The owner's last one: the `run`, the job's `text`, and the `kind` of later jobs that need no
+    other, or ''."""
+
+    run: str = ""
+    text: str = ""
+    kind: str = ""
+
+
+def kind_of(job: Job) -> str:
+    """A digest of what an owner decides on: the model, the data and the privacy."""
+    table = as_table(job)
+    return digest_of(json.dumps([table[key] for key in ("model", "data", "privacy")]))
+
+
+def _shown(value: Any) -> str:
+    text = "nothing" if value is None else toml_value(value)
+    return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…"
+
+
+class JobRejected(ValueError):
+    """A job that is invalid or cannot be posted."""
+
+
+class JobBoard:
+    """Holds the current job, `posted`."""
+
+    def __init__(
+        self,
+        allowed: tuple[str, ...],
+        *,
+        source: str = "",
+        approve: str = "never",
+        only_private: bool = False,
+        code: str = "ask",
+        file: str = "gossipd.toml",
+    ) -> None:
+        """`allowed`: the code, files and downloads of this machine that a job from the network may
+        use. `source`: this peer's own data source; if it has one, the job's is not checked.
+        `approve`: the setting learner.approve. `only_private`: the setting privacy.require.
+        `code`: the setting learner.code. `file`: where the owner's settings are."""
+        self._allowed = frozenset(allowed)
+        self._source = source
+        self.approve, self._only_private, self._file = approve, only_private, file
+        self.code = code
+        self.approval = Approval()
+        self.own_run = ""  # of the job that this peer's owner submitted last, whose code is trusted
+        self.posted: PostedJob | None = None
+        self.is_void = False  # the author of `posted` was revoked, so any other job replaces it
+
+    @property
+    def rank(self) -> tuple[int, str]:
+        """The rank that another job must exceed; (0, '') if there is no job or it is void."""
+        return (0, "") if self.posted is None or self.is_void else self.posted.rank
+
+    def proposal(self, job: Job) -> PostedJob:
+        """An unsigned posting of a job that this peer's owner submits, with a higher version than
+        the current job. Its code is trusted. Raises JobRejected if there is no higher version, or
+        if this peer trains private jobs only."""
+        if reason := self._too_open(job):
+            raise JobRejected(reason)
+        version = self.posted.version + 1 if self.posted is not None else 1
+        if version > MAX_VERSION:
+            if not self.is_void:
+                raise JobRejected("the current job has the last version: revoke its author first")
+            version = 1
+        return PostedJob(version, job, job.to_json(), Proof())
+
+    def post(self, posted: PostedJob) -> bool:
+        """Make a posting the current job; False if its rank is too low."""
+        if posted.rank <= self.rank:
+            return False
+        self.posted, self.is_void = posted, False
+        return True
+
+    def candidate(self, offer: JobOffer) -> PostedJob | None:
+        """A neighbour's job, None if its rank is too low. Raises JobRejected if it is invalid."""
+        try:
+            job = job_from_json(offer.text, source="the network's job")
+        except SchemaError as error:
+            raise JobRejected(str(error)) from None
+        if (offer.version, digest_of(offer.text)) <= self.rank:
+            return None
+        return PostedJob(offer.version, job, offer.text, offer.proof, self.refusal(job))
+
+    def restore(self, offer: JobOffer, *, own: bool) -> None:
+        """Restore the job after a restart; `own` if this peer's owner submitted it."""
+        job = job_from_json(offer.text, source="the remembered job")
+        refused = self._too_open(job) if own else self.refusal(job)
+        self.posted = PostedJob(offer.version, job, offer.text, offer.proof, refused)
+        self.own_run = self.posted.run if own else ""
+
+    @property
+    def refusal_code(self) -> str:
+        """Why this peer does not run the current job, for other peers."""
+        return PRIVACY if self.posted is not None and self._too_open(self.posted.job) else CODE
+
+    def is_approved(self, posted: PostedJob) -> bool:
+        """Whether this peer's owner has submitted or approved this job, or all that are like it."""
+        is_same = posted.text == self.approval.text or posted.run == self.approval.run
+        # Not by the stored digest, which changes with every new setting.
+        last = self.approved_job if self.approval.kind and not is_same else None
+        return is_same or (last is not None and kind_of(last) == kind_of(posted.job))
+
+    @property
+    def approved_job(self) -> Job | None:
+        """The job that the owner approved last; None if there was none."""
+        text = self.approval.text
+        return job_from_json(text, source="the last job") if text else None
+
+    @property
+    def changes(self) -> list[str] | None:
+        """What is different in the current job from the one that the owner approved last; None if
+        there was none."""
+        if self.posted is None or (last := self.approved_job) is None:
+            return None
+        before, now = flat(as_table(last)), flat(as_table(self.posted.job))
+        keys = sorted(before.keys() | now.keys())
+        return [
+            "the code of the model" if key in CODE_KEYS
+            else f"{key}: {_shown(before.get(key))} → {_shown(now.get(key))}"
+            for key in keys if before.get(key) != now.get(key)
+        ]  # fmt: skip
+
+    @property
+    def unapproved(self) -> str:
+        """Why the current job waits for this peer's owner, or ''."""
+        posted = self.posted
+        if posted is None or self.is_approved(posted):
+            return ""
+        if posted.job.brings_code:
+            return f"the job {posted.job.name} brings code that would run on this machine"
+        if self.approve == "never":
+            return ""
+        if data := self.private_data(posted.job):
+            return f"the job {posted.job.name} would train on your data ({data})"
+        return f"the job {posted.job.name} is new" if self.approve == "always" else ""
+
+    def private_data(self, job: Job) -> str:
+        """The source of the private data on which a job trains here, or ''."""
+        source = self._source or job.data.source
+        has_none = source == OWN  # the job leaves the data to each peer, and this one has none
+        return "" if job.trains_script or has_none or is_public(source) else source
+
+    def allow(self, names: tuple[str, ...]) -> None:
+        """Change the allowed names: the current job may then run, or not any more."""
+        self._allowed = frozenset(names)
+        if (posted := self.posted) is not None and posted.run != self.own_run:
+            self.posted = replace(posted, refused=self.refusal(posted.job))
+
+    def not_allowed(self, names: Iterable[str]) -> list[str]:
+        """Those of these names that jobs from the network may not use."""
+        return [name for name in names if name not in self._allowed]
+
+    def _too_open(self, job: Job) -> str:
+        is_too_open = self._only_private and not job.privacy.active
+        return NOT_PRIVATE.format(file=self._file) if is_too_open else ""
+
+    def refusal(self, job: Job) -> str:
+        """Why this peer does not run a job that came from the network, or ''.
+
+        Such a job can only use code and files that this peer's owner has allowed.
+        """
+        if reason := self._too_open(job):
+            return reason
+        if job.brings_code and self.code == "refuse":
+            return BRINGS_CODE.format(name=job.model.name.partition(":")[0], file=self._file)
+        if not (not_allowed := self.not_allowed(job.local_names(own_data=bool(self._source)))):
+            return ""
+        return (
+            f"the network's job wants to use {', '.join(not_allowed)} of this machine, which this"
+            " peer's owner has not allowed; if you trust it: gossipctl allow"
+            f" {shlex.join(not_allowed)}"
+        )

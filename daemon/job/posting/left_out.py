@@ -1,0 +1,70 @@
+"""Which members do not train, and why: this peer tells the others, and keeps what they told.
+
+Reasons are codes with fixed texts (`learner.job.reasons`).
+"""
+
+from __future__ import annotations
+
+from daemon.job.posting.board import JobBoard
+from daemon.job.posting.notices import REASON, SLOW, Notices
+from daemon.job.state.local_peer import LocalPeer
+from learner.job import reasons
+
+# Of states that have no reason of their own.
+USUAL = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
+
+
+class LeftOut:
+    """Members without a part in the current run."""
+
+    def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
+        self._local, self._notices, self._board = local, notices, board
+
+    def members(self) -> dict[str, str]:
+        """The live members that do not train, with the reason, by id."""
+        return self._told(REASON)
+
+    def slow(self) -> dict[str, str]:
+        """The live members that hold up the others, with the reason, by id, if this peer's owner
+        has submitted the job and can change it."""
+        return {} if self._local.progress.author else self._told(SLOW)
+
+    def _told(self, topic: str) -> dict[str, str]:
+        if (posted := self._board.posted) is None:
+            return {}
+        is_live = self._local.overlay.members.is_live
+        return {
+            notice.peer: reasons.text_of(notice.text, posted.job.data.columns)
+            for notice in self._notices.about(topic, posted.run) if is_live(notice.peer)
+        }  # fmt: skip
+
+    async def tell(self) -> None:
+        """Tell the others whenever a reason of this peer changes, until cancelled."""
+        while True:
+            for topic, reason in ((REASON, self._own()), (SLOW, self._local.progress.slow)):
+                last, run = self._notices.own(topic), self._local.progress.run
+                known = (last.run, last.text) if last is not None else (run, "")
+                if run and known != (run, reason) and (reason or known[1]):
+                    self._notices.post(topic, reason, run=run)
+            self._note_others()
+            await self._local.changed()
+
+    def _note_others(self) -> None:
+        """Note who does not take part and whose training scripts have ended, for the tasks that
+        train."""
+        local, members = self._local, self._local.overlay.members
+        told = self._notices.about(REASON, local.progress.run)
+        ended = {notice.peer for notice in told if notice.text == reasons.ENDED}
+        local.left_out = frozenset({n.peer for n in told if n.text} - ended)
+        others = {r.peer_id for r in members.live() if r.learner} - {local.overlay.my_id}
+        found = others <= ended, sum(not members.is_live(peer) for peer in ended)
+        if found != (local.others_ended, local.ended_and_left):
+            local.others_ended, local.ended_and_left = found
+            local.touch()
+
+    def _own(self) -> str:
+        """This peer's reason as it is sent, '' if it takes part."""
+        progress = self._local.progress
+        if progress.state == "paused" and self._local.paused:
+            return reasons.PAUSED
+        return progress.told or USUAL.get(progress.state, "")

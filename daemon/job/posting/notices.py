@@ -1,0 +1,169 @@
+"""What members tell all others about the network's job: signed notices, which neighbours pass on.
+
+Rules kept here:
+- of a member's notices on a topic, only the newest counts;
+- a notice that its member did not sign ends the link to the neighbour that sent it;
+- a waiting notice is replaced by a newer one, so that nobody makes others send more than PASS_S
+  allows;
+- a notice about a run is forgotten when a later run begins. Orders survive a restart of the daemon.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import time
+from collections.abc import Iterator
+
+import trio
+
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import NOTES, Notice, Proof
+from overlay.membership.signatures import Forged
+from overlay.wire.codec import WireError
+
+FIRST_VERSION = 13  # of the protocol that has notices
+PURPOSE = "notice"
+# The rounded figures of an owner's numbers; why a peer does not train, or is slow
+# (`learner.job.reasons`); an order to all peers, and that they end with one model (`orders`); the
+# authority's key for its deputies, and who has it (`daemon.deputies`); what a site
+# has gained by joining (`daemon.results.sites`); when it would end (`evaluation.early_end`).
+FIGURES, REASON, SLOW, ORDER, MERGE = "figures", "reason", "slow", "order", "merge"
+DEPUTIES, DEPUTY, RESULTS, END = "deputies", "deputy", "results", "end"
+JOBS = "jobs"  # which added jobs a member trains (`daemon.job.posting.participation`)
+PROGRAM = "program"  # the version of gossipd that a member runs (`member_versions`)
+KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS)  # topics that are stored
+STORED = "notices"  # in the store
+PASS_S = 0.5  # between two messages with news
+# Overflow rule: further notices are ignored.
+MAX_BYTES, MAX_TOPICS = 16 << 20, 12
+# Every member has a notice on PROGRAM, and each new link carries all notices. So in a network with
+# more members, only neighbours get it.
+MAX_PROGRAMS = 200
+
+Key = tuple[str, str]  # member and topic
+
+
+class Notices:
+    """The newest notice of each member on each topic."""
+
+    def __init__(self, local: LocalPeer) -> None:
+        self._local = local
+        self._known: dict[Key, Notice] = {}
+        self._due: dict[Key, str] = {}  # to be sent on, and the neighbour that sent it
+        self._news = trio.Event()
+        self.version = 0  # grows with every change
+
+    def about(self, topic: str, run: str) -> Iterator[Notice]:
+        """The members' notices on a topic, without those of blocked or revoked members."""
+        for notice in self.newest(topic):
+            if notice.run == run and not self._local.trust.blocks(notice.peer):
+                yield notice
+
+    def newest(self, topic: str) -> Iterator[Notice]:
+        """The same of all runs, also those of members that this peer's owner has blocked."""
+        for notice in self._known.values():
+            is_revoked = notice.peer in self._local.overlay.members.revocations
+            if notice.topic == topic and notice.text and not is_revoked:
+                yield notice
+
+    def own(self, topic: str) -> Notice | None:
+        """This peer's newest notice on a topic, also one from before a restart."""
+        return self._known.get((self._local.overlay.my_id, topic))
+
+    def post(self, topic: str, text: str, *, run: str = "", after: int = 0) -> None:
+        """Tell all members; '' withdraws the last notice. It is later than Unix time `after`."""
+        last = self.own(topic)
+        at = max(int(time.time()), after + 1, last.proof.at + 1 if last is not None else 0)
+        me = self._local.overlay.my_id
+        proof = Proof(at, *self._local.overlay.signer.word(PURPOSE, (me, topic, run, text, at)))
+        self._take(Notice(me, topic, run, text, proof), sender="")
+
+    def on_note(self, sender: str, notice: Notice) -> None:
+        """A neighbour passes on a notice. Raises WireError if its author did not sign it."""
+        known = self._known.get((notice.peer, notice.topic))
+        if known is not None and _rank(known) >= _rank(notice):
+            return
+        proof = notice.proof
+        words = (notice.peer, notice.topic, notice.run, notice.text, proof.at)
+        try:
+            author = self._local.overlay.signer.author(
+                PURPOSE, words, proof.chain, proof.signature, float(proof.at)
+            )
+        except Forged as error:
+            raise WireError(str(error)) from None
+        if author is not None and author.peer_id != notice.peer:
+            raise WireError("a notice in the name of another member")
+        self._take(notice, sender=sender)
+
+    def on_linked(self, peer: str) -> None:
+        """Tell a new neighbour all that is known."""
+        for notice in self._known.values():
+            self._send(peer, notice)
+
+    def begin_run(self, run: str) -> None:
+        """Forget what was said about earlier runs."""
+        self.version += 1
+        self._known = {
+            key: notice for key, notice in self._known.items() if not _is_over(notice.run, run)
+        }
+
+    async def run(self) -> None:
+        """Pass on news, until cancelled."""
+        while True:
+            await self._news.wait()
+            due, self._due, self._news = self._due, {}, trio.Event()
+            for peer in self._local.overlay.links:
+                for key, sender in due.items():
+                    if peer != sender and key in self._known:
+                        self._send(peer, self._known[key])
+            await trio.sleep(PASS_S)
+
+    def restore(self) -> None:
+        """Restore what was stored before a restart."""
+        for text in json.loads(self._local.store.get(STORED, "[]")):
+            notice = NOTES.decode(base64.b64decode(text))
+            self._known[notice.peer, notice.topic] = notice
+        self.version += 1
+
+    def _take(self, notice: Notice, *, sender: str) -> None:
+        """Keep a notice and pass it on, unless it is about an earlier run or there are too many."""
+        key = notice.peer, notice.topic
+        topics = sum(peer == notice.peer for peer, _ in self._known)
+        size = sum(len(known.text) for known in self._known.values())
+        is_over = _is_over(notice.run, self._local.progress.run)
+        if is_over or topics > MAX_TOPICS or size + len(notice.text) > MAX_BYTES:
+            return
+        self._known[key], self._due[key] = notice, sender
+        self.version += 1
+        self._news.set()
+        if notice.topic in KEPT:
+            kept = [n for n in self._known.values() if n.topic in KEPT]
+            texts = [base64.b64encode(NOTES.encode(n)).decode() for n in kept]
+            self._local.remember({STORED: json.dumps(texts)})
+        if notice.topic == RESULTS:
+            self._local.report("site.results", {"peer": notice.peer})
+        self._local.touch()
+
+    def _send(self, peer: str, notice: Notice) -> None:
+        overlay = self._local.overlay
+        is_passed_on = notice.topic == PROGRAM and notice.peer != overlay.my_id
+        if is_passed_on and overlay.members.live_count > MAX_PROGRAMS:
+            return
+        if overlay.version_of(peer) >= FIRST_VERSION:
+            self._local.send(peer, notice)
+
+
+def _rank(notice: Notice) -> tuple[int, str]:
+    return notice.proof.at, notice.text
+
+
+def _is_over(run: str, current: str) -> bool:
+    """Whether a run is earlier than the current one, or has lost against it."""
+    return bool(run and current) and _place(run) < _place(current)
+
+
+def _place(run: str) -> tuple[int, str]:
+    """The rank of a run's job by the run's name (`board.run_name`)."""
+    version, _, digest = run.partition("-")
+    return int(version) if version.isdecimal() else 0, digest

@@ -1,0 +1,60 @@
+"""Which settings of a job a peer of an older protocol version does not know.
+
+Rules kept here:
+- such a peer refuses the whole job, so it is not submitted while a neighbour is too old for it;
+- a job that does not use a new setting is the same text as before (`learner.job.settings.LATER`),
+  and every peer can read it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from daemon.job.state.messages import MERGES_SINCE, PREPARATION_SINCE
+from learner.job.combinations import added_in_13, refused_in_17
+from learner.job.settings import Job
+from learner.schema import as_table
+
+# The protocol version that added a setting ("training.delay") or a value ("gossip.wire=bf16"), for
+# all that came after version 12.
+ADDED_IN: dict[str, int] = dict.fromkeys(
+    ("data.image_white", "data.image_colours", "data.columns", "data.attached", "data.source=own"),
+    13,
+) | {
+    "data.preparation": PREPARATION_SINCE,
+    "model.code": 17,
+    "model.attached": 17,
+    "training.merge": MERGES_SINCE,
+    "training.patience": 16,
+    "training.best_by": 16,
+    "model.personal": 16,
+    "gossip.wire=sparse": 15,
+    "gossip.wire=auto": 15,
+    "algorithm.name=exact-diffusion": 15,
+}
+
+
+def unknown_to(version: int, job: Job, added_in: Mapping[str, int] = ADDED_IN) -> list[str]:
+    """The settings that `job` uses and protocol version `version` does not have."""
+    table, default = as_table(job), as_table(Job())
+    unknown = [
+        name
+        for name, added in added_in.items()
+        if added > version and _uses(table, default, *name.partition("=")[::2])
+    ]
+    if version < 13:
+        return unknown + added_in_13(job)
+    return unknown + (refused_in_17(job) if version <= 17 else [])
+
+
+def _uses(table: dict[str, object], default: dict[str, object], key: str, value: str) -> bool:
+    """Whether a table has another value than the default, or this `value` if there is one."""
+    mine, usual = (_get(source, key) for source in (table, default))
+    return str(mine) == value if value else mine != usual
+
+
+def _get(table: object, key: str) -> object:
+    for part in key.split("."):
+        assert isinstance(table, dict)
+        table = table[part]
+    return table

@@ -1,0 +1,63 @@
+"""Orders to all peers: pause a job, stop it, go on, remove it, or end it with one model.
+
+Rules kept here:
+- whoever may submit jobs may give orders, and the newest order counts;
+- an order is for one run. An owner's own pause or stop holds besides it;
+- the merge at the end is ordered, because peers of earlier versions refuse a job that has it as a
+  setting. They finish without it.
+"""
+
+from __future__ import annotations
+
+from daemon.job.posting.authors import Authors, NotAnAuthor
+from daemon.job.posting.notices import MERGE, ORDER, Notices
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import Notice
+
+PAUSE, STOP, GO_ON, REMOVE = "pause", "stop", "go on", "remove"
+FOR_GOOD = "for good, "
+
+
+class Orders:
+    """Those for the current run."""
+
+    def __init__(self, local: LocalPeer, notices: Notices, authors: Authors) -> None:
+        self._local, self._notices, self._authors = local, notices, authors
+
+    def give(self, order: str) -> None:
+        """Tell all peers. Raises NotAnAuthor."""
+        if reason := self._authors.own_objection():
+            raise NotAnAuthor(reason)
+        last = self._newest()
+        after = last.proof.at if last is not None else 0
+        self._notices.post(ORDER, order, run=self._local.progress.run, after=after)
+        self.obey()
+
+    def merge(self) -> None:
+        """Tell all peers that the current run ends with one model."""
+        self._notices.post(MERGE, "end", run=self._local.progress.run)
+        self.obey()
+
+    def obey(self) -> None:
+        """Note the newest order for the tasks that train."""
+        local, newest = self._local, self._newest()
+        local.merges_for_all = self._newest(MERGE) is not None
+        before = local.paused_for_all, local.stopped_for_all
+        local.paused_for_all = local.stopped_for_all = ""
+        if newest is not None:
+            name = local.name_of(newest.peer)
+            if newest.text == PAUSE:
+                local.paused_for_all = f"for everybody, by {name}"
+            elif newest.text == STOP:
+                local.stopped_for_all = f"for everybody, by {name}"
+            elif newest.text == REMOVE:
+                local.stopped_for_all = f"{FOR_GOOD}by {name}"
+        if before != (local.paused_for_all, local.stopped_for_all):
+            order = newest.text if newest is not None else GO_ON
+            author = newest.peer if newest is not None else ""
+            local.report("job.ordered", {"order": order, "from": author})
+
+    def _newest(self, topic: str = ORDER) -> Notice | None:
+        given = self._notices.about(topic, self._local.progress.run)
+        allowed = [notice for notice in given if not self._authors.objection_to(notice.proof.chain)]
+        return max(allowed, key=lambda notice: (notice.proof.at, notice.peer), default=None)

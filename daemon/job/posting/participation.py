@@ -1,0 +1,111 @@
+"""Who trains the jobs that were added to the network's first one.
+
+Each member tells it to all others in a signed notice, so that those who train a job compute the
+same mixing graph. In the first job every member with a learner takes part, as its record says.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import astuple, dataclass
+from typing import Annotated
+
+import msgspec
+
+from daemon.job.posting.notices import JOBS, Notices
+from overlay.membership.table import Membership
+from overlay.wire.records import Member, Record
+
+Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """What a member says of a job that it trains: its `number` of a shared data set, −1 for none,
+    and how often it has begun `anew`, so that sums over all peers begin anew too."""
+
+    number: int = -1
+    anew: int = 0
+
+
+Parts = Mapping[str, Part]
+
+
+class Participation:
+    """What all members have told last."""
+
+    def __init__(self, notices: Notices, members: Membership) -> None:
+        self._notices, self._members = notices, members
+        self._known: dict[str, dict[str, Part]] = {}  # by job
+        self._known_at = (-1, -1)  # the versions of notices and members that it is from
+
+    def parts(self, job: str) -> Parts:
+        """The live members that train a job."""
+        now = self._notices.version, self._members.version
+        if now != self._known_at:
+            self._known_at, self._known = now, {}
+            for notice in self._notices.newest(JOBS):
+                if self._members.is_live(notice.peer):
+                    for name, part in _parts_in(notice.text).items():
+                        self._known.setdefault(name, {})[notice.peer] = part
+        return self._known.get(job, {})
+
+    def tell(self, job: str, part: Part | None) -> None:
+        """This peer trains a job, or (None) does not."""
+        last = self._notices.own(JOBS)
+        mine = {} if last is None else _parts_in(last.text)
+        before = dict(mine)
+        mine.pop(job, None)
+        if part is not None:
+            mine[job] = part
+        if mine != before:
+            text = {name: astuple(one) for name, one in sorted(mine.items())}
+            self._notices.post(JOBS, json.dumps(text) if text else "")
+
+
+def _parts_in(text: str) -> dict[str, Part]:
+    """What a notice says. Another version may say it in another way."""
+    try:
+        found = msgspec.json.decode(text or "{}", type=dict[str, tuple[Number, Number]])
+    except (msgspec.DecodeError, RecursionError):
+        return {}
+    return {job: Part(number, anew) for job, (number, anew) in found.items()}
+
+
+class JobMembers:
+    """The member table as one job sees it: who trains it is a learner."""
+
+    def __init__(self, table: Membership, parts: Callable[[], Parts]) -> None:
+        self._table, self._parts = table, parts
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._table, name)
+
+    @property
+    def me(self) -> Record:
+        """This peer's own record."""
+        return _seen(self._table.me, self._parts())
+
+    def get(self, peer: str) -> Record | None:
+        """What a peer says of itself, or None for a stranger."""
+        record = self._table.get(peer)
+        return None if record is None else _seen(record, self._parts())
+
+    def live(self) -> list[Record]:
+        """The alive and suspect members."""
+        parts = self._parts()
+        return [_seen(record, parts) for record in self._table.live()]
+
+    def members(self) -> list[Member]:
+        """Every row."""
+        parts = self._parts()
+        return [Member(_seen(row.record, parts), row.state) for row in self._table.members()]
+
+
+def _seen(record: Record, parts: Parts) -> Record:
+    part = parts.get(record.peer_id)
+    if part is None:
+        return msgspec.structs.replace(record, learner=False, part=-1)
+    incarnation = record.incarnation + part.anew
+    return msgspec.structs.replace(record, learner=True, part=part.number, incarnation=incarnation)

@@ -1,0 +1,282 @@
+"""Spread the network's job: store it, and send it to the neighbours.
+
+Rules kept here:
+- a job is stored before it becomes the current one, and is current before it is sent on;
+- a job whose author may not submit jobs here is reported, and neither accepted nor sent on;
+- a neighbour's job that this version cannot read is reported and ignored: it may be newer.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+from daemon.job.posting.attachments import Attachments
+from daemon.job.posting.authors import Authors, NotAnAuthor
+from daemon.job.posting.board import Approval, JobBoard, JobRejected, PostedJob, kind_of
+from daemon.job.posting.older_peers import unknown_to
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
+from daemon.storage.store import StoreFailed
+from learner.job.settings import Job
+from learner.job.wires import Choice, chosen, with_wire
+from overlay.identity.ids import short
+
+# In the store: the owner's last approval, and what jobs may use besides learner.allow.
+APPROVED = ("job_approved", "job_approved_text", "job_approved_kind")
+PERMITTED = "permitted"
+
+
+class JobSpreader:
+    """Keeps the job board up to date; calls `on_posted` when the current job changes."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        board: JobBoard,
+        authors: Authors,
+        on_posted: Callable[[], None],
+        attachments: Attachments,
+        allowed: tuple[str, ...] = (),
+    ) -> None:
+        """`allowed`: the setting learner.allow."""
+        self.board = board
+        self._attachments = attachments
+        self._authors = authors
+        self._local = local
+        self._store = local.store
+        self._on_posted = on_posted
+        self._deferred: Job | None = None
+        self._configured = allowed
+        self._permitted: set[str] = set()
+
+    # The owner's commands.
+
+    def wire_for(self, job: Job) -> Choice:
+        """The wire format of a new job, which may leave the choice to gossipd."""
+        if job.gossip.wire != "auto":
+            return Choice(job.gossip.wire)
+        choice, overlay = chosen(job, self._transfer_s(job)), self._local.overlay
+        taken = with_wire(job, choice.wire)
+        if any(unknown_to(overlay.version_of(peer), taken) for peer in overlay.links):
+            return Choice("fp32", "a neighbour speaks an older protocol version")
+        return choice
+
+    def _transfer_s(self, job: Job) -> float | None:
+        """How long a whole model of `job` takes over the slowest line, if the current job has the
+        same model."""
+        posted, size_bytes = self.board.posted, self._local.progress.model_bytes
+        sent = [link.speeds.sent for link in self._local.overlay.links.values()]
+        speeds = [speed for speed in sent if speed]
+        if posted is None or posted.job.model != job.model or not (speeds and size_bytes):
+            return None
+        return size_bytes / min(speeds)
+
+    async def submit(self, job: Job) -> PostedJob:
+        """Make `job` the network's job.
+
+        Raises NotAnAuthor, JobRejected or StoreFailed; the current job then does not change.
+        """
+        try:
+            job = await self._attachments.detached(job)
+        except OSError as error:
+            reason = f"the columns cannot be stored: {error.strerror or error}"
+            raise StoreFailed(reason) from None
+        self.check_author()
+        self._check_neighbours(job)
+        posted = await self._sign_and_store(job)
+        while not self.board.post(posted):  # a neighbour's job arrived meanwhile
+            posted = await self._sign_and_store(job)
+        self.board.approval = Approval(posted.run, posted.text)
+        self.board.own_run = posted.run
+        self._local.report("job.submitted", {"run": posted.run, "name": posted.job.name})
+        self._send_on(posted, but="")
+        self._on_posted()
+        return posted
+
+    def _check_neighbours(self, job: Job) -> None:
+        """Raises JobRejected if a neighbour speaks a protocol version without a setting of the
+        job."""
+        overlay = self._local.overlay
+        for peer in overlay.links:
+            version = overlay.version_of(peer)
+            if not (unknown := unknown_to(version, job)):
+                continue
+            name = self._local.name_of(peer)
+            raise JobRejected(
+                f"{name} cannot read this job: it speaks protocol version {version}, which does not"
+                f" have {', '.join(unknown)}; upgrade gossipd at {name} first, or leave that out"
+            )
+
+    async def _sign_and_store(self, job: Job) -> PostedJob:
+        unsigned = self.board.proposal(job)
+        proof = self._authors.sign(unsigned.version, unsigned.text)
+        posted = replace(unsigned, proof=proof)
+        await self._store.in_thread(self._store.put, _stored(posted, own=True))
+        return posted
+
+    async def approve(self, posted: PostedJob, *, later: bool = False) -> None:
+        """The owner approves a job; `later`: also later ones with the same model, data and privacy.
+        Raises StoreFailed."""
+        approval = Approval(posted.run, posted.text, kind_of(posted.job) if later else "")
+        await self._store.in_thread(self._store.put, _approved(approval))
+        self.board.approval = approval
+        self._local.report("job.approved", {"run": posted.run, "later": later})
+
+    async def permit(self, names: Iterable[str], *, allowed: bool) -> list[str]:
+        """The owner lets the network's jobs use code or data of this machine, or not any more.
+        Returns all that they may use. Raises StoreFailed."""
+        wanted = self._permitted | {*names} if allowed else self._permitted - {*names}
+        await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(wanted))})
+        self._permitted = wanted
+        self._allow()
+        return sorted({*self._configured, *wanted})
+
+    def defer(self, job: Job) -> None:
+        """Keep a job, to post it later if the network has none."""
+        self._deferred = job
+
+    def take_deferred(self) -> Job | None:
+        """The deferred job, to be posted now; None if the network has a job."""
+        deferred, self._deferred = self._deferred, None
+        if deferred is not None and self.board.posted is not None:
+            self.report_ignored(deferred)
+            return None
+        return deferred
+
+    def report_ignored(self, job: Job) -> None:
+        """Report that the command line's job is not posted, unless it is the current one."""
+        posted = self.board.posted
+        if posted is not None and job.gossip.wire == "auto":
+            job = with_wire(job, posted.job.gossip.wire)
+        if posted is not None and posted.job != job:
+            reason = "the network has a job already; replace it with: gossipctl job submit FILE"
+            self._local.report("job.ignored", {"reason": reason})
+
+    async def restore(self) -> None:
+        """Restore the current job after a restart."""
+        keys = ("job_offer", "job_own", *APPROVED)
+        offer, own, *approved = await self._store.in_thread(
+            lambda: [self._store.get(key) for key in keys]
+        )
+        permitted = await self._store.in_thread(self._store.get, PERMITTED, "[]")
+        self.board.approval = Approval(*approved)
+        self._permitted = {*json.loads(permitted)}
+        self.board.allow((*self._configured, *self._permitted))
+        if not offer:
+            return
+        self.board.restore(read_offer(offer), own=own == "yes")
+        posted = self.board.posted
+        if own and posted is not None and self._authors.is_signed_with_old_key(posted.proof):
+            await self._sign_again(posted)
+        self._on_posted()
+
+    async def _sign_again(self, posted: PostedJob) -> None:
+        """Sign this peer's own job with its new key; the run keeps its name."""
+        try:
+            proof = self._authors.sign(posted.version, posted.text)
+        except NotAnAuthor as error:
+            self._local.report("job.unauthorised", {"from": "this peer", "reason": str(error)})
+            return
+        self.board.posted = posted = replace(posted, proof=proof)
+        await self._store.in_thread(self._store.put, _stored(posted, own=True))
+
+    def check_author(self) -> None:
+        """Check whether the author of the current job was revoked; if so, ask the neighbours for
+        another job."""
+        board = self.board
+        if board.posted is None:
+            return
+        was_void, board.is_void = board.is_void, bool(self._authors.objection(board.posted.offer))
+        if board.is_void and not was_void:
+            self._request_jobs()
+
+    def _request_jobs(self) -> None:
+        for peer in self._local.overlay.links:
+            self._local.send(peer, JobRequest())
+
+    def allow(self, names: tuple[str, ...], jobs_from: str) -> None:
+        """Change what jobs may use here, and from which roles they are accepted."""
+        self._configured = names
+        self._allow()
+        self._authors.take_from(jobs_from)
+        self.check_author()
+        self._request_jobs()
+
+    def _allow(self) -> None:
+        before = self.board.posted
+        self.board.allow((*self._configured, *self._permitted))
+        if self.board.posted != before:
+            self._on_posted()
+
+    # Messages from neighbours.
+
+    def on_linked(self, peer: str) -> None:
+        """Tell a new neighbour which job is current here."""
+        self.check_author()
+        self._local.send(peer, JobState(*self.board.rank))
+
+    def on_note(self, peer: str, note: JobState | JobRequest | JobOffer) -> None:
+        """Request a job with a higher rank, send the current one, or accept one."""
+        match note:
+            case JobState():
+                if (note.version, note.digest) > self.board.rank:
+                    self._local.send(peer, JobRequest())
+            case JobRequest():
+                if (posted := self.board.posted) is not None and not self.board.is_void:
+                    self._local.send(peer, posted.offer)
+            case JobOffer():
+                self._accept(peer, note)
+
+    def _accept(self, peer: str, offer: JobOffer) -> None:
+        self.check_author()
+        try:
+            posted = self.board.candidate(offer)
+        except JobRejected as error:
+            self._local.report("job.unreadable", {"from": short(peer), "reason": str(error)[:500]})
+            return
+        if posted is None:
+            return
+        if objection := self._authors.objection(offer):
+            self._local.report("job.unauthorised", {"from": short(peer), "reason": objection})
+            return
+        previous = self.board.posted
+        self.board.post(posted)
+        if previous is not None and previous.run == posted.run:
+            # The same job, signed with another key.
+            self.board.posted = replace(posted, refused=previous.refused)
+            self._local.remember({"job_offer": _encoded(posted.offer)})
+            self._send_on(posted, but=peer)
+            return
+        data = {"from": short(peer), "run": posted.run, "refused": posted.refused}
+        self._local.report("job.received", data)
+        self._local.remember(_stored(posted, own=False))
+        self._send_on(posted, but=peer)
+        self._on_posted()
+
+    def _send_on(self, posted: PostedJob, *, but: str) -> None:
+        for peer in self._local.overlay.links:
+            if peer != but:
+                self._local.send(peer, posted.offer)
+
+
+def _stored(posted: PostedJob, *, own: bool) -> dict[str, str]:
+    values = {"job_offer": _encoded(posted.offer), "job_own": "yes" if own else ""}
+    return values | (_approved(Approval(posted.run, posted.text)) if own else {})
+
+
+def _approved(approval: Approval) -> dict[str, str]:
+    return dict(zip(APPROVED, (approval.run, approval.text, approval.kind), strict=True))
+
+
+def _encoded(offer: JobOffer) -> str:
+    return base64.b64encode(NOTES.encode(offer)).decode()
+
+
+def read_offer(text: str) -> JobOffer:
+    """Decode a job from the store."""
+    offer = NOTES.decode(base64.b64decode(text))
+    assert isinstance(offer, JobOffer)
+    return offer

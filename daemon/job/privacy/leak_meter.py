@@ -1,0 +1,58 @@
+"""When to measure how well neighbours can recognise this peer's training records, and the result.
+
+Rules kept here:
+- every tenth round is measured, or fewer, so that it takes at most 1 % of the time. Half of the
+  work is done while messages travel;
+- the newest result stays in the store, also when the run has ended.
+"""
+
+from __future__ import annotations
+
+import json
+
+import trio
+
+from daemon.job.processes.learner_process import Learner
+from daemon.job.state.local_peer import LocalPeer
+from learner.job.settings import Job
+from learner.protocol.messages import Attack, Attacked, Configured
+
+EVERY, SHARE = 10, 0.01
+RESULT = "privacy_meter"  # in the store
+
+
+class LeakMeter:
+    """The measurements of one run."""
+
+    def __init__(
+        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, ready: Configured
+    ) -> None:
+        self._local, self._learner, self._run = local, learner, run
+        trains = not job.trains_script and job.algorithm.name != "consensus"
+        self._is_possible = trains and ready.test_samples > 0
+        self._cost_s, self._last_s = 0.0, trio.current_time()
+
+    def is_due(self, number: int) -> bool:
+        """Whether to measure round `number`."""
+        rested_s = trio.current_time() - self._last_s
+        return self._is_possible and not number % EVERY and rested_s * SHARE >= self._cost_s
+
+    async def begin(self) -> None:
+        """Measure the message of this round, before the mixing."""
+        began = trio.current_time()
+        await self._learner.call(Attack(), Attacked)
+        self._cost_s = trio.current_time() - began
+
+    async def end(self, number: int) -> None:
+        """Measure the mixed model, and store the result."""
+        began = trio.current_time()
+        found, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
+        self._last_s = trio.current_time()
+        self._cost_s += self._last_s - began
+        if found.right is None:
+            return
+        result = {
+            "run": self._run, "round": number, "right": found.right, "error": found.error,
+            "members": found.members, "others": found.others, "messages": found.messages,
+        }  # fmt: skip
+        self._local.remember({RESULT: json.dumps(result)})

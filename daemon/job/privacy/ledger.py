@@ -1,0 +1,166 @@
+"""The ledger of private training: what was told about this peer's records, over all jobs.
+
+Rules kept here:
+- the steps of a round are on the disk before the learner takes them. After `kill -9` at any moment
+  the ledger has at least what was spent; a round that is repeated counts again;
+- if a limit is reached, or the ledger cannot be written, the round only mixes, which tells nothing
+  about the records;
+- a directory from a backup does not know what was spent since. Nothing private is trained until the
+  owner says how much that was;
+- jobs that train at the same time share the owner's limit: a plan leaves the others what they have
+  planned before it;
+- what a run sends without a count is on record too (UNCOUNTED), so that no ε is shown for it as if
+  it were the whole.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+from daemon.config.settings import PrivacySettings
+from daemon.job.processes.learner_process import Learner
+from daemon.job.state.local_peer import LocalPeer
+from daemon.storage.backup import RESTORED
+from daemon.storage.store import PrivateSteps, Store, StoreFailed
+from learner.job.settings import Job
+from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
+
+# What the owner has said was spent besides the counted steps: JSON with the ε by run.
+DECLARED = "privacy_declared"
+# Followed by a run's name: the causes, with spaces between them, for which its ε is not the whole.
+UNCOUNTED = "record uncounted "
+# The steps of a script without `gossipd.private`, and the weights of an imported file.
+SCRIPT, IMPORT = "script", "import"
+
+UNSURE = (
+    "this data directory is from a backup, which does not know what was spent since; private"
+    " training waits until you say it: gossipctl privacy confirm"
+)
+
+
+class Ledger:
+    """The private steps of one run."""
+
+    def __init__(
+        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, owner: PrivacySettings
+    ) -> None:
+        self._local, self._store, self._learner = local, local.store, learner
+        self._run, self._job, self._owner = run, job, owner
+        self._plan: PrivacyPlanned | None = None
+        self._left = 0  # rounds that the limits afford
+        self._is_counted = True  # whether the steps of the current round are, if they must be
+        self._unwritten: set[str] = set()  # causes for UNCOUNTED
+        self._replans = 0
+        self.is_declared = False
+        """Whether a training script has taken steps whose privacy is not checked."""
+        self.warning = ""
+
+    def replan(self) -> None:
+        """The counted steps or the limits have changed."""
+        self._plan, self._replans = None, self._replans + 1
+
+    def release(self) -> None:
+        """The run trains no more: other jobs may spend what it has planned."""
+        self._local.planned_steps.pop(self._run, None)
+
+    async def note_uncounted(self, cause: str) -> None:
+        """Record that the run's model gets something that is not counted. If the disk refuses,
+        which the store reports, the next round tries again."""
+        self._unwritten.add(cause)
+        await self._write_uncounted()
+
+    async def _write_uncounted(self) -> None:
+        store, new = self._store, set(self._unwritten)
+        with suppress(StoreFailed):
+            causes = sorted({*await store.in_thread(uncounted, store, self._run), *new})
+            await store.in_thread(store.put, {UNCOUNTED + self._run: " ".join(causes)})
+            self._unwritten -= new
+
+    async def on_steps(self) -> None:
+        """A round has taken steps; its message is sent next."""
+        if not self._is_counted and not self.is_declared:
+            self.is_declared = True
+            self._unwritten.add(SCRIPT)
+        if self._unwritten:
+            await self._write_uncounted()
+
+    async def unsure(self) -> str:
+        """Why nothing private can be trained before the owner has said what was spent, or ''."""
+        store = self._store
+        if not self._job.privacy.active or not await store.in_thread(store.get, RESTORED):
+            return ""
+        return UNSURE
+
+    async def rests(self, number: int, *, has_ended: bool = False) -> bool:
+        """Whether round `number` only mixes; else its steps are written. A training script that
+        `has_ended` takes none. Raises LearnerFailed, LearnerDied."""
+        if not self._job.privacy.active:
+            return False
+        if has_ended or self._job.rests(number):
+            return True
+        reason = await self._spend(number)
+        if reason and reason != self.warning:
+            self._local.report("privacy.spent", {"round": number, "reason": reason})
+        self.warning = reason
+        return bool(reason)
+
+    async def _spend(self, number: int) -> str:
+        """Count the steps of a round; returns why it must rest, or ''."""
+        store = self._store
+        while self._plan is None:
+            async with self._local.planned_steps.lock:
+                replans, found = self._replans, await self._make_plan(number)
+                if replans == self._replans:  # else the owner has changed the ledger meanwhile
+                    self._plan, self._left = found, found.rounds
+                    self._reserve(found)
+        plan = self._plan
+        self._is_counted = bool(plan.rate)
+        if not self._is_counted:
+            return ""
+        if not self._left:
+            return self._why_spent()
+        taken = PrivateSteps(self._run, plan.noise, plan.rate, plan.steps)
+        try:
+            await store.in_thread(store.add_private_steps, taken)
+        except StoreFailed as error:
+            return (
+                f"the ledger of private training cannot be written, so nothing is trained: {error}"
+            )
+        self._left -= 1
+        self._reserve(plan)
+        return ""
+
+    def _reserve(self, plan: PrivacyPlanned) -> None:
+        """Tell the other jobs which steps this run will still take."""
+        steps = plan.steps * self._left if plan.rate else 0
+        self._local.planned_steps[self._run] = PrivateSteps(self._run, plan.noise, plan.rate, steps)
+
+    async def _make_plan(self, number: int) -> PrivacyPlanned:
+        store, owner = self._store, self._owner
+        # Before the steps that were taken: a round in between then counts twice, not never.
+        others = self._local.planned_steps.values()
+        planned = [one for one in others if one.steps and one.run != self._run]
+        taken = [*await store.in_thread(store.private_steps), *planned]
+        steps = tuple((t.run == self._run, t.noise, t.rate, t.steps) for t in taken)
+        by_run = await store.in_thread(declared, store)
+        limit = max(1e-6, owner.epsilon - sum(by_run.values())) if owner.epsilon else 0.0
+        command = PlanPrivacy(number, steps, limit, owner.delta, by_run.get(self._run, 0.0))
+        return (await self._learner.call(command, PrivacyPlanned))[0]
+
+    def _why_spent(self) -> str:
+        text = "the privacy budget is spent: this peer trains no more, and goes on to mix"
+        if self._owner.epsilon:
+            return f"{text}; see gossipctl privacy"
+        return f"{text}; the job's limit is ε = {self._job.privacy.epsilon:g}"
+
+
+def uncounted(store: Store, run: str) -> list[str]:
+    """Why the counted steps are not all that a run has told about the records: SCRIPT, IMPORT."""
+    return store.get(UNCOUNTED + run).split()
+
+
+def declared(store: Store) -> dict[str, float]:
+    """The ε that the owner has declared, by run."""
+    found: dict[str, float] = json.loads(store.get(DECLARED, "{}"))
+    return found

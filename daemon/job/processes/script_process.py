@@ -1,0 +1,166 @@
+"""Run the owner's training script (`learner.script`) when the learner waits for one.
+
+Rules kept here:
+- a script that crashes after its first turn is started again, after a growing delay;
+- one that ends with exit code 0, or before its first turn, is not: it is finished, or has a mistake
+  that its owner must correct. It starts again with `gossipctl train start`, or with the next job;
+- a script that has to end gets time to save. All of its processes end with it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import signal
+import subprocess
+
+import trio
+
+from daemon.config.settings import Config
+from daemon.job.posting.board import JobBoard
+from daemon.job.processes.process_log import bound_log, last_line
+from daemon.job.state.local_peer import LocalPeer
+
+NO_SCRIPT = "no script"  # the state of training while the learner waits for a script
+# States in which the network has accepted a script's model.
+HAVE_SCRIPT = ("training", "waiting", "paused", "finished", "finished alone")
+FIRST_RESTART_S, MAX_RESTART_S, STABLE_S = 0.5, 60.0, 120.0
+# How long a script may take to save after it was told to finish, and to end after SIGTERM.
+SAVE_S, TERMINATE_S = 30.0, 5.0
+
+
+class ScriptProcess:
+    """Starts and ends the training script of one peer."""
+
+    def __init__(self, local: LocalPeer, board: JobBoard, config: Config) -> None:
+        self._local, self._board, self._config = local, board, config
+        self._log = config.data_dir / "script.log"
+        self._problem = self._crash = ""
+        self._tries = 0  # how often the script was wanted anew
+        self._scope = trio.CancelScope()  # of the running process
+        self._ended = trio.Event()  # set while none runs
+        self._ended.set()
+
+    def needed(self, reason: str) -> None:
+        """The learner waits for a script, for this reason. Show the owner what to do."""
+        if self._problem:
+            self._local.enter("failed", self._problem)
+        elif self._config.learner.script:
+            self._local.enter(NO_SCRIPT, self._crash or "the training script is starting")
+        else:
+            hint = f"GOSSIPD_DATA_DIR={self._config.data_dir} python YOUR_SCRIPT.py"
+            self._local.enter(NO_SCRIPT, f"{reason}; start yours: {hint} (docs/scripts.md)")
+
+    def retry(self) -> None:
+        """Run the script again even if it has ended by itself or has failed."""
+        self._problem = self._crash = ""
+        self._tries += 1
+        self._local.touch()
+
+    async def run(self) -> None:
+        """Run the script whenever the learner waits for one, until cancelled."""
+        wait_s = FIRST_RESTART_S
+        while self._config.learner.script:
+            while self._local.progress.state != NO_SCRIPT or self._problem:
+                await self._local.changed()
+            began, tries = trio.current_time(), self._tries
+            code, had_turn = await self._run_once()
+            if tries != self._tries:  # it was for an earlier job, or its owner has ended it
+                continue
+            if code == 0 or not had_turn:
+                self._problem = self._why_ended(code)
+                self._local.report("script.ended", {"exit_code": code, "reason": self._problem})
+                continue
+            wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
+            reason = last_line(self._log) or f"exit code {code}"
+            self._local.report("script.died", {"reason": reason, "restart_in_s": wait_s})
+            self._crash = (
+                f"the training script has crashed and starts again: {reason}; see {self._log}"
+            )
+            await trio.sleep(wait_s)
+            wait_s = min(2 * wait_s, MAX_RESTART_S)
+
+    async def end(self, *, save_s: float = SAVE_S) -> None:
+        """End the script, after it had time to save."""
+        with trio.move_on_after(save_s):
+            await self._ended.wait()
+        self._scope.cancel()
+        await self._ended.wait()
+
+    def _why_ended(self, code: int) -> str:
+        again = "gossipctl train start runs it again"
+        if code == 0:
+            return f"the training script has ended; {again}"
+        line = last_line(self._log) or f"exit code {code}"
+        return f"the training script failed before its first turn: {line}; see {self._log}; {again}"
+
+    async def _run_once(self) -> tuple[int, bool]:
+        """Run the script to its end. Returns its exit code, and whether it had a turn."""
+        code, had_turn = 0, False
+
+        async def watch() -> None:
+            nonlocal had_turn
+            while self._local.progress.state not in HAVE_SCRIPT:
+                await self._local.changed()
+            had_turn = True
+
+        try:
+            process = await self._start()
+        except (OSError, ValueError) as error:
+            self._log.write_text(f"{self._config.learner.script}: {error}\n")
+            return 127, False
+        self._ended = trio.Event()
+        try:
+            async with trio.open_nursery() as nursery:
+                self._scope = nursery.cancel_scope
+                nursery.start_soon(watch)
+                nursery.start_soon(bound_log, self._log)
+                code = await process.wait()
+                nursery.cancel_scope.cancel()
+        finally:
+            await _end(process)
+            self._ended.set()
+        return code, had_turn
+
+    async def _start(self) -> trio.Process:
+        config = self._config
+        self._log.write_bytes(b"")
+        with self._log.open("ab") as log:
+            process = await trio.lowlevel.open_process(
+                shlex.split(config.learner.script),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env={**os.environ, **self._environment()},
+                start_new_session=True,  # so that `_end` reaches all of its processes
+            )
+        self._local.report("script.started", {"pid": process.pid, "log": str(self._log)})
+        return process
+
+    def _environment(self) -> dict[str, str]:
+        """What tells the script where its daemon is, and its part of the data."""
+        part, posted = self._local.progress.part, self._board.posted
+        found = {
+            "GOSSIPD_DATA_DIR": str(self._config.data_dir),
+            "GOSSIPD_SOCKET": str(self._config.control_socket),
+            "GOSSIPD_SUPERVISED": "1",
+        }
+        if self._config.job:
+            found["GOSSIPD_JOB"] = self._config.job
+        if threads := self._config.learner.threads:
+            # Several processes with all cores each are slow.
+            found["OMP_NUM_THREADS"] = str(threads)
+        if part is not None and posted is not None:
+            found["GOSSIPD_DATA_PART"] = f"{part + 1}/{posted.job.partition.parts}"
+        return found
+
+
+async def _end(process: trio.Process) -> None:
+    """End all processes of the script."""
+    with trio.CancelScope(shield=True):
+        for number, limit_s in ((signal.SIGTERM, TERMINATE_S), (signal.SIGKILL, TERMINATE_S)):
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, number)
+            with trio.move_on_after(limit_s):
+                await process.wait()

@@ -1,0 +1,1 @@
+"""What all parts of a job share: this peer's progress, and what its neighbours have reported."""

@@ -1,0 +1,242 @@
+"""The state that training, exchange and job spreading share: this peer's progress, what the
+neighbours reported, and the owner's decisions."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import Any
+
+import trio
+
+from daemon.events import EventLog
+from daemon.job.state.messages import (
+    NOTES,
+    JobOffer,
+    JobState,
+    MergeStep,
+    Note,
+    Notice,
+    Shared,
+    TrainState,
+)
+from daemon.job.state.neighbours import View
+from daemon.job.state.progress import Progress
+from daemon.job.state.trust import Trust
+from daemon.storage.rounds import RoundLog
+from daemon.storage.sent import SentLog
+from daemon.storage.store import PrivateSteps, Store, StoreFailed
+from learner.protocol.messages import Judged
+from overlay.identity.ids import short
+from overlay.runtime import Overlay
+from overlay.transfer.data_link import Blob
+from overlay.wire.records import State
+
+SHARE_S = 2.0  # between two messages with metrics
+# The topics of notices with figures of a peer's model or data (`daemon.job.posting.notices`).
+TELLING_TOPICS = ("figures", "results", "end")
+
+
+def about(samples: int) -> int:
+    """The nearest power of two: others need not know how many records there are."""
+    return 2 ** round(math.log2(samples)) if samples else 0
+
+
+class PlannedSteps(dict[str, PrivateSteps]):
+    """The private steps that running jobs will still take, by run. One job plans at a time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lock = trio.Lock()
+
+
+class LocalPeer:
+    """One peer's state of training, for its neighbours and its owner."""
+
+    told_within_s = 0.5  # how long it takes until all know which part of the data this peer has
+
+    def __init__(self, overlay: Overlay, store: Store, events: EventLog) -> None:
+        self.overlay = overlay
+        self.store = store
+        self.events = events
+        self.trust = Trust(store, self.report)
+        self.view = View(self.trust.blocks, trio.current_time)
+        self.progress = Progress()
+        self.rounds = RoundLog(store, self.report)
+        self.sent = SentLog(store, self.report)
+        self.planned_steps = PlannedSteps()
+        self.paused = False  # the owner has paused training
+        # By whom the job was paused or stopped for everybody, or '' (`daemon.job.posting.orders`).
+        self.paused_for_all = self.stopped_for_all = ""
+        self.merges_for_all = False  # whether the author wants one model at the end
+        # Whether the training scripts of all other members have ended, and how many members have
+        # left after that (`daemon.job.posting.left_out`). Nobody waits for them.
+        self.others_ended, self.ended_and_left = False, 0
+        self.left_out = frozenset[str]()  # the members whose models are not mixed, as they say
+        self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
+        self.shares_metrics = False  # with neighbours
+        self._shared_at = -SHARE_S
+        # How many live members have each name, in this version of the member table.
+        self._names, self._named_at = Counter[str](), -1
+        self._changed = trio.Event()
+
+    @property
+    def pause(self) -> str:
+        """By whom training is paused here, '' if it is not."""
+        return "by this peer's owner" if self.paused else self.paused_for_all
+
+    # Waiting for changes.
+
+    async def changed(self) -> None:
+        """Wait until anything here changes."""
+        await self._changed.wait()
+
+    def touch(self) -> None:
+        """Wake all tasks that wait for a change."""
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def name_of(self, peer: str) -> str:
+        """A member's name for people and their commands. The beginning of its id if it has none,
+        or if another live member has the same, as machines from one image do."""
+        members = self.overlay.members
+        if (record := members.get(peer)) is None or not record.name:
+            return short(peer)
+        if self._named_at != members.version:
+            self._named_at, self._names = members.version, Counter(r.name for r in members.live())
+        others = self._names[record.name] - members.is_live(peer)
+        return short(peer) if others else record.name
+
+    def trainers(self) -> int:
+        """The number of live members that train or will train soon, including this peer.
+
+        A neighbour counts if its learner is ready. Other members and blocked neighbours count if
+        their member record says that they have a learner, and their protocol version is supported.
+        """
+        overlay = self.overlay
+        learners = {record.peer_id for record in overlay.members.live() if record.learner}
+        learners -= {overlay.my_id, *(conflict.peer for conflict in overlay.version_conflicts())}
+        return (1 + self.ended_and_left) + sum(
+            peer not in overlay.links or self.view.is_ready(peer) or self.trust.blocks(peer)
+            for peer in learners
+        )
+
+    def version_conflict(self) -> str:
+        """Which training member cannot link because of its protocol version, and which peer to
+        upgrade; '' if there is none."""
+        learners = {record.peer_id for record in self.overlay.members.live() if record.learner}
+        for conflict in self.overlay.version_conflicts():
+            if conflict.peer in learners:
+                return f"{conflict.found}: {conflict.remedy}"
+        return ""
+
+    def others(self) -> int:
+        """How many other peers of the network train, or would if they were not away."""
+        return sum(
+            member.record.learner and member.state not in (State.LEFT, State.REVOKED)
+            for member in self.overlay.members.members()
+            if member.record.peer_id != self.overlay.my_id
+        )
+
+    # Events, and messages to neighbours.
+
+    def report(self, kind: str, data: dict[str, Any]) -> None:
+        """Record an event and wake waiting tasks."""
+        self.events.report(kind, data)
+        self.touch()
+
+    def send(self, peer: str, note: Note) -> None:
+        """Send a message to a neighbour's session. Blocked neighbours get no messages about
+        jobs."""
+        if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
+            return
+        version = self.overlay.version_of(peer)
+        if isinstance(note, TrainState):
+            note = note.for_version(version)
+        body = NOTES.encode(note, version)
+        self._record(peer, note, len(body))
+        self.overlay.send_note(peer, body)
+
+    def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
+        """Enter what a member has fetched into the record of what was sent. A model is the weights
+        at that moment, so it may have steps of the round after its version."""
+        what, progress = stream.partition(" ")[0], self.progress
+        until = min(blob.version + 1, progress.rounds) if what == "model" else 0
+        size = memoryview(blob.data).nbytes
+        self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
+
+    def _record(self, peer: str, note: Note, size: int) -> None:
+        """Enter a message into the record of what was sent, if it tells of the model or data."""
+        progress = self.progress
+        match note:
+            case Shared():
+                what = "metrics"
+            case MergeStep():
+                what = "sketch"
+            case Notice(text=text, topic=what) if text and what in TELLING_TOPICS:
+                if note.peer != self.overlay.my_id:
+                    return
+            case JobOffer() if not progress.author:  # its columns may have figures of own data
+                what = "job"
+            case _:
+                return
+        self.sent.add(peer, progress.run, what, round=progress.round, size=size)
+
+    def enter(self, state: str, reason: str = "", told: str = "") -> None:
+        """Enter a state of training, and tell the neighbours if it changed. `told`: the
+        reason for them (`learner.job.reasons`)."""
+        progress = self.progress
+        if (progress.state, progress.reason) == (state, reason):
+            return
+        has_changed, is_told = progress.state != state, progress.told == told
+        progress.state, progress.reason, progress.told = state, reason, told
+        if has_changed:
+            self.report("train.state", {"state": state, "reason": reason})
+            self.send_state()
+        elif not is_told:
+            self.touch()
+
+    def send_state(self) -> None:
+        """Send this peer's state of training to all neighbours."""
+        for peer in self.overlay.links:
+            self.send(peer, self.train_state())
+
+    def share_metrics(self) -> None:
+        """Tell the neighbours this peer's accuracy and loss, if its owner allows it."""
+        progress, now = self.progress, trio.current_time()
+        if not self.shares_metrics or now - self._shared_at < SHARE_S:
+            return
+        self._shared_at = now
+        values = [progress.figures.get(key) for key in ("accuracy_after", "loss")]
+        accuracy, loss = (v if v is not None and math.isfinite(v) else None for v in values)
+        for peer in self.overlay.links:
+            self.send(peer, Shared(progress.run, accuracy, loss))
+
+    def train_state(self) -> TrainState:
+        """This peer's state of training. Until the learner is ready, the round is 0."""
+        progress = self.progress
+        if not progress.is_ready:
+            return TrainState(progress.run, progress.state, 0, "", "", 0, progress.earlier)
+        return TrainState(
+            progress.run,
+            progress.state,
+            progress.round,
+            progress.layout,
+            progress.layout_text,
+            about(progress.samples),
+            progress.round + progress.earlier,
+            progress.company,
+            progress.facts,
+            progress.preparation,
+            progress.depends_on_preparation,
+        )
+
+    # The store.
+
+    def remember(self, values: dict[str, str]) -> None:
+        """Write a few values to the store from synchronous code. This blocks for about 1 ms, and is
+        rare."""
+        try:
+            self.store.put(values)
+        except StoreFailed as error:
+            self.report(error.kind, {"reason": str(error)})

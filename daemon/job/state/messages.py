@@ -1,0 +1,297 @@
+"""Messages between the sessions of two neighbours, sent over the control link.
+
+The overlay transports them as opaque notes. Jobs spread from peer to peer; training states and
+round announcements are only for neighbours.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Annotated
+
+import msgspec
+
+from gossipd.inputs.preparation import AS_SEEN, AS_STORED
+from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
+from overlay.wire.codec import Codec, Packed, since
+
+MAX_NOTE_BYTES = 48 * 1024
+MAX_VERSION = 2**53 - 1
+MAX_NOTICE = 32_768
+LENIENT = "~"
+MERGES_SINCE = 15  # the protocol version
+JOBS_SINCE = 17
+PREPARATION_SINCE = 18
+STATES = (
+    "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
+    "finished", "finished alone", "failed", "no script",
+)  # fmt: skip
+
+
+class JobState(Packed, frozen=True, tag="job"):
+    """The version and digest of the sender's job; version 0 means no job."""
+
+    version: int
+    digest: str
+
+    def __post_init__(self) -> None:
+        _check_job(self.version, self.digest)
+
+
+class JobRequest(Packed, frozen=True, tag="job?"):
+    """Request for the receiver's job."""
+
+
+class Proof(Packed, frozen=True):
+    """Who submitted a job: the time (Unix seconds), the author's certificate chain and signature.
+    Empty in a network of plain links."""
+
+    at: int = 0
+    chain: tuple[bytes, ...] = ()
+    signature: bytes = b""
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.at < 2**53 or len(self.chain) > MAX_CHAIN:
+            raise ValueError("number out of range")
+        if len(self.signature) not in (0, SIGNATURE_BYTES):
+            raise ValueError("signature of the wrong form")
+
+
+class JobOffer(Packed, frozen=True, tag="job!"):
+    """A job as canonical JSON."""
+
+    version: int
+    text: str
+    proof: Proof
+
+    def __post_init__(self) -> None:
+        _check_job(self.version, "")
+
+
+class TrainState(Packed, frozen=True, tag="train"):
+    """The sender's state of training. `run` is the job's version and digest ('3-1f…'), `round` the
+    number of completed rounds, `layout` the digest of the model's layout and `layout_text` a
+    description of it for display. `trained` is the number of rounds that trained the model, earlier
+    runs included; in the state `starting` it is that of the model that is being loaded. `company`
+    is how many peers have trained together lately (`exchange.progress`), 0 if the sender does not
+    tell. `facts` is a digest of what the model's inputs are, '' if the job says it; it begins with
+    LENIENT in runs that began before peers compared them. `preparation` is the version of the
+    preparation of the sender's data, 0 while it is not known; `depends_on_preparation` says whether
+    another version would give other inputs, None if the sender does not tell."""
+
+    run: str
+    state: str
+    round: int
+    layout: str
+    layout_text: str
+    samples: int
+    trained: int = 0
+    company: Annotated[float, since(13)] = 0.0
+    facts: Annotated[str, since(13)] = ""
+    preparation: Annotated[int, since(PREPARATION_SINCE)] = 0
+    depends_on_preparation: Annotated[bool | None, since(PREPARATION_SINCE)] = None
+
+    def __post_init__(self) -> None:
+        if self.state not in STATES:
+            raise ValueError("unknown training state")
+        if not all(
+            0 <= n < 2**53 for n in (self.round, self.samples, self.trained, self.preparation)
+        ):
+            raise ValueError("number out of range")
+        if not 0 <= self.company < 2**32:  # also refuses NaN
+            raise ValueError("number out of range")
+        if max(len(self.run), len(self.layout), len(self.layout_text), len(self.facts)) > 128:
+            raise ValueError("text too long")
+
+    def fits(self, other: TrainState) -> bool:
+        """Whether the models of two peers can be mixed."""
+        is_lenient = LENIENT in (self.facts[:1], other.facts[:1])
+        has_same_inputs = (is_lenient or self.has_facts_of(other)) and self.prepares_like(other)
+        return self.layout == other.layout and has_same_inputs
+
+    def prepares_like(self, other: TrainState) -> bool:
+        """Whether the versions of the preparation are equal, or make no known difference."""
+        differ = len({self.preparation, other.preparation} - {0}) > 1
+        return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
+
+    def from_version(self, version: int) -> TrainState:
+        """With the preparation of a sender whose protocol `version` has only one."""
+        if version >= PREPARATION_SINCE:
+            return self
+        return msgspec.structs.replace(self, preparation=_only_preparation(version))
+
+    def for_version(self, version: int) -> TrainState:
+        """For a receiver of this protocol `version`. One that cannot compare preparations gets
+        another layout if it has another preparation, so that it does not take the trained model
+        and tells its owner the difference."""
+        is_other = version < PREPARATION_SINCE and self.preparation != _only_preparation(version)
+        if not (is_other and self.depends_on_preparation and self.trained):
+            return self
+        text = f"data of preparation {self.preparation} (upgrade gossipd), {self.layout_text}"
+        return msgspec.structs.replace(
+            self, layout=f"{self.layout}/{self.preparation}", layout_text=text[:128]
+        )
+
+    def has_facts_of(self, other: TrainState) -> bool:
+        """Whether the inputs of both models are the same, as far as they are known."""
+        mine, theirs = (state.facts.removeprefix(LENIENT) for state in (self, other))
+        return mine == theirs or not mine or not theirs
+
+
+# What the receiver of an announcement does with the message.
+MIX, SLOW, NOTHING = "mix", "slow", ""
+
+
+class Announce(Packed, frozen=True, tag="round"):
+    """The sender's message of round `round` can be fetched.
+
+    `pair` is MIX if the receiver is to mix it; SLOW if their connection is too slow for a round, so
+    that they do not wait for each other; NOTHING if the receiver is no partner in this round.
+    `degree` is the sender's number of partners, and `epoch` a digest of the participating peers.
+    """
+
+    run: str
+    round: int
+    pair: str
+    degree: int
+    epoch: int = 0
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.round)
+        if self.pair not in (MIX, SLOW, NOTHING):
+            raise ValueError("unknown kind of pair")
+        if not 0 <= self.degree < 2**32 or not 0 <= self.epoch < 2**53:
+            raise ValueError("out of range")
+
+
+class Passed(Packed, frozen=True, tag="passed"):
+    """The sender continued without the receiver's message of round `round`. The receiver must not
+    mix the sender's message of that round either. `slow`: the transfer would have taken too
+    long."""
+
+    run: str
+    round: int
+    slow: bool
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.round)
+
+
+HALF = 0.5
+
+
+class Have(Packed, frozen=True, tag="have"):
+    """The sender has received the complete message of round `round` in an exchange that no round
+    waits for (`exchange.edges`); or the exchange is `over` without a result. `share` is the largest
+    weight that the sender gives to the difference of the messages."""
+
+    run: str
+    round: int
+    over: bool = False
+    share: Annotated[float, since(14)] = HALF
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.round)
+        if not 0 <= self.share <= 1:  # also refuses NaN
+            raise ValueError("out of range")
+
+
+class Paired(Packed, frozen=True, tag="paired"):
+    """The sender averaged with the receiver's model in its round `round`. The receiver can now
+    fetch the opposite step. Only peers of protocol version 12 and 13 send it."""
+
+    run: str
+    round: int
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.round)
+
+
+class MergeStep(Packed, frozen=True, tag="merge"):
+    """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be fetched;
+    `sketch` tells whether the receiver's differs from it. Since MERGES_SINCE."""
+
+    run: str
+    step: int
+    sketch: Annotated[tuple[float, ...], msgspec.Meta(max_length=8)]
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.step)
+        if not all(map(math.isfinite, self.sketch)):
+            raise ValueError("not a finite number")
+
+
+class Fetched(Packed, frozen=True, tag="fetched"):
+    """The sender has the receiver's model for exchange number `step` of the merge. Since
+    MERGES_SINCE."""
+
+    run: str
+    step: int
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, self.step)
+
+
+class Shared(Packed, frozen=True, tag="shared"):
+    """How far the sender is, if its owner lets neighbours know (`share.metrics`): its accuracy on
+    held-out data (a fraction) and its training loss, None if not known."""
+
+    run: str
+    accuracy: float | None
+    loss: float | None
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, 0)
+        if not all(value is None or math.isfinite(value) for value in (self.accuracy, self.loss)):
+            raise ValueError("not a finite number")
+
+
+class Notice(Packed, frozen=True, tag="notice"):
+    """What a member tells all others on a topic (`daemon.job.posting.notices`), passed on by neighbours.
+    `run` is the run that it concerns, '' for none. Since protocol version 13."""
+
+    peer: str
+    topic: str
+    run: str
+    text: str
+    proof: Proof
+
+    def __post_init__(self) -> None:
+        _check_round(self.run, 0)
+        if max(len(self.peer), len(self.topic)) > 128 or len(self.text) > MAX_NOTICE:
+            raise ValueError("text too long")
+
+
+class InJob(Packed, frozen=True, tag="in"):
+    """A message about a job that was added to the network's first one. `job` is its id. Since
+    JOBS_SINCE."""
+
+    job: str
+    body: bytes
+
+    def __post_init__(self) -> None:
+        if re.fullmatch("[0-9a-f]{16}", self.job) is None:
+            raise ValueError("job id of the wrong form")
+
+
+Note = (
+    JobState | JobRequest | JobOffer | TrainState | Announce | Passed | Have | Paired | Shared
+    | Notice | MergeStep | Fetched | InJob
+)  # fmt: skip
+
+NOTES = Codec(Note, max_bytes=MAX_NOTE_BYTES)
+
+
+def _only_preparation(protocol_version: int) -> int:
+    return AS_STORED if protocol_version <= 12 else AS_SEEN
+
+
+def _check_round(run: str, number: int) -> None:
+    if not 0 <= number < 2**53 or len(run) > 128:
+        raise ValueError("out of range")
+
+
+def _check_job(version: int, digest: str) -> None:
+    if not 0 <= version <= MAX_VERSION or len(digest) > 64:
+        raise ValueError("job version or digest out of range")

@@ -1,0 +1,432 @@
+"""What the neighbours reported about their training, and what follows from it: a round's partners
+and their weights.
+
+No tasks; the clock is an argument. Rules kept here:
+- each peer chooses its partners once per round and tells them. A message is mixed only if its
+  sender chose the receiver and did not continue without it, so on undirected graphs the mixing
+  matrix is symmetric wherever the messages of both directions arrived;
+- the weight of a missing partner is added to the peer's own weight, so rows sum to 1;
+- after a lost link, a neighbour's reports are valid for RETURN_S: the peers connect again at once,
+  and their transfers go on.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from daemon.job.state.messages import (
+    MIX,
+    NOTHING,
+    SLOW,
+    Announce,
+    MergeStep,
+    Passed,
+    Shared,
+    TrainState,
+)
+from daemon.job.state.progress import leads
+from daemon.job.state.waiting import SILENT_S
+from overlay.runtime import Overlay
+from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
+
+KEPT_ANNOUNCEMENTS = 4
+# A dial over a slow connection takes up to 3 s.
+RETURN_S = 5.0
+# The maximum number of earlier rounds that a neighbour can claim. This peer adds its own to them
+# and sends the sum on.
+MAX_EARLIER = 2**52
+# States in which a peer can give its model.
+DONOR_STATES = ("training", "waiting", "paused", "finished", "finished alone", "no script")
+
+# States in which a peer will do its next round. A peer that waits for min_peers starts when the
+# last of them appears; peers that already know of it must not start without the others.
+ACTIVE_STATES = ("training", "waiting")
+
+# States in which a peer counts towards min_peers.
+READY_STATES = ("bootstrapping", "training", "waiting", "finished", "finished alone")
+
+
+class DuplicateAnnouncement(Exception):
+    """A neighbour announced the same round twice."""
+
+
+@dataclass(slots=True)
+class Neighbour:
+    """What a neighbour last reported about its training."""
+
+    state: TrainState | None = None
+    heard_at: float = 0.0
+    announced_at: float = 0.0  # its last round; before the first one, when it was first heard
+    work_s: float = 0.0  # between its last two announcements
+    announced: dict[int, Announce] = field(default_factory=dict)
+    passed: set[int] = field(default_factory=set)  # rounds that it continued without this peer
+    left_out: int = -1  # the last round in which this peer chose it, and was not chosen by it
+    slow: bool = False  # it finds the connection to this peer too slow for a round
+    valid_until: float = math.inf
+    shared: Shared | None = None
+    merging: MergeStep | None = None  # its last step in the merge
+    may_repeat: bool = False  # its last announcement, because the link is new
+
+    def progress(self, run: str) -> int:
+        """The number of rounds that it has completed at least, −1 if it is in another run."""
+        if self.state is None or self.state.run != run:
+            return -1
+        return max([self.state.round, *(number - 1 for number in self.announced)])
+
+    @property
+    def earlier(self) -> int:
+        """The number of rounds in which earlier runs trained its model."""
+        reported = 0 if self.state is None else self.state.trained - self.state.round
+        return min(max(0, reported), MAX_EARLIER)
+
+
+class View:
+    """What all neighbours reported about their training."""
+
+    def __init__(
+        self,
+        is_blocked: Callable[[str], bool] = lambda peer: False,
+        clock: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """Reports of blocked peers are recorded, because a block can be removed, but not shown."""
+        self.is_blocked, self._clock = is_blocked, clock
+        self._reports: dict[str, Neighbour] = {}
+
+    @property
+    def _neighbours(self) -> dict[str, Neighbour]:
+        return {p: report for p in self._reports if (report := self._of(p)) is not None}
+
+    def _of(self, peer: str) -> Neighbour | None:
+        report = self._reports.get(peer)
+        is_shown = report is not None and self._is_valid(report) and not self.is_blocked(peer)
+        return report if is_shown else None
+
+    def _is_valid(self, report: Neighbour) -> bool:
+        return report.valid_until == math.inf or self._clock() < report.valid_until
+
+    def on_state(self, peer: str, state: TrainState, now: float = 0.0) -> bool:
+        """A neighbour reports its state at `now`. Returns whether its learner has started again, so
+        that its earlier reports are void."""
+        neighbour = self._reports.setdefault(peer, Neighbour())
+        if not self._is_valid(neighbour):
+            neighbour = self._reports[peer] = Neighbour()
+        neighbour.valid_until = math.inf
+        another_run = neighbour.state is None or neighbour.state.run != state.run
+        has_restarted = another_run or state.state == "starting"
+        if has_restarted:
+            neighbour = self._reports[peer] = Neighbour(announced_at=now)
+        neighbour.state, neighbour.heard_at = state, now
+        return has_restarted
+
+    def on_announce(self, peer: str, note: Announce, now: float = 0.0) -> bool:
+        """A neighbour announces a round at `now`. Returns False if it belongs to another run.
+        Raises DuplicateAnnouncement."""
+        neighbour = self._reports.setdefault(peer, Neighbour())
+        if neighbour.state is None or neighbour.state.run != note.run:
+            return False
+        if neighbour.may_repeat and note == neighbour.announced.get(note.round):
+            neighbour.may_repeat = False
+            return True
+        if note.round in neighbour.announced:
+            raise DuplicateAnnouncement(f"round {note.round} announced again")
+        neighbour.announced[note.round] = note
+        neighbour.slow, neighbour.heard_at = note.pair == SLOW, now
+        neighbour.work_s, neighbour.announced_at = now - neighbour.announced_at, now
+        for old in sorted(neighbour.announced)[:-KEPT_ANNOUNCEMENTS]:
+            del neighbour.announced[old]
+        return True
+
+    def on_passed(self, peer: str, note: Passed) -> None:
+        """A neighbour continued without this peer's message of a round."""
+        neighbour = self._reports.get(peer)
+        if neighbour is not None and neighbour.progress(note.run) >= 0:
+            neighbour.passed.add(note.round)
+            neighbour.passed = set(sorted(neighbour.passed)[-KEPT_ANNOUNCEMENTS:])
+            neighbour.slow = neighbour.slow or note.slow
+
+    def on_missing(self, peer: str, number: int) -> None:
+        """This peer completes round `number` without the message of a partner."""
+        note, neighbour = self.announced(peer, number), self._of(peer)
+        if neighbour is not None and (note is None or note.pair == NOTHING):
+            neighbour.left_out = number
+
+    def on_merging(self, peer: str, note: MergeStep) -> None:
+        """A neighbour offers its model in the merge."""
+        neighbour = self._reports.get(peer)
+        if neighbour is not None and neighbour.progress(note.run) >= 0:
+            neighbour.merging = note
+
+    def merging(self, peer: str) -> MergeStep | None:
+        """The last model that a neighbour has offered in the merge."""
+        neighbour = self._of(peer)
+        return None if neighbour is None else neighbour.merging
+
+    def on_shared(self, peer: str, note: Shared) -> None:
+        """A neighbour tells its accuracy and loss."""
+        neighbour = self._reports.get(peer)
+        if (
+            neighbour is not None
+            and neighbour.state is not None
+            and neighbour.state.run == note.run
+        ):
+            neighbour.shared = note
+
+    def shared(self, peer: str) -> dict[str, float | None]:
+        """A neighbour's accuracy and loss; None if it does not tell them."""
+        neighbour = self._of(peer)
+        note = neighbour.shared if neighbour is not None else None
+        return {"accuracy": note.accuracy if note else None, "loss": note.loss if note else None}
+
+    def has_passed(self, peer: str, number: int) -> bool:
+        """Whether a neighbour continued without this peer's message of round `number`."""
+        neighbour = self._of(peer)
+        return neighbour is not None and number in neighbour.passed
+
+    def is_slow(self, peer: str) -> bool:
+        """Whether a neighbour finds the connection to this peer too slow for a round."""
+        neighbour = self._of(peer)
+        return neighbour is not None and neighbour.slow
+
+    def heard_at(self, peer: str) -> float:
+        """When a neighbour last reported its state or announced a round."""
+        neighbour = self._of(peer)
+        return neighbour.heard_at if neighbour is not None else 0.0
+
+    def on_linked(self, peer: str) -> None:
+        """A new link to a neighbour, which repeats its last announcement."""
+        if peer in self._reports:
+            self._reports[peer].may_repeat = True
+
+    def on_lost(self, peer: str) -> None:
+        """The link to a neighbour was lost, but the neighbour is alive."""
+        if peer in self._reports:
+            self._reports[peer].valid_until = self._clock() + RETURN_S
+
+    def lost_for_s(self, peer: str) -> float:
+        """How long a neighbour has had no link, 0 if it has one."""
+        neighbour = self._of(peer)
+        if neighbour is None or neighbour.valid_until == math.inf:
+            return 0.0
+        return self._clock() - (neighbour.valid_until - RETURN_S)
+
+    def forget(self, peer: str) -> None:
+        """A neighbour has left or is no longer one: delete its reports."""
+        self._reports.pop(peer, None)
+
+    def state(self, peer: str) -> TrainState | None:
+        """The state that a neighbour last reported."""
+        neighbour = self._of(peer)
+        return neighbour.state if neighbour is not None else None
+
+    def round_of(self, peer: str) -> int:
+        """The number of rounds that a neighbour has completed at least, 0 if unknown."""
+        neighbour = self._of(peer)
+        if neighbour is None or neighbour.state is None:
+            return 0
+        return max(0, neighbour.progress(neighbour.state.run))
+
+    def is_ready(self, peer: str) -> bool:
+        """Whether a neighbour trains, or would train if enough peers were present."""
+        state = self.state(peer)
+        return state is not None and state.state in READY_STATES
+
+    def states(self) -> dict[str, TrainState]:
+        """The last reported state of every neighbour."""
+        return {p: n.state for p, n in sorted(self._neighbours.items()) if n.state is not None}
+
+    def offers(self, peer: str, number: int) -> bool:
+        """Whether a neighbour's message of round `number` is available for this peer to mix."""
+        note, neighbour = self.announced(peer, number), self._of(peer)
+        return (
+            note is not None
+            and note.pair == MIX
+            and neighbour is not None
+            and number not in neighbour.passed
+        )
+
+    def degree(self, peer: str, number: int) -> int | None:
+        """A neighbour's number of partners in a round, None if it has not announced the round."""
+        note = self.announced(peer, number)
+        return note.degree if note is not None else None
+
+    def epoch(self, peer: str, number: int) -> int | None:
+        """A neighbour's epoch in a round, None if it has not announced the round."""
+        note = self.announced(peer, number)
+        return note.epoch if note is not None else None
+
+    def announced(self, peer: str, number: int) -> Announce | None:
+        """A neighbour's announcement of a round, None if there is none."""
+        neighbour = self._of(peer)
+        return neighbour.announced.get(number) if neighbour is not None else None
+
+    def early_s(self, partners: Collection[str], number: int, now: float) -> float:
+        """How long ago more than half of the partners had announced a round, 0 if they have not."""
+        since_s = [
+            now - neighbour.announced_at
+            for peer in partners
+            if (neighbour := self._of(peer)) is not None
+            and max(neighbour.announced, default=0) == number
+        ]
+        half = len(partners) // 2
+        return sorted(since_s, reverse=True)[half] if len(since_s) > half else 0.0
+
+    def work_s(self, peer: str) -> float:
+        """How long a neighbour needs for a round, or has worked on this one so far; 0 if it is
+        silent."""
+        neighbour, now = self._of(peer), self._clock()
+        if neighbour is None or now > neighbour.heard_at + SILENT_S:
+            return 0.0
+        return max(neighbour.work_s, now - neighbour.announced_at)
+
+    def progress(self, run: str, *, liars: int = 0) -> int:
+        """The highest number of rounds that a neighbour of this run has completed, −1 without
+        neighbours. The `liars` highest reports may be false and are ignored."""
+        reported = sorted((n.progress(run) for n in self._neighbours.values()), reverse=True)
+        return reported[liars] if len(reported) > liars else -1
+
+    def earlier(self, peer: str) -> int:
+        """The number of rounds in which earlier runs trained a neighbour's model."""
+        neighbour = self._of(peer)
+        return 0 if neighbour is None else neighbour.earlier
+
+    def is_loading(self, run: str) -> bool:
+        """Whether a neighbour of this run is loading a trained model."""
+        return any(
+            s.run == run and s.state == "starting" and s.trained for s in self.states().values()
+        )
+
+    def partners(self, mine: TrainState, linked: Iterable[str], *, lead: float) -> tuple[str, ...]:
+        """The partners in the round after `mine.round`: the `linked` peers that train the same run
+        with the same layout and are at most `lead` rounds away (see `tolerated_lead`; infinity in
+        async mode)."""
+        return tuple(
+            peer
+            for peer in sorted(linked)
+            if (state := self.state(peer)) is not None
+            and state.run == mine.run
+            and mine.fits(state)
+            and self._takes_part(peer, mine, lead)
+        )
+
+    def finished(self, mine: TrainState, linked: Iterable[str]) -> tuple[str, ...]:
+        """The `linked` peers that have finished the same run with the same layout."""
+        return tuple(
+            peer
+            for peer in sorted(linked)
+            if (state := self.state(peer)) is not None
+            and (state.run, state.state) in ((mine.run, "finished"), (mine.run, "finished alone"))
+            and mine.fits(state)
+        )
+
+    def prepare_otherwise(self, mine: TrainState) -> dict[str, int]:
+        """The neighbours of this run whose models are not mixed because they prepare their data by
+        another version, with that version."""
+        return {
+            peer: state.preparation
+            for peer, state in self.states().items()
+            if state.run == mine.run and not mine.prepares_like(state)
+        }
+
+    def _takes_part(self, peer: str, mine: TrainState, lead: float) -> bool:
+        neighbour = self._reports[peer]
+        assert neighbour.state is not None
+        if mine.round + 1 in neighbour.announced:
+            return True
+        if neighbour.state.state not in ACTIVE_STATES:
+            return False
+        return abs(neighbour.progress(mine.run) - mine.round) <= lead
+
+    def may_announce(self, peer: str, run: str, number: int) -> bool:
+        """Whether a neighbour is still training in a round, and may yet announce it."""
+        neighbour = self._of(peer)
+        if neighbour is None or number in neighbour.announced or number in neighbour.passed:
+            return False
+        state = neighbour.state
+        is_active = state is not None and state.run == run and state.state in ACTIVE_STATES
+        return is_active and neighbour.progress(run) < number
+
+    def leaders(self, mine: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
+        """The rounds of the neighbours whose round this peer takes up (see `progress`). `rounds`:
+        those of the job."""
+        found = {}
+        for peer, neighbour in sorted(self._neighbours.items()):
+            state, round = neighbour.state, neighbour.progress(mine.run)
+            if state is None or state.run != mine.run or not mine.fits(state):
+                continue
+            if state.state not in DONOR_STATES:
+                continue
+            if neighbour.valid_until < math.inf or not round + neighbour.earlier:
+                continue  # its link was lost, or it has no model
+            if not state.company and state.state == "finished alone":
+                continue  # version 12 runs ahead alone
+            # One that does not wait for this peer completes the round that it has announced. If
+            # this did not count, an equally fast peer would stay just out of its reach for ever.
+            goes_on = neighbour.left_out == mine.round < round
+            if leads(
+                round + goes_on, state.company, my_round=mine.round, my_size=mine.company,
+                lead=lead, rounds=rounds,
+            ):  # fmt: skip
+                found[peer] = round
+        return found
+
+    def donors(self, mine: TrainState, at_least: int, *, trained: bool = True) -> tuple[str, ...]:
+        """The neighbours that have completed `at_least` rounds and can give a model that fits this
+        peer's; a `trained` one may come from an earlier run."""
+        return tuple(
+            peer
+            for peer, neighbour in sorted(self._neighbours.items())
+            if neighbour.state is not None
+            and neighbour.state.state in DONOR_STATES
+            and mine.fits(neighbour.state)
+            and (progress := neighbour.progress(mine.run)) >= at_least
+            and progress + neighbour.earlier >= trained
+        )
+
+
+def participants(overlay: Overlay) -> int:
+    """A digest of the peers that train and their incarnations, greater than 0."""
+    peers = sorted(f"{r.peer_id} {r.incarnation}" for r in overlay.members.live() if r.learner)
+    digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()
+    return 1 + int.from_bytes(digest)
+
+
+def tolerated_lead(period: int) -> int:
+    """How many rounds a neighbour may be ahead before this peer counts as left behind.
+
+    Neighbours that mix in every round are at most one round apart. If the mixing graph changes,
+    peers that are not neighbours in this round do not wait for each other. A lead below the number
+    of announcements that are kept does no harm.
+    """
+    return min(period, KEPT_ANNOUNCEMENTS - 1)
+
+
+Rule = Callable[[int, Mapping[str, int]], dict[str, float]]
+ROWS: dict[str, Rule] = {
+    "metropolis": metropolis_row,
+    "uniform": uniform_row,
+    "push": push_row,
+}
+
+
+def mixing_row(
+    rule: str,
+    own_degree: int,
+    degrees: Mapping[str, int],
+    given: Mapping[str, float | None],
+) -> tuple[float, dict[str, float]]:
+    """This peer's own weight, and the weights of the peers whose messages arrived.
+
+    `degrees`: each peer's number of partners. `given`: the topology's own weights; where it has
+    none, the rule computes them. The own weight makes the sum 1; with the rule `push` it is the
+    share that this peer did not send.
+    """
+    row = ROWS[rule](own_degree, degrees)
+    if rule == "push":
+        return 1.0 / (1 + own_degree), row
+    for peer in row:
+        if (weight := given.get(peer)) is not None:
+            row[peer] = weight
+    return 1.0 - sum(row.values()), row

@@ -1,0 +1,409 @@
+"""Start a peer from the average of its neighbours' models, at their round.
+
+Rules kept here:
+- a model's weight is its samples × (1 + the rounds that trained it, earlier runs included);
+- the peer waits for a model while it arrives, unless most other transfers are much faster. A donor
+  that sends nothing is skipped, and a donor with another layout is not asked;
+- while there are donors, the peer does not start from its initial model;
+- if b neighbours may be Byzantine, more than b must agree on a round or a layout, and more than 2b
+  models are needed: the robust average removes the b largest and b smallest values;
+- with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
+  several models. If this fails in the middle, the fragments that were replaced stay;
+- training scripts choose their initial weights themselves, and models that begin differently
+  cannot be averaged well. So a new run of scripts starts from the weights of one peer;
+- a peer whose model has another layout than its neighbours' gets an error and does not train.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import trio
+
+from daemon.job.exchange.inbox import BYTES_PER_VALUE, MODEL, NEWEST, Refuse, Unfit, check_fit
+from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import TrainState
+from daemon.job.state.neighbours import DONOR_STATES, View
+from daemon.job.state.trust import WRONG_ROUND
+from daemon.job.state.waiting import Transfer, max_duration_s
+from daemon.job.training import preparation
+from learner.job import reasons
+from learner.job.settings import Job
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
+from learner.protocol.shared_memory import Payload
+from learner.protocol.tensors import MAX_BYTES, decode, differences
+from overlay.identity.ids import short
+from overlay.runtime import Overlay
+from overlay.transfer.data_link import FetchFailed
+from overlay.wire.messages import Offer
+
+log = logging.getLogger("gossipd.train")
+
+# How long a starting peer waits for its neighbours' states of training.
+STATES_S = 3.0
+# How long a peer without a trained model waits for neighbours that are loading theirs.
+LOADING_S = 120.0
+# A donor that sends nothing for this long is skipped. It may need some time to copy its model.
+SILENT_DONOR_S = 60.0
+# How often slow transfers are checked.
+CHECK_S = 1.0
+# With b possible Byzantine donors, the last b models may take this much longer than the others; if
+# too few models have arrived, as long again as the others took, if that is more.
+STRAGGLER_S = 5.0
+RETRY_S = 1.0
+TENSORS = "tensors"  # the stream with the names and shapes of a peer's tensors
+# How long a script waits for the weights of the member with the lowest id; it may have no script.
+FIRST_WEIGHTS_S = 10.0
+# If Byzantine neighbours are possible and too few neighbours have a model, the peer starts with its
+# own model after this time, because the others may be waiting too.
+TOO_FEW_DONORS_S = 15.0
+
+
+@dataclass(frozen=True, slots=True)
+class Donation:
+    """One neighbour's model: float32 [dimension] as bytes, after `round` completed rounds."""
+
+    round: int
+    samples: int
+    model: Buffer
+
+    def weight(self, earlier: int) -> float:
+        """The weight in the average, if earlier runs trained the model for `earlier` rounds."""
+        return float(max(1, self.samples) * (1 + self.round + earlier))
+
+
+class ModelDownloads:
+    """Downloads the newest models of all `donors` at the same time."""
+
+    def __init__(
+        self,
+        overlay: Overlay,
+        donors: Sequence[str],
+        *,
+        run: str,
+        layout: str,
+        size_bytes: int,
+        rounds: int,
+        liars: int = 0,
+        refuse: Refuse = lambda peer, cause, detail: None,
+        fragment: int = 0,
+    ) -> None:
+        """Models of more than `rounds` completed rounds are refused. Up to `liars` donors may be
+        Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for all."""
+        self._overlay, self._run, self._refuse = overlay, run, refuse
+        self._layout, self._size_bytes, self._rounds = layout, size_bytes, rounds
+        self._liars = liars
+        self._stream = f"{MODEL} {fragment}" if fragment else MODEL
+        self._began = trio.current_time()
+        self._transfers = {peer: Transfer(self._began) for peer in donors}
+        self._donations: dict[str, Donation] = {}
+        self._scope = trio.CancelScope()  # ends when enough models have arrived
+
+    async def run(self) -> dict[str, Donation]:
+        """The models that arrived, by peer."""
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                for peer in list(self._transfers):
+                    nursery.start_soon(self._fetch, peer)
+                if not self._liars:  # otherwise `_update_deadline` limits the time
+                    nursery.start_soon(self._skip_slow_donors)
+        return self._donations
+
+    async def _fetch(self, peer: str) -> None:
+        transfer = self._transfers[peer]
+
+        def progress(received: int, size: int) -> None:
+            now = trio.current_time()
+            transfer.on_progress(received, size, now)
+            silence.deadline = now + SILENT_DONOR_S
+
+        with trio.move_on_after(SILENT_DONOR_S) as silence:
+            try:
+                offer, model = await self._overlay.fetch(
+                    peer, self._run, self._stream, NEWEST, check=self._check, progress=progress
+                )
+            except FetchFailed as error:
+                log.info("no model from %s: %s", short(peer), error)
+                if isinstance(error, Unfit):
+                    self._refuse(peer, error.cause, str(error))
+            else:
+                self._donations[peer] = Donation(offer.version, offer.weight, model)
+                transfer.ended_s = trio.current_time()
+        if peer not in self._donations:
+            del self._transfers[peer]
+        self._update_deadline()
+
+    def _check(self, offer: Offer) -> None:
+        check_fit(offer, self._layout, self._size_bytes)
+        if offer.version > self._rounds:
+            raise Unfit(WRONG_ROUND, f"a model of round {offer.version} of {self._rounds}")
+
+    def _update_deadline(self) -> None:
+        """Stop when no model is missing, and soon if only as many as may be Byzantine are."""
+        missing = len(self._transfers) - len(self._donations)
+        if not missing:
+            self._scope.cancel()
+        elif missing <= self._liars:
+            now = trio.current_time()
+            needed_s = now - self._began if len(self._donations) <= 2 * self._liars else 0.0
+            self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))
+
+    async def _skip_slow_donors(self) -> None:
+        """Stop when all missing models take much longer than most others."""
+        while True:
+            await trio.sleep(CHECK_S)
+            now = trio.current_time()
+            durations = {p: t.duration_s(now) for p, t in self._transfers.items()}
+            limit_s = max_duration_s(durations.values(), 0.0)
+            if all(p in self._donations or durations[p] > limit_s for p in self._transfers):
+                self._scope.cancel()
+
+
+class Bootstrapper:
+    """Starts one run's learner at its neighbours' round."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        learner: Learner,
+        *,
+        run: str,
+        job: Job,
+        ready: Configured,
+        tensors: Payload,
+    ) -> None:
+        """`ready` and `tensors`: the learner's reply to Configure."""
+        self._local, self._learner, self._run, self._ready = local, learner, run, ready
+        self._tensors = tensors
+        self._liars = job.robust.liars if job.robust.active else 0
+        self._rounds, self._parts = job.training.rounds, model_parts(job)
+        self._names_preparation = bool(job.data.preparation) or job.trains_script
+        self._is_async = job.training.mode == "async"
+
+    async def wait_for_neighbours(self, mine: TrainState) -> None:
+        """Wait a limited time until the neighbours have sent their states of training. A peer
+        without a trained model also waits for neighbours that are loading theirs.
+
+        Raises LearnerFailed (layout) if a peer at round 0 has another layout than its neighbours.
+        """
+        view = self._local.view
+        with trio.move_on_after(STATES_S):
+            while not all_states_known(self._local.overlay, view, self._run):
+                await self._local.changed()
+        with trio.move_on_after(TOO_FEW_DONORS_S if self._liars else LOADING_S):
+            while mine.trained == 0 and view.is_loading(self._run):
+                await self._local.changed()
+        await self.check_layout(mine)
+
+    async def check_layout(self, mine: TrainState) -> None:
+        """Raises LearnerFailed (layout) if a peer at round 0 has another layout than its
+        neighbours. Of two peers that begin at the same time, the one with the higher id has to
+        change. A peer without a trained model first takes over its neighbours' preparation of the
+        data, and raises LearnerFailed (anew) to load them again."""
+        me, liars = self._local.overlay.my_id, self._liars
+        if not mine.trained and not self._names_preparation:
+            states, store = self._local.view.states().values(), self._local.store
+            if version := preparation.of_neighbours(mine, states, liars=liars):
+                await store.in_thread(preparation.change, store, self._run, version)
+        if mine.round == 0 and (other := of_other_layout(self._local.view, mine, me, liars=liars)):
+            found = await self._difference_to(other)
+            raise LearnerFailed("layout", found, told=reasons.MODEL)
+
+    async def _difference_to(self, peer: str) -> str:
+        """How this peer's model differs from a neighbour's, for the user."""
+        where = f"at {self._local.name_of(peer)}"
+        if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
+            mine = self._local.progress.preparation
+            return "; ".join(preparation.difference(self._local.name_of(peer), version, mine))
+        try:
+            with trio.fail_after(STATES_S):
+                _, theirs = await self._local.overlay.fetch(
+                    peer, self._run, TENSORS, NEWEST, check=_check_tensors
+                )
+            found = differences(decode(self._tensors), decode(theirs), where)
+        except (FetchFailed, ValueError, trio.TooSlowError):
+            state = self._local.view.state(peer)
+            found = (
+                f"it has {self._ready.layout_text}, {where} {state.layout_text if state else '?'}"
+            )
+        return (
+            f"this peer's model is not the network's: {found}. Use the same model code or script,"
+            " options, classes and data shape as the other peers"
+        )
+
+    def round_of_less_trained(self, mine: TrainState) -> int | None:
+        """The neighbours' round if they have started this run, but their models were trained for
+        fewer rounds than this peer's own from an earlier run. The peer then keeps its model."""
+        view, others = self._local.view, self._donors(1)
+        if mine.round or len(others) <= self._liars:
+            return None
+        round = view.progress(self._run, liars=self._liars)
+        return round if mine.trained > round + max(map(view.earlier, others)) else None
+
+    async def start(self, mine: TrainState) -> int | None:
+        """Start from the average of the neighbours' trained models: if this peer has completed
+        rounds of this run, only of those whose round counts. Returns the round to continue at, None
+        if there are no such neighbours.
+
+        Donors whose models do not arrive are asked again. If b neighbours may be Byzantine, the
+        peer waits a limited time for more than 2b models."""
+        until = trio.current_time() + TOO_FEW_DONORS_S
+        while donors := (
+            self.leaders(mine, lead=1) if mine.round else self._donors(min(1, mine.trained))
+        ):
+            if len(donors) <= 2 * self._liars:
+                if trio.current_time() > until:
+                    return None
+                reason = f"{len(donors)} neighbours have a model, and {self._liars} may lie"
+                self._local.enter("bootstrapping", f"{reason}: waiting for more")
+            elif (started := await self.start_from(donors)) is not None:
+                return started
+            elif self._liars and trio.current_time() > until:
+                return None  # too few models arrived
+            with trio.move_on_after(RETRY_S):
+                await self._local.changed()
+        return None
+
+    async def start_together(self) -> None:
+        """Start a new run from the same weights as the others: those of a neighbour that has begun,
+        or else those of the live member with the lowest id.
+
+        With possible Byzantine neighbours, no peer's weights are taken; the scripts then have to
+        start from the same ones by themselves."""
+        until = trio.current_time() + FIRST_WEIGHTS_S
+        while not self._liars:
+            begun = self._local.view.donors(self._local.train_state(), 0, trained=False)
+            if begun and await self.start_from(begun[:1]) is not None:
+                return
+            if not self._is_someone_first(is_late=trio.current_time() > until):
+                return
+            with trio.move_on_after(RETRY_S):
+                await self._local.changed()
+
+    def _is_someone_first(self, *, is_late: bool) -> bool:
+        """Whether a peer with a lower id will give the first weights. If it `is_late`, only
+        neighbours with a script count."""
+        overlay, states = self._local.overlay, self._local.view.states()
+        mine = self._local.train_state()
+        ready = {p for p, state in states.items() if state.run == self._run and mine.fits(state)}
+        others = ready if is_late else {r.peer_id for r in overlay.members.live() if r.learner}
+        is_fetching = any(states[peer].state == "bootstrapping" for peer in ready)
+        return is_fetching or any(peer < overlay.my_id for peer in others)
+
+    def leaders(self, mine: TrainState, *, lead: int) -> tuple[str, ...]:
+        """The neighbours whose round counts for this peer (`View.leaders`); empty if all of them
+        may be Byzantine. In async mode, slower peers are at earlier rounds, which is no reason to
+        go back."""
+        leaders = self._local.view.leaders(mine, lead=lead, rounds=self._rounds)
+        if self._is_async:
+            leaders = {peer: round for peer, round in leaders.items() if round > mine.round}
+        return tuple(leaders) if len(leaders) > self._liars else ()
+
+    def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
+        """Continue at the round of these neighbours, and return it. They have continued since their
+        models of round `at_least`."""
+        view, progress = self._local.view, self._local.progress
+        rounds = sorted((view.round_of(peer) for peer in leaders), reverse=True)
+        progress.round = max(at_least, rounds[self._liars])
+        return progress.round
+
+    async def start_from(self, donors: Sequence[str]) -> int | None:
+        """Start from the average of the donors' models. Returns the round to continue at, None if
+        too few models arrived or they cannot be used."""
+        if len(donors) <= 2 * self._liars:
+            return None
+        self._local.enter("bootstrapping")
+        for fragment in self._parts:
+            replaced = await self._replace(donors, fragment)
+            if replaced is None:
+                return None
+            donors, command, reply = replaced
+        if self._ready.keeps_sum:
+            self._local.overlay.describe_me()
+        round = self.take_up_round(donors, at_least=command.round)
+        results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
+        progress = self._local.progress
+        progress.earlier = command.earlier
+        progress.figures |= {"accuracy_after": reply.accuracy, "test_loss": reply.test_loss}
+        data = {"round": round, **results, "neighbours": sorted(donors)}
+        self._local.report("train.bootstrapped", data)
+        return round
+
+    async def _replace(
+        self, donors: Sequence[str], fragment: int
+    ) -> tuple[Sequence[str], Bootstrap, Bootstrapped] | None:
+        """Replace a fragment of this peer's model (0: the whole) by the average of the donors'.
+        Returns the donors whose models arrived, the command and its reply, or None as
+        `start_from`."""
+        ready = self._ready
+        models = await ModelDownloads(
+            self._local.overlay,
+            donors,
+            run=self._run,
+            layout=ready.layout,
+            size_bytes=BYTES_PER_VALUE * (ready.fragment_values if fragment else ready.dimension),
+            rounds=self._rounds,
+            liars=self._liars,
+            refuse=self._local.trust.refuse,
+            fragment=fragment,
+        ).run()
+        if len(models) <= 2 * self._liars:
+            return None
+        # Ignore the `liars` highest rounds, which may be false.
+        newest = sorted((d.round for d in models.values()), reverse=True)[self._liars]
+        view = self._local.view
+        weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
+        earlier = sorted(map(view.earlier, models), reverse=True)[self._liars]
+        payload: list[Payload] = [donation.model for donation in models.values()]
+        command = Bootstrap(newest, weights, earlier, fragment, fragment == self._parts[-1])
+        try:
+            reply, _ = await self._learner.call(command, Bootstrapped, payload)
+        except LearnerFailed as error:
+            log.warning("the neighbours' models cannot be used: %s", error)
+            return None
+        return tuple(models), command, reply
+
+    def _donors(self, at_least: int) -> tuple[str, ...]:
+        """The neighbours that have completed `at_least` rounds and have a model of this layout."""
+        return self._local.view.donors(self._local.train_state(), at_least)
+
+
+def model_parts(job: Job) -> tuple[int, ...]:
+    """The parts in which a job's models are fetched: the numbers of the fragments, or 0 for whole
+    models. Without the layers that stay at home, a model is one fragment."""
+    count = job.gossip.fragments
+    return tuple(range(1, count + 1)) if count > 1 or job.model.personal else (0,)
+
+
+def all_states_known(overlay: Overlay, view: View, run: str) -> bool:
+    """Whether all neighbours with a learner have sent their states in this run."""
+    table = overlay.members
+    learners = {p for p in overlay.graph.wanted if (r := table.get(p)) is not None and r.learner}
+    known = {peer for peer, state in view.states().items() if state.run == run}
+    return {peer for peer in learners if not view.is_blocked(peer)} <= known
+
+
+def of_other_layout(view: View, mine: TrainState, me: str, *, liars: int = 0) -> str | None:
+    """A neighbour with another layout than this peer's, if more than `liars` neighbours of this run
+    have models, and all of them have other layouts. A neighbour with a higher id counts only if it
+    has begun before this peer."""
+    mine_has_begun = mine.state in DONOR_STATES
+    states = {
+        peer: state
+        for peer, state in view.states().items()
+        if state.run == mine.run
+        and state.layout
+        and (peer < me or state.trained or (state.state in DONOR_STATES and not mine_has_begun))
+    }
+    if len(states) <= liars or any(mine.fits(state) for state in states.values()):
+        return None
+    return next(iter(states))
+
+
+def _check_tensors(offer: Offer) -> None:
+    if offer.size_bytes > MAX_BYTES:
+        raise FetchFailed(f"a list of tensors with {offer.size_bytes} bytes")

@@ -1,0 +1,140 @@
+"""The checkpoint folders of all runs in the data directory, and the earlier run that a new run
+continues.
+
+Rules kept here:
+- every run keeps its last checkpoint until the owner deletes it; only the current run keeps two;
+- a run's name and job are read from its newest readable checkpoint.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from daemon.job.posting.board import is_run_name
+from learner.job.reading import job_from_json
+from learner.job.settings import Job
+from learner.protocol.checkpoint_facts import Facts, NoCheckpoint, checkpoint_files, read_facts
+from learner.schema import SchemaError
+
+
+@dataclass(frozen=True, slots=True)
+class SavedRun:
+    """A run that has a checkpoint folder. `newest` is its newest readable checkpoint, saved at
+    `saved_at` (Unix seconds), with the metadata `facts`; None and 0 if none is readable."""
+
+    folder: Path
+    size_bytes: int
+    newest: Path | None
+    saved_at: float
+    facts: Facts | None
+
+    @property
+    def run(self) -> str:
+        """The run's name."""
+        return self.folder.name
+
+    @property
+    def job_name(self) -> str:
+        """The name of the run's job, '' if the checkpoint does not contain it."""
+        try:
+            return str(json.loads(self.facts.job)["name"]) if self.facts is not None else ""
+        except (ValueError, KeyError, TypeError, RecursionError):
+            return ""  # a checkpoint of version 0 of the data directory
+
+    @property
+    def job(self) -> Job | None:
+        """The run's job; None if the checkpoint does not contain one that this version can read."""
+        try:
+            return (
+                job_from_json(self.facts.job, source="the checkpoint's job") if self.facts else None
+            )
+        except SchemaError:
+            return None
+
+
+def checkpoint_dir(data_dir: Path, run: str) -> Path:
+    """The checkpoint folder of a run."""
+    return data_dir / "checkpoints" / run
+
+
+def saved_runs(data_dir: Path) -> list[SavedRun]:
+    """All runs with a checkpoint folder, the last saved first. Folders with other names belong to
+    the owner and are ignored."""
+    folders = [path for path in (data_dir / "checkpoints").glob("*") if is_run_name(path.name)]
+    return sorted(map(_saved_run, folders), key=lambda run: (run.saved_at, run.run), reverse=True)
+
+
+def disk_usage(data_dir: Path, run: str = "*") -> int:
+    """The size of a run's checkpoints, or of all checkpoints, in bytes."""
+    size = 0
+    for path in (data_dir / "checkpoints").glob(f"{run}/*"):
+        with contextlib.suppress(OSError):  # the learner may delete old ones at the same time
+            size += path.stat().st_size
+    return size
+
+
+def _saved_run(folder: Path) -> SavedRun:
+    size = disk_usage(folder.parent.parent, folder.name)
+    for path in checkpoint_files(folder):
+        with contextlib.suppress(OSError, NoCheckpoint):
+            return SavedRun(folder, size, path, path.stat().st_mtime, read_facts(path))
+    return SavedRun(folder, size, None, 0.0, None)
+
+
+def drop_older_checkpoints(runs: Iterable[SavedRun], current: str) -> None:
+    """Delete all but the newest readable checkpoint of every run except the `current` one."""
+    for run in runs:
+        if run.run != current and run.newest is not None:
+            for path in checkpoint_files(run.folder):
+                if path != run.newest:
+                    with contextlib.suppress(OSError):  # a leftover file only uses disk space
+                        path.unlink()
+
+
+def delete_runs(runs: Iterable[SavedRun]) -> None:
+    """Delete the runs' checkpoints. Raises OSError."""
+    for run in runs:
+        shutil.rmtree(run.folder)
+
+
+def earlier_runs(
+    job: Job, runs: Iterable[SavedRun], *, run: str
+) -> tuple[tuple[str, str, bool], ...]:
+    """The `runs` that the new `run` of `job` may continue, in the form of messages.Configure."""
+    if job.training.start == "fresh":
+        return ()
+    found = [
+        (str(saved.folder), saved.facts.layout, _is_same_training(job, saved.job))
+        for saved in runs
+        if saved.run != run and saved.facts is not None and _has_same_columns(job, saved.job)
+    ]
+    # The model `values` is the input data of a consensus job, so another job's is not reused.
+    return tuple(one for one in found if one[2] or job.model.name != "values")
+
+
+def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str) -> int:
+    """The number of rounds that trained the model from which the `run` of `job` will start, if its
+    layout fits."""
+    trained = {
+        saved.run: saved.facts.trained
+        for saved in runs
+        if saved.facts is not None and (saved.run == run or _has_same_columns(job, saved.job))
+    }
+    if run in trained or job.training.start == "fresh":
+        return trained.get(run, 0)
+    return next(iter(trained.values()), 0)
+
+
+def _has_same_columns(job: Job, earlier: Job | None) -> bool:
+    """Whether the inputs of both jobs mean the same. With another scale, a model is of no use."""
+    data = earlier.data if earlier is not None else Job().data
+    return (data.columns, data.attached) == (job.data.columns, job.data.attached)
+
+
+def _is_same_training(job: Job, earlier: Job | None) -> bool:
+    return earlier is not None and job.is_same_training(earlier)

@@ -1,0 +1,60 @@
+"""When to save a checkpoint: every `checkpoint_every` rounds, and during long rounds once a minute.
+
+If the disk is full, the checkpoint is skipped and training continues. A training script does not
+wait for its checkpoints: they are written while it does the steps of the next round.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from learner.job.settings import Job
+from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
+
+# If the learner crashes, at most this much training is lost, whatever the job says; or SAVE_FACTOR
+# times the duration of a save, so that saving a large model takes at most 5 % of the time.
+MAX_LOST_S, SAVE_FACTOR = 60.0, 20.0
+
+
+class Checkpoints:
+    """The checkpoints of one run."""
+
+    def __init__(self, local: LocalPeer, learner: Learner, *, job: Job) -> None:
+        self._local, self._learner, self._job = local, learner, job
+        self._due_at = trio.current_time() + MAX_LOST_S
+        self._is_postponed = False  # until the script works
+
+    def is_due(self, completed: int | None = None) -> bool:
+        """Whether to save now, after `completed` rounds or (None) in the middle of a round."""
+        is_wanted = completed is not None and completed % self._job.training.checkpoint_every == 0
+        return is_wanted or self._is_postponed or trio.current_time() > self._due_at
+
+    async def end_round(self, completed: int | None) -> None:
+        """Save if it is time for it, as in `is_due`. A training script begins its next round first;
+        only if that was too short for a checkpoint, it waits."""
+        if self.is_due(completed):
+            if self._job.trains_script and not self._is_postponed:
+                self._is_postponed = True
+            else:
+                await self.save()
+
+    async def save(self) -> None:
+        """Save the learner's state. A failure is reported, and training continues.
+
+        Before the first round, a training script's model is not saved: its owner may replace it by
+        another one."""
+        progress, began = self._local.progress, trio.current_time()
+        self._due_at, self._is_postponed = began + MAX_LOST_S, False
+        if self._job.trains_script and not progress.round + progress.earlier:
+            return
+        try:
+            saved, _ = await self._learner.call(SaveCheckpoint(), CheckpointSaved)
+        except LearnerFailed as error:
+            progress.checkpoint_error = str(error)
+            self._local.report("checkpoint.failed", {"reason": str(error)})
+        else:
+            progress.checkpoint_round, progress.checkpoint_error = saved.round, ""
+        duration_s = trio.current_time() - began
+        self._due_at = began + max(MAX_LOST_S, SAVE_FACTOR * duration_s)

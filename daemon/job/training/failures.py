@@ -1,0 +1,74 @@
+"""Notice a learner that ends again and again, so that its restarts do not hide the problem.
+
+Rules kept here:
+- REPEATS failures of one run without a recovery between them are a problem for the owner;
+- a learner has recovered when it has lived twice as long as the last ones that failed, and has got
+  past their rounds or has no round to train. So late failures count, also hours apart.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from pathlib import Path
+
+import trio
+
+from daemon.job.processes.learner_process import LearnerDied
+from daemon.job.state.local_peer import LocalPeer
+
+REPEATS = 3
+LOOK_S = 2.0
+LONGEST_PROOF_S = 3600.0  # a learner that gets on need not live longer than this to have recovered
+WORKING = ("starting", "bootstrapping", "training")
+MEMORY = (
+    "the system kills a process when memory is used up: give gossipd more (the limit of its"
+    " container or service), or ask for a job with a smaller model or training.batch_size"
+)
+
+
+class Failures:
+    """The successive failures of one job's learners. Sets `Progress.failing`."""
+
+    def __init__(self, local: LocalPeer, log_file: Path) -> None:
+        """`log_file` has the learner's output."""
+        self._local, self._log_file = local, log_file
+        self._run, self._count = "", 0
+        self._last: deque[tuple[float, int]] = deque(maxlen=REPEATS)  # seconds lived, and round
+
+    @property
+    def have_begun(self) -> bool:
+        """Whether a learner has failed, and none has recovered since."""
+        return self._count > 0
+
+    def add(self, run: str, error: BaseException, *, lived_s: float) -> None:
+        """A learner of `run` has ended with an error."""
+        progress = self._local.progress
+        if run != self._run:
+            self.forget()
+        self._run, self._count = run, self._count + 1
+        self._last.append((lived_s, progress.round))
+        if self._count < REPEATS:
+            return
+        look = f"look for the cause in {self._log_file}"
+        if isinstance(error, LearnerDied):
+            verb, why, remedy = "died", str(error), MEMORY if "SIGKILL" in str(error) else look
+        else:
+            verb, (why, _, remedy) = "failed", str(error).partition("; ")
+        progress.failing = f"the learner has {verb} {self._count} times ({why}); {remedy or look}"
+
+    async def await_recovery(self) -> None:
+        """Runs beside a learner, and forgets the failures once it has recovered."""
+        if not self._last:
+            return
+        progress, (lives_s, rounds) = self._local.progress, zip(*self._last, strict=True)
+        await trio.sleep(min(2 * max(lives_s), LONGEST_PROOF_S))
+        while not progress.is_ready or (  # noqa: ASYNC110 (the end of a round wakes no task)
+            progress.state in WORKING and progress.round <= max(rounds)
+        ):
+            await trio.sleep(LOOK_S)
+        self.forget()
+
+    def forget(self) -> None:
+        """The failures are over, or another problem is shown in their place."""
+        self._count, self._local.progress.failing = 0, ""
+        self._last.clear()

@@ -1,0 +1,45 @@
+"""Estimate the spectral gap of the current mixing graph while training runs."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.job.state.mixing_graph import rows_of, weighted_rows
+from overlay.membership.neighbours import Neighbourhood
+from overlay.topology.contraction import estimated_contraction_gap
+
+# For more peers or matrix entries than this, the estimate would take seconds and is skipped.
+MAX_PEERS, MAX_ENTRIES = 2000, 40_000
+
+
+class SpectralGap:
+    """Estimates the gap in a thread whenever the members change."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._key: object = None
+        self._gap: float | None = None
+
+    def newest(self, graph: Neighbourhood, rule: str, key: object) -> float | None:
+        """The last estimate, None before the first one or for a graph that is too large. `key`
+        changes with the members."""
+        if key != self._key:
+            self._key = key
+            self._nursery.start_soon(self._estimate, graph, rule, key)
+        return self._gap
+
+    async def _estimate(self, graph: Neighbourhood, rule: str, key: object) -> None:
+        gap = None
+        learners, period = graph.learners(), graph.topology.period
+        if graph.choice.name == "complete":
+            gap = 1.0
+        elif len(learners) <= MAX_PEERS:
+            rounds = [rows_of(graph, "mixing", number) for number in range(1, period + 1)]
+            if sum(len(row) for rows in rounds for row in rows.values()) <= MAX_ENTRIES:
+                gap = await trio.to_thread.run_sync(
+                    lambda: estimated_contraction_gap(
+                        [weighted_rows(rows, rule) for rows in rounds]
+                    )
+                )
+        if key == self._key:
+            self._gap = gap

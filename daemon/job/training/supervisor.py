@@ -1,0 +1,471 @@
+"""Run the network's job in a learner process, and restart the learner after a failure.
+
+Rules kept here:
+- a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
+  is not affected. Most errors are temporary: a stale file handle, too little memory for a moment, a
+  batch that diverged. If they repeat, the owner is told (`failures`);
+- only an error in the job or its configuration waits until the job is stopped or replaced;
+- a job that the owner stopped stays stopped after a restart. The learner saves a checkpoint before
+  it ends, however long this takes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from daemon.config.settings import Config
+from daemon.job.monitors.pace import REMEMBERED_ROUNDS
+from daemon.job.posting.attachments import Attachments
+from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
+from daemon.job.processes.reach import reach_of
+from daemon.job.processes.script_process import SAVE_S, ScriptProcess
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import LENIENT
+from daemon.job.training.checkpoint_folders import (
+    SavedRun,
+    checkpoint_dir,
+    drop_older_checkpoints,
+    earlier_runs,
+    saved_runs,
+    trained_before,
+)
+from daemon.job.training.data_part import PartImpossible, claim_part, configured_part
+from daemon.job.training.failures import Failures
+from daemon.job.training.places import Places
+from daemon.job.training.preparation import Choice
+from daemon.job.training.round import TOGETHER
+from daemon.job.training.run import Run
+from learner.job import reasons
+from learner.job.settings import Job
+from learner.protocol.confinement import Reach
+from learner.protocol.messages import Configure, Configured, ScriptTold, TellScript, Working
+from learner.schema import SchemaError
+
+StartLearner = Callable[[Reach | None], AbstractAsyncContextManager[Learner]]
+
+# The delay before a learner is restarted. It doubles up to the maximum, and is reset after the
+# learner has run for STABLE_S.
+FIRST_RESTART_S = 0.5
+MAX_RESTART_S = 60.0
+STABLE_S = 120.0
+# Errors that a restart does not solve: a user must change the job or this peer's configuration.
+PERMANENT = ("job", "layout", "checkpoint")
+COMPARED = "compared_run"  # in the store: the run whose peers compare what their inputs are
+FINISHED = ("finished", "finished alone")
+IN_TURN = "another job of this peer has its turn (learner.jobs_at_once)"
+APPROVE = "look at it and approve it with: gossipctl job approve"
+# How long a learner may take to save before it ends.
+SAVE_TIMEOUT_S = 600.0
+
+
+class Supervisor:
+    """Runs one learner at a time for this peer."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        board: JobBoard,
+        config: Config,
+        start_learner: StartLearner,
+        attachments: Attachments,
+        places: Places,
+    ) -> None:
+        """`start_learner` opens a new learner that ends with its block, confined to a reach if it
+        gets one."""
+        self.current: Run | None = None
+        self._local = local
+        self._board = board
+        self._config = config
+        self._store = local.store
+        self._start_learner = start_learner
+        self._attachments = attachments
+        self._places = places
+        self._rests = ""  # a finished run that has given its place to another job
+        self.script = ScriptProcess(local, board, config)
+        self._stopped = False
+        self._is_configured = False  # whether the learner could load the job
+        self._failing_run = ""  # which the learner could not load; it is tried again
+        self._failures = Failures(local, config.data_dir / "learner.log")
+        self._job_scope: trio.CancelScope | None = None
+
+    async def restore(self) -> None:
+        """Restore whether the owner stopped training."""
+        self._stopped = await self._store.in_thread(self._store.get, "stopped") == "yes"
+
+    async def stop(self, stopped: bool) -> None:
+        """Save a checkpoint and end the learner, or start it again. The choice is stored for the
+        next start of the daemon. Raises StoreFailed."""
+        await self._store.in_thread(self._store.put, {"stopped": "yes" if stopped else ""})
+        with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
+            if stopped:
+                await self.save()
+                await self.finish_script("this peer's owner has stopped training")
+            self._stopped = stopped
+            self.restart()
+
+    async def obey(self) -> None:
+        """End the learner whenever the job is stopped for everybody, and start it again when it
+        goes on; and end it when its turn is over. Runs until cancelled."""
+        local, was_stopped = self._local, ""
+        while True:
+            if local.progress.state in FINISHED:
+                self._places.want(self._config.job, None)
+            if self.current is not None and not self._places.has(self._config.job):
+                self._rests = self.current.run if local.progress.state in FINISHED else ""
+                await self.save()
+                await self.finish_script("another job has its turn")
+                self.restart()
+            if local.stopped_for_all and not was_stopped:
+                await self.save()
+                await self.finish_script(f"the job was stopped {local.stopped_for_all}")
+            if bool(local.stopped_for_all) != bool(was_stopped):
+                self.restart()
+            was_stopped = local.stopped_for_all
+            await local.changed()
+
+    def restart(self) -> None:
+        """End the current run and start the next one."""
+        self.script.retry()
+        if self._job_scope is not None:
+            self._job_scope.cancel()
+        self._local.touch()
+
+    async def save(self) -> None:
+        """Save a checkpoint, also in the middle of a round, before the learner ends."""
+        run, progress = self.current, self._local.progress
+        if run is None or progress.state in ("starting", "bootstrapping"):
+            return
+        # If a signal to the process group ended the learner too, it has already saved.
+        with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
+            with contextlib.suppress(LearnerDied):
+                await run.checkpoints.save()
+        if scope.cancelled_caught:
+            reason = f"the learner does not answer; saved is round {progress.checkpoint_round or 0}"
+            self._local.report("checkpoint.skipped", {"reason": reason})
+
+    async def finish_script(self, reason: str) -> None:
+        """Tell the training script that it is finished. If this daemon has started it, end it after
+        it had time to save."""
+        posted, save_s = self._board.posted, 0.0
+        if self.current is not None and posted is not None and posted.job.trains_script:
+            with (
+                contextlib.suppress(LearnerDied, LearnerFailed),
+                trio.move_on_after(SAVE_S) as scope,
+            ):
+                await self.current.ask(TellScript("finish", reason), ScriptTold)
+            save_s = 0.0 if scope.cancelled_caught else SAVE_S
+        await self.script.end(save_s=save_s)
+
+    async def supervise(self) -> None:
+        """Run one learner after the other, until cancelled."""
+        wait_s = FIRST_RESTART_S
+        while True:
+            posted = await self._next_job()
+            began = trio.current_time()
+            with trio.CancelScope() as self._job_scope:
+                if (error := await self._run_until_failure(posted)) is None:
+                    continue
+                if (lived_s := trio.current_time() - began) > STABLE_S:
+                    wait_s = FIRST_RESTART_S
+                # A job that cannot be loaded and a missing script have states that last anyway.
+                is_failing = isinstance(error, LearnerFailed) and not self._is_configured
+                is_script = isinstance(error, LearnerFailed) and error.kind == "script"
+                if is_script or (is_failing and not self._failures.have_begun):
+                    self._failures.forget()
+                else:
+                    self._failures.add(posted.run, error, lived_s=lived_s)
+                    is_failing = is_failing or bool(self._local.progress.failing)
+                self._failing_run = posted.run if is_failing else ""
+                self._report_retry(error, wait_s)
+                await trio.sleep(wait_s)
+                wait_s = min(2 * wait_s, MAX_RESTART_S)
+
+    def _report_retry(self, error: BaseException, wait_s: float) -> None:
+        """Report why the learner failed, and when it is restarted."""
+        local = self._local
+        if isinstance(error, LearnerDied):
+            local.report("learner.died", {"reason": str(error), "restart_in_s": wait_s})
+            if local.progress.failing:
+                local.enter("failed", local.progress.failing, reasons.FAILED)
+            else:
+                local.enter("starting", f"the learner died: {error}", reasons.FAILED)
+            return
+        kind, told = (
+            (error.kind, _told(error)) if isinstance(error, LearnerFailed) else ("data", "")
+        )
+        local.report("train.retry", {"kind": kind, "reason": str(error), "restart_in_s": wait_s})
+        local.enter("failed", f"{error}; it is tried again after {wait_s:g} s", told)
+
+    async def _next_job(self) -> PostedJob:
+        """Wait for a job that may run here."""
+        local, places, job = self._local, self._places, self._config.job
+        while True:
+            posted = self._board.posted
+            obstacle = self._obstacle(posted)
+            rests = posted is not None and posted.run == self._rests and not places.has(job)
+            places.want(job, None if obstacle or rests else self._config.priority)
+            if obstacle is None and not rests and not places.has(job):
+                obstacle = "stopped", IN_TURN, reasons.TURN
+            if obstacle is not None:
+                local.enter(*obstacle)
+            elif posted is not None and not rests:
+                self._rests = ""
+                return posted
+            await local.changed()
+
+    def _obstacle(self, posted: PostedJob | None) -> tuple[str, str, str] | None:
+        """The state, the reason and the reason for others if the job may not run here."""
+        if self._stopped:
+            return "stopped", "by this peer's owner", reasons.STOPPED
+        if posted is None:
+            return "idle", "there is no job yet", ""
+        if self._local.stopped_for_all:
+            return "stopped", self._local.stopped_for_all, ""
+        if posted.refused:
+            return "failed", posted.refused, self._board.refusal_code
+        if reason := self._board.unapproved:
+            return "stopped", f"{reason}; {APPROVE}", reasons.APPROVAL
+        return None
+
+    async def _run_until_failure(self, posted: PostedJob) -> BaseException | None:
+        """Run a learner; returns the LearnerDied, LearnerFailed or PartImpossible that ended it, or
+        None if the run begins anew."""
+        error: BaseException = LearnerDied("it ended by itself")
+        try:
+            await self._run_learner(posted)
+            return None
+        except* (LearnerDied, LearnerFailed, PartImpossible) as group:
+            error = _first(group)
+        if isinstance(error, LearnerFailed) and error.kind == "anew":
+            return None
+        if self._is_permanent(error):
+            await self._wait_for_user(error)
+        return error
+
+    def _is_permanent(self, error: BaseException) -> bool:
+        """Whether a restart of the learner cannot solve the error."""
+        if isinstance(error, LearnerFailed):
+            # A model that cannot be built is permanent; one that diverged restarts from a
+            # checkpoint.
+            return error.kind in PERMANENT or (error.kind == "model" and not self._is_configured)
+        return isinstance(error, PartImpossible)
+
+    async def _run_learner(self, posted: PostedJob) -> None:
+        """Run one learner on a job; ends with LearnerDied, LearnerFailed or cancellation, or
+        returns if the run begins anew."""
+        local, progress = self._local, self._local.progress
+        runs = await self._store.in_thread(saved_runs, self._config.data_dir)
+        on_private = await self._remember_private_data(posted)
+        continuable = [run for run in runs if self._may_go_on(posted, run, on_private)]
+        progress.earlier = trained_before(posted.job, continuable, run=posted.run)
+        choice = await self._store.in_thread(Choice, self._store, posted, continuable)
+        if self._failing_run != posted.run:  # else the reason stays until the job can be loaded
+            local.enter("starting")  # the neighbours wait for a peer that loads a trained model
+        try:
+            reach = reach_of(self._config, posted.job, self._folder(posted))
+            async with self._start_learner(reach) as learner, trio.open_nursery() as nursery:
+                nursery.start_soon(_watch, learner)
+                nursery.start_soon(self._failures.await_recovery)
+                progress.learner_pid = learner.pid
+                try:
+                    self._is_configured = False
+                    command = await self._configuration(posted, continuable, choice.version)
+                    ready, tensors = await learner.call(
+                        command, Configured, between=self._await_script
+                    )
+                    self._is_configured = True
+                    ready = await self._prepared(ready, choice)
+                    if ready.device and not ready.device_warning:
+                        local.remember({"device": ready.device})
+                    local.enter("starting")  # a training script is there
+                    progress.facts = await self._facts(posted.run, ready)
+                    if ready.notes and ready.notes != progress.notes:
+                        local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
+                    progress.notes = ready.notes
+                    history = await self._history(posted.run) if ready.round else []
+                    self.current = Run(
+                        local,
+                        posted,
+                        learner,
+                        nursery,
+                        ready=ready,
+                        folder=self._folder(posted),
+                        tensors=tensors,
+                        history=history,
+                        was_joint=await self._was_joint(ready.continues or posted.run, history),
+                        lies=bool(self._config.lie.attack),
+                        await_script=self._await_script,
+                        owner=self._config.privacy,
+                    )
+                    local.report("learner.started", {"pid": learner.pid, "run": posted.run})
+                    # Only now: if the newest checkpoint is damaged, the learner loads an older one.
+                    await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
+                    await self.current.train()
+                    nursery.cancel_scope.cancel()
+                finally:
+                    # Before the nursery closes, because the learner cannot answer after it.
+                    self.current, progress.is_ready = None, False
+        finally:
+            progress.learner_pid = None
+
+    async def _prepared(self, ready: Configured, choice: Choice) -> Configured:
+        """The learner's reply, once its data are prepared as the run needs. Raises
+        LearnerFailed."""
+        notes = await self._store.in_thread(choice.confirm, ready)
+        progress = self._local.progress
+        progress.preparation = choice.version
+        progress.depends_on_preparation = ready.depends_on_preparation
+        return dataclasses.replace(ready, notes=(*ready.notes, *notes))
+
+    async def _await_script(self, working: Working) -> None:
+        """The learner waits for a training script."""
+        self.script.needed(working.no_script)
+
+    async def _history(self, run: str) -> list[dict[str, Any]]:
+        """The newest stored metrics of a run, oldest first."""
+        store = self._store
+        return await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
+
+    async def _facts(self, run: str, ready: Configured) -> str:
+        """What neighbours compare of this peer's data. A run that began with a version that did not
+        compare them goes on."""
+        if not ready.facts:
+            return ""
+        if not ready.round:
+            await self._store.in_thread(self._store.put, {COMPARED: run})
+            return ready.facts
+        is_compared = await self._store.in_thread(self._store.get, COMPARED) == run
+        return ready.facts if is_compared else f"{LENIENT}{ready.facts}"
+
+    async def _was_joint(self, run: str, history: list[dict[str, Any]]) -> bool:
+        """Whether this peer has trained a run with others; earlier versions only stored rounds."""
+        known = await self._store.in_thread(self._store.get, TOGETHER)
+        return run in known.split() or any(row.get("mixed") for row in history)
+
+    async def _wait_for_user(self, error: BaseException) -> None:
+        """Report that the job cannot run here, and wait until it is stopped or replaced."""
+        kind, told = "data", reasons.NO_PART
+        if isinstance(error, LearnerFailed):
+            kind, told = error.kind, _told(error)
+        self._local.enter("failed", str(error), told)
+        self._local.report("train.failed", {"kind": kind, "reason": str(error)})
+        self._places.want(self._config.job, None)
+        await trio.sleep_forever()
+
+    # The learner's configuration.
+
+    def _folder(self, posted: PostedJob) -> Path:
+        """Where the run's checkpoints are."""
+        return checkpoint_dir(self._config.data_dir, posted.run)
+
+    async def _configuration(
+        self, posted: PostedJob, runs: list[SavedRun], preparation: int
+    ) -> Configure:
+        config = self._config
+        try:
+            job = await self._attachments.whole(
+                posted.job, lambda reason: self._local.enter("starting", reason)
+            )
+        except SchemaError as error:
+            raise LearnerFailed("job", str(error)) from None
+        job = job.prepared_by(preparation)
+        if config.data.source:
+            # This peer's own data set is not partitioned.
+            job = dataclasses.replace(
+                job, partition=dataclasses.replace(job.partition, kind="none")
+            )
+        is_large = bool(posted.job.data.attached)
+        part = await self._part_of(job)
+        self._local.progress.part = part
+        # With thousands of columns it takes long, and heartbeats must go on.
+        text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
+        return Configure(
+            job=text,
+            source=config.data.source,
+            data_dir=str(config.datasets),
+            part=part or 0,
+            checkpoint_dir=str(self._folder(posted)),
+            resume=True,
+            threads=config.learner.threads_of_each,
+            device=config.learner.device,
+            last_device=await self._store.in_thread(self._store.get, "device"),
+            lie=config.lie.attack,
+            accomplices=self._accomplices(),
+            posted=posted.text,
+            earlier=earlier_runs(posted.job, runs, run=posted.run),
+            script_socket=str(config.script_socket),
+            own=config.own_table,
+        )
+
+    async def _remember_private_data(self, posted: PostedJob) -> list[str]:
+        """The runs that trained on private data, this one included: later, this peer's data source
+        may be another one."""
+        store = self._store
+        known = (await store.in_thread(store.get, "private_runs")).split()
+        if self._board.private_data(posted.job) and posted.run not in known:
+            known.append(posted.run)
+            await store.in_thread(store.put, {"private_runs": " ".join(known)})
+        return known
+
+    def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
+        """Whether a job may begin with the model of a saved run, which it then sends. A private job
+        goes on from private ones only, and a job that the owner did not approve from none that was
+        trained on private data."""
+        board = self._board
+        is_trusted = board.approve == "never" or board.is_approved(posted)
+        if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):
+            return True
+        if (before := saved.job) is None:
+            return False
+        if posted.job.privacy.active and not before.privacy.active:
+            return False
+        by_script = before.trains_script and not posted.job.trains_script
+        return is_trusted or not (
+            by_script or saved.run in on_private or board.private_data(before)
+        )
+
+    def _accomplices(self) -> tuple[str, ...]:
+        """The ids of the other attackers, which are configured by id or name (live members
+        only)."""
+        named = self._config.lie.accomplices
+        live = self._local.overlay.members.live()
+        return tuple(r.peer_id for r in live if r.peer_id in named or r.name in named)
+
+    async def _part_of(self, job: Job) -> int | None:
+        """This peer's part of the data set, None if the data set is not partitioned."""
+        if job.partition.kind == "none":
+            return None
+        own = configured_part(self._config.own_part, job.partition)
+        remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
+        local = self._local
+        part = await claim_part(
+            local.overlay, job.partition, own, remembered, within_s=local.told_within_s
+        )
+        if own is None:
+            self._local.remember({"part": str(part)})
+        return part
+
+
+def _told(error: LearnerFailed) -> str:
+    """The reason for the other peers."""
+    return error.told or {"data": reasons.UNREADABLE, "layout": reasons.MODEL}.get(error.kind, "")
+
+
+async def _watch(learner: Learner) -> None:
+    """Detect that a learner has ended while no command is running."""
+    raise LearnerDied(await learner.died())
+
+
+def _first(group: BaseExceptionGroup[Any]) -> BaseException:
+    error: BaseException = group
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error

@@ -1,0 +1,72 @@
+"""Jobs that end when no model gets better."""
+
+import dataclasses
+from types import SimpleNamespace
+
+import pytest
+
+from daemon.advice.headline import headline
+from daemon.job.monitors.best_model import score
+from daemon.job.monitors.early_end import LEAST_ROUNDS, Patience
+from daemon.job.state.progress import Progress
+from learner.job.settings import Training
+
+
+@pytest.fixture
+def job(small_job):
+    """Steps so long that the loss soon stops falling."""
+    training = dataclasses.replace(small_job.training, rounds=100_000, patience=5, merge="end")
+    optimizer = dataclasses.replace(small_job.optimizer, lr=2.0)
+    return dataclasses.replace(small_job, training=training, optimizer=optimizer)
+
+
+@pytest.mark.parametrize("mode", ["sync", "async"])
+async def test_all_peers_end_in_the_same_round_when_nobody_gets_better(peers, job, mode):
+    merge = "end" if mode == "sync" else ""
+    training = dataclasses.replace(job.training, mode=mode, merge=merge)
+    async with peers() as start:
+        a = await start("a", job=dataclasses.replace(job, training=training))
+        others = [await start("bob"), await start("carol")]
+        for peer in (a, *others):
+            await peer.until_state("finished")
+            assert peer.progress.reason == "no model has got better for 5 rounds"
+            assert peer.progress.best["round"] + 5 <= peer.progress.round < 1000
+        if mode == "sync":
+            assert len({peer.progress.round for peer in (a, *others)}) == 1
+            assert a.progress.merged["equal"]
+        rounds = others[0].progress.round
+        others[0].vanish()
+        again = await start("bob")
+        await again.until_state("finished")
+        assert again.progress.round == rounds
+        a.signer = None
+        found = headline(a)
+        assert found.tone == "good"
+        assert f"It is of round {a.progress.best['round']}." in found.advice
+
+
+def test_patience_begins_anew_with_a_lower_loss():
+    progress = Progress()
+    local = SimpleNamespace(progress=progress)
+    patience = Patience(local, Training(patience=3), can_evaluate=True)
+    for number, loss in enumerate([0.9, 0.5, None, 0.6, 0.7], 1):
+        patience.add(number, {"test_loss": loss})
+    assert progress.ends_at == 5 + LEAST_ROUNDS
+    patience.add(6, {"test_loss": 0.4})
+    assert not progress.ends_at
+
+
+def test_without_held_out_samples_a_peer_leaves_it_to_the_others():
+    progress = Progress()
+    Patience(SimpleNamespace(progress=progress), Training(patience=3), can_evaluate=False)
+    assert progress.ends_at
+
+
+@pytest.mark.parametrize(
+    ("by", "expected"),
+    [("loss", -0.4), ("accuracy", 0.9), ("dice", 0.7), ("-wer", -0.2), ("bleu", None)],
+)
+def test_a_job_names_the_figure_that_counts(by, expected):
+    figures = {"test_loss": 0.4, "accuracy_after": 0.9, "reported": {"dice": 0.7, "wer": 0.2}}
+    assert score(figures, by) == expected
+    assert score({"test_loss": None, "accuracy_after": None, "reported": None}, by) is None

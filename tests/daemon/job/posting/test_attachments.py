@@ -1,0 +1,77 @@
+import hashlib
+from types import SimpleNamespace
+
+import pytest
+
+from daemon.job.posting.attachments import MAX_KEPT, STREAM, Attachments
+from learner.job.reading import job_from_table
+from learner.schema import SchemaError
+from overlay.transfer.data_link import FetchFailed
+
+COLUMNS = {
+    "y": {"kind": "yes/no", "predict": True},
+    **{f"gene {number}": {"kind": "number", "typical": number} for number in range(1000)},
+}
+
+
+class Neighbour:
+    """The overlay of a peer with one neighbour, which has these attachments."""
+
+    def __init__(self, given, version=13):
+        self.links = {"other": None}
+        self.given, self.version_of = given, lambda peer: version
+
+    async def fetch(self, peer, scope, stream, number, *, check):
+        blob = await self.given.provide(SimpleNamespace(scope=scope, stream=stream))
+        check(SimpleNamespace(size_bytes=len(blob.data)))
+        assert stream == STREAM
+        return None, blob.data
+
+
+def attachments(folder, overlay=None):
+    return Attachments(SimpleNamespace(overlay=overlay), folder)
+
+
+async def test_columns_that_are_too_many_follow_the_job_by_their_hash(tmp_path):
+    author = attachments(tmp_path / "author")
+    job = job_from_table({"data": {"columns": COLUMNS}}, source="job")
+    small = await author.detached(job)
+    assert (small.data.columns, len(small.data.attached)) == ({}, 64)
+    other = attachments(tmp_path / "other", Neighbour(author))
+    assert await other.whole(small, pytest.fail) == job
+    assert await attachments(tmp_path / "other").whole(small, pytest.fail) == job  # it is kept
+
+
+async def test_few_columns_stay_in_the_job(tmp_path):
+    job = job_from_table({"data": {"columns": dict(list(COLUMNS.items())[:9])}}, source="job")
+    assert await attachments(tmp_path).detached(job) is job
+
+
+@pytest.mark.parametrize("raw", [b"{", b"[1]", b'{"a": {"kind": "evil"}}', b"[" * 100_000])
+async def test_columns_that_are_none_are_an_error_of_the_job(tmp_path, raw):
+    name = hashlib.sha256(raw).hexdigest()
+    (tmp_path / "columns").mkdir()
+    (tmp_path / "columns" / f"{name}.json").write_bytes(raw)
+    job = job_from_table({"data": {"source": "own", "attached": name}}, source="job")
+    with pytest.raises(SchemaError):
+        await attachments(tmp_path).whole(job, pytest.fail)
+
+
+def test_only_a_hash_names_columns():
+    with pytest.raises(SchemaError, match="must be a SHA-256 hash"):
+        job_from_table({"data": {"source": "own", "attached": "../identity"}}, source="job")
+
+
+async def test_nothing_else_of_the_folder_is_given(tmp_path):
+    (tmp_path / "identity.json").write_text("secret")
+    for scope in ("../identity", "a" * 64, ""):
+        with pytest.raises(FetchFailed):
+            await attachments(tmp_path).provide(SimpleNamespace(scope=scope))
+
+
+def test_old_columns_do_not_fill_the_disk(tmp_path):
+    here = attachments(tmp_path)
+    for number in range(MAX_KEPT + 5):
+        here._write(f"{number}", b"{}")
+    assert len(list((tmp_path / "columns").iterdir())) == MAX_KEPT
+    assert here._folder.joinpath(f"{MAX_KEPT + 4}.json").exists()

@@ -1,0 +1,201 @@
+"""Notices and orders between real sessions in memory."""
+
+import dataclasses
+
+import pytest
+
+from daemon.job.posting.left_out import LeftOut
+from daemon.job.posting.notices import FIGURES, MAX_TOPICS, REASON, Notices
+from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.state.messages import NOTES, Notice, Proof
+from overlay.identity.certificates import certify, found_authority
+from overlay.identity.keys import key_id, new_key
+from overlay.membership.signatures import MemberSigner, NoSigner
+from overlay.wire.codec import WireError
+from tests.daemon.test_session import linked, training
+
+
+def texts(peer, topic, run):
+    return {notice.peer: notice.text for notice in peer.session.notices.about(topic, run)}
+
+
+async def a_line(start, names, job):
+    """Peers that train, each linked to all others."""
+    found = [await start(name) for name in names]
+    await linked(*found)
+    await found[0].session.jobs.submit(training(job, rounds=10_000))
+    for peer in found:
+        await peer.until_state("training")
+    return found
+
+
+async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_job):
+    async with peers() as start:
+        a, b, c = await a_line(start, "abc", small_job)
+        a.session.orders.give(PAUSE)
+        for peer in (a, b, c):
+            await peer.until(lambda peer=peer: peer.progress.state == "paused")
+            assert peer.progress.reason == "for everybody, by a"
+        b.vanish()
+        await a.until(lambda: b.id not in a.overlay.links)
+        b = await start("b")
+        await b.until(lambda: b.progress.state == "paused")
+        b.session.orders.give(GO_ON)  # in a plain network, everybody may submit jobs
+        for peer in (a, b, c):
+            await peer.until_state("training")
+
+
+async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(peers, small_job):
+    async with peers() as start:
+        a, b = await a_line(start, "ab", small_job)
+        a.session.orders.give(STOP)
+        for peer in (a, b):
+            await peer.until(lambda peer=peer: peer.progress.state == "stopped")
+            assert peer.progress.reason == "for everybody, by a"
+            assert peer.progress.checkpoint_round == peer.progress.round > 0
+        assert a.session.left_out.members() == {}
+        a.session.orders.give(GO_ON)
+        for peer in (a, b):
+            await peer.until_state("training")
+
+
+async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
+    async with peers() as start:
+        a, b = await a_line(start, "ab", small_job)
+        b.session.pause(True)
+        a.session.orders.give(PAUSE)
+        await a.until(lambda: a.progress.state == "paused")
+        a.session.orders.give(GO_ON)
+        await a.until(
+            lambda: a.session.left_out.members() == {b.id: "its owner has paused training"}
+        )
+        assert b.progress.reason == "by this peer's owner"
+        b.session.pause(False)
+        await b.until_state("training")
+        await a.until(lambda: a.session.left_out.members() == {})
+
+
+async def test_a_reason_reaches_later_members_too_and_is_withdrawn(peers, small_job):
+    async with peers() as start:
+        a, b = await a_line(start, "ab", small_job)
+        await b.session.stop(True)
+        why = {b.id: "its owner has stopped training"}
+        await a.until(lambda: a.session.left_out.members() == why)
+        c = await start("c")
+        await c.until(lambda: c.session.left_out.members() == why)
+        await b.session.stop(False)
+        for peer in (a, c):
+            await peer.until(lambda peer=peer: peer.session.left_out.members() == {})
+
+
+async def test_another_job_forgets_what_was_said_of_the_last_one(peers, small_job):
+    async with peers() as start:
+        a, b = await a_line(start, "ab", small_job)
+        run = a.progress.run
+        b.session.notices.post(FIGURES, "{}", run=run)
+        await a.until(lambda: texts(a, FIGURES, run) == {b.id: "{}"})
+        await a.session.jobs.submit(dataclasses.replace(small_job, name="another"))
+        await b.until(lambda: b.progress.run != run)
+        for peer in (a, b):
+            assert texts(peer, FIGURES, run) == {}
+
+
+# Who has signed what.
+
+
+class Overlay:
+    """One member with its key, and nobody else."""
+
+    links, my_id = (), ""
+
+    def __init__(self, signer):
+        self.signer = signer
+        self.members = type("Members", (), {"revocations": {}})()
+
+
+@pytest.fixture
+def members():
+    """Two members of one network, as notice boards."""
+    authority_key = new_key()
+    authority = found_authority(authority_key)
+
+    def member():
+        key = new_key()
+        chain = certify(
+            key.public_key(), "member", issuer_key=authority_key, issuer=(), authority=authority
+        )
+        return board(MemberSigner(key, chain, authority), key_id(key))
+
+    return member(), member()
+
+
+def board(signer, me):
+    local = type("Local", (), {})()
+    local.overlay, local.touch = Overlay(signer), lambda: None
+    local.overlay.my_id = me
+    local.progress = type("Progress", (), {"run": "3-b"})()
+    local.trust = type("Trust", (), {"blocks": staticmethod(lambda peer: False)})()
+    return Notices(local)
+
+
+def posted(notices, text="x", run="3-b"):
+    notices.post(FIGURES, text, run=run)
+    return notices.own(FIGURES)
+
+
+def changed(notice, **fields):
+    return Notice(
+        **{name: fields.get(name, getattr(notice, name)) for name in notice.__struct_fields__}
+    )
+
+
+def test_a_notice_counts_only_as_its_author_signed_it(members):
+    one, other = members
+    notice = posted(one)
+    other.on_note("n", notice)
+    assert [n.text for n in other.about(FIGURES, "3-b")] == ["x"]
+    later = Proof(notice.proof.at + 1, notice.proof.chain, notice.proof.signature)
+    for forged in (
+        changed(notice, text="y", proof=later),
+        changed(notice, topic=REASON),
+        changed(notice, peer="a" * 52),
+        changed(notice, topic="order", proof=Proof()),
+    ):
+        with pytest.raises(WireError):
+            other.on_note("n", forged)
+
+
+def test_the_newest_notice_wins_whatever_the_order_of_arrival(members):
+    one, other = members
+    first, second = posted(one, "1"), posted(one, "2")
+    assert second.proof.at > first.proof.at
+    for notice in (second, first):
+        other.on_note("n", notice)
+    assert [n.text for n in other.about(FIGURES, "3-b")] == ["2"]
+
+
+@pytest.mark.parametrize(
+    ("run", "is_kept"), [("3-a", False), ("2-f", False), ("3-c", True), ("4-a", True), ("", True)]
+)
+def test_notices_of_earlier_runs_are_ignored_and_of_later_ones_kept(members, run, is_kept):
+    one, other = members
+    one._local.progress.run = run
+    other.on_note("n", posted(one, run=run))
+    assert bool(list(other.about(FIGURES, run))) == is_kept
+
+
+def test_a_member_has_few_topics():
+    notices = board(NoSigner("a"), "a")
+    for number in range(3 * MAX_TOPICS):
+        notices.on_note("n", Notice("b", f"topic {number}", "", "x", Proof(1)))
+    assert len(notices._known) <= MAX_TOPICS + 1
+
+
+def test_a_notice_fits_a_message():
+    notice = Notice("b" * 52, FIGURES, "3-b", "x" * 32_768, Proof(1, (b"x" * 600,) * 2, b"x" * 64))
+    assert NOTES.decode(NOTES.encode(notice)) == notice
+
+
+def test_without_a_job_nobody_is_left_out():
+    empty = type("Board", (), {"posted": None})()
+    assert LeftOut(None, None, empty).members() == {}

@@ -1,0 +1,81 @@
+import dataclasses
+import json
+from pathlib import Path
+
+import pytest
+
+from daemon.job.posting import older_peers
+from daemon.job.posting.board import JobRejected
+from daemon.job.posting.older_peers import ADDED_IN, unknown_to
+from learner.job.reading import job_from_table
+from learner.job.settings import LATER, Job
+
+# The settings with their possible values, as protocol version 12 had them.
+VERSION_12 = json.loads((Path(__file__).parent / "settings_of_version_12.json").read_text())
+NEW = {"training.rounds": 13, "gossip.wire=bf16": 14}
+
+
+def settings(table, prefix=""):
+    """Every setting of a job with its possible values."""
+    for field in dataclasses.fields(table):
+        value = getattr(table, field.name)
+        if dataclasses.is_dataclass(value):
+            yield from settings(value, f"{field.name}.")
+        else:
+            yield prefix + field.name, field.metadata.get("choices") or ()
+
+
+def changed(**sections):
+    job = Job()
+    parts = {name: dataclasses.replace(getattr(job, name), **s) for name, s in sections.items()}
+    return dataclasses.replace(job, **parts)
+
+
+def test_every_setting_and_value_that_came_after_version_12_is_listed():
+    """Otherwise a job that uses it stops at the first older peer."""
+    new = {key for key, _ in settings(Job()) if key not in VERSION_12}
+    new_values = {
+        f"{key}={value}"
+        for key, values in settings(Job())
+        for value in values
+        if key in VERSION_12 and value not in VERSION_12[key]
+    }
+    assert new | new_values <= ADDED_IN.keys()
+    assert new <= set(LATER)
+
+
+@pytest.mark.parametrize(
+    ("job", "version", "unknown"),
+    [
+        (Job(), 12, []),
+        (changed(training={"rounds": 7}), 12, ["training.rounds"]),
+        (changed(training={"rounds": 7}), 13, []),
+        (changed(gossip={"wire": "bf16"}), 13, ["gossip.wire=bf16"]),
+        (changed(gossip={"wire": "int8"}), 12, []),
+    ],
+)
+def test_only_settings_that_the_job_uses_matter(job, version, unknown):
+    assert unknown_to(version, job, NEW) == unknown
+
+
+async def test_a_job_that_a_neighbour_cannot_read_is_not_submitted(peers, small_job, monkeypatch):
+    monkeypatch.setitem(older_peers.ADDED_IN, "training.rounds", 99)
+    async with peers() as start:
+        a, bob = await start("a"), await start("bob")
+        await a.until(lambda: bob.id in a.overlay.links)
+        with pytest.raises(JobRejected, match=r"upgrade gossipd at bob first") as refused:
+            await a.session.jobs.submit(small_job)
+        assert "does not have training.rounds" in str(refused.value)
+        assert a.session.jobs.board.posted is None
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        {"algorithm": {"name": "dpsgd", "contraction": 0.5}, "gossip": {"fragments": 2}},
+        {"algorithm": {"name": "a:B", "traits": {"over_rounds": True}}, "gossip": {"wire": "topk"}},
+    ],
+)
+def test_jobs_that_only_the_versions_in_between_refuse(table):
+    job = job_from_table(table, source="job")
+    assert [bool(unknown_to(version, job)) for version in (12, 13, 17, 18)] == [0, 1, 1, 0]

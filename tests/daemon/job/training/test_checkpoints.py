@@ -1,0 +1,60 @@
+"""When checkpoints are saved; what is in them is tested with the learner."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from daemon.job.training.checkpoints import MAX_LOST_S, Checkpoints
+from learner.job.settings import Job, Model, Training
+from learner.protocol.messages import CheckpointSaved
+
+
+class Saver:
+    """A learner that only counts the checkpoints."""
+
+    def __init__(self):
+        self.saved = 0
+
+    async def call(self, command, answer):
+        self.saved += 1
+        return CheckpointSaved("", self.saved, 0.0), b""
+
+
+@pytest.fixture
+def checkpoints(clock):
+    """Checkpoints after every round: checkpoints(model's name) gives them and their learner."""
+
+    def make(model):
+        progress = SimpleNamespace(round=1, earlier=0, checkpoint_round=0, checkpoint_error="")
+        job = Job(model=Model(model), training=Training(checkpoint_every=1))
+        learner = Saver()
+        return Checkpoints(SimpleNamespace(progress=progress), learner, job=job), learner
+
+    return make
+
+
+async def test_a_built_in_model_is_saved_at_the_end_of_a_round(checkpoints):
+    made, learner = checkpoints("linear")
+    await made.end_round(1)
+    assert (learner.saved, made.is_due()) == (1, False)
+
+
+async def test_a_scripts_model_is_saved_while_it_trains_on(checkpoints):
+    made, learner = checkpoints("script")
+    await made.end_round(1)
+    assert (learner.saved, made.is_due()) == (0, True)
+    await made.save()  # at the first pause of the next round
+    assert (learner.saved, made.is_due()) == (1, False)
+
+
+async def test_rounds_without_a_pause_do_not_postpone_a_checkpoint_twice(checkpoints):
+    made, learner = checkpoints("script")
+    await made.end_round(1)
+    await made.end_round(2)
+    assert learner.saved == 1
+
+
+async def test_long_rounds_are_saved_in_between(checkpoints, clock):
+    made, _ = checkpoints("script")
+    clock.jump(MAX_LOST_S + 1)
+    assert made.is_due()
