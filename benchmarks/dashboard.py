@@ -16,6 +16,7 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +26,8 @@ import trio
 from cli.gossipd import main as gossipd
 from cli.local.daemons import LocalPeer, local_peer, wait_until
 from daemon import main as composition
-from daemon.api.overlay import OverlayApi
+from daemon.api import declaring, overlay
+from daemon.job.local_job import LocalJob
 from daemon.node import Node
 
 MEMBERS, DEGREE, CHURN_S, WATCH_S = 200, 8, 1.0, 20.0
@@ -73,14 +75,15 @@ class Crowd:
 
 def simulate(arguments: list[str]) -> int:
     """Run gossipd with a crowd."""
-    crowd, real = Crowd(), OverlayApi.members
+    crowd = Crowd()
 
-    @functools.wraps(real)
-    async def members(api: OverlayApi) -> list[dict[str, Any]]:
-        return await real(api) + crowd.members
+    @functools.wraps(overlay.members)
+    async def members(node: Node, job: LocalJob, /) -> list[dict[str, Any]]:
+        return await overlay.members(node, job) + crowd.members
 
-    setattr(OverlayApi, "members", members)  # noqa: B010
-    setattr(composition, "watch_absences", crowd.come_and_go)  # noqa: B010
+    real = declaring.DECLARED["overlay.members"]
+    declaring.DECLARED[real.name] = replace(real, handler=members)
+    setattr(composition, "watch_identity", crowd.come_and_go)  # noqa: B010
     return gossipd(arguments)
 
 

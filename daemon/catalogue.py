@@ -1,14 +1,16 @@
-"""The jobs that were added to the network's first one: a session for each, as if it was alone.
+"""All jobs of this peer, by id. The network's first job has the id ''.
 
-Theory of operation. All members know all jobs, and pass them on. Those who train one tell it
-(`participation`), and want links to their partners in its mixing graph. Everything else, from the
-approval to the last round, is done by the same code as for the first job: it sees the network
-through a `JobPeer`, and has its own folder, learner and values in the store.
+Theory of operation. All members know all jobs, and pass them on. Members that train an added job
+say so (`participation`), and want links to their partners in its mixing graph. Everything else,
+from the approval to the last round, is the same `LocalJob` for each.
+
+Only this module and `daemon.job.added_group` know how the first job differs: its messages have no
+envelope and its keys in the store no prefix, the member record says who trains it, and its notices
+also carry the network's own topics.
 
 Rules kept here:
-- a job that is not known yet is kept only when its author may submit jobs;
-- whoever changes the terms of its participation begins a new session, which goes on from the
-  checkpoint;
+- a job that is not known yet is kept only if its author may submit jobs;
+- new terms for an added job begin a new `LocalJob`, which goes on from the checkpoint;
 - peers before protocol version 17 know the first job only.
 """
 
@@ -16,22 +18,30 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 import trio
 
 from daemon.config.settings import Config, DataSettings
-from daemon.job.added_peer import JobPeer
-from daemon.job.local_job import Session
+from daemon.events import EventLog
+from daemon.job.added_group import AddedGroup, AddedPeer
+from daemon.job.local_job import LocalJob
 from daemon.job.posting.attachments import STREAM as ATTACHMENTS
-from daemon.job.posting.board import JobRejected, PostedJob
+from daemon.job.posting.board import JobRejected
+from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.participation import Part, Participation
-from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState, Note
+from daemon.job.state.local_peer import LocalPeer, PlannedSteps
+from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import StartLearner
+from daemon.results.run_record import keep_record
+from daemon.storage.sent import SentLog
+from daemon.storage.store import Store
 from learner.job.settings import Job
+from overlay.runtime import Overlay
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
@@ -39,6 +49,7 @@ from overlay.wire.messages import Want
 # Overflow rules: further jobs are not taken. Those that were removed are known for ever.
 MAX_JOBS, MAX_KNOWN = 64, 256
 STORED = "added_jobs"  # in the store: the owner's terms for each
+LEFT = "left_first_job"  # in the store: whether this peer does not take part in it
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,40 +65,15 @@ class Terms:
 
 
 @dataclass(slots=True)
-class Added:
-    """An added job at this peer."""
+class _Added:
+    """What only an added job needs: it can end, and its group is not the whole overlay."""
 
-    id: str
+    job: LocalJob
+    peer: AddedPeer
     terms: Terms
-    config: Config
-    local: JobPeer
-    session: Session
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
     met: set[str] = field(default_factory=set)  # linked peers that train it too
-
-    @property
-    def is_trained(self) -> bool:
-        """Whether this peer trains it; trackers never do."""
-        return self.config.learner.enabled
-
-    @property
-    def posted(self) -> PostedJob | None:
-        """The job itself."""
-        return self.session.jobs.board.posted
-
-    @property
-    def name(self) -> str:
-        """The job's name."""
-        return self.posted.job.name if self.posted is not None else ""
-
-    @property
-    def run(self) -> str:
-        """The name of its current run."""
-        return self.posted.run if self.posted is not None else ""
-
-
-Task = Callable[[Added], Any]
 
 
 class Catalogue:
@@ -95,228 +81,274 @@ class Catalogue:
 
     def __init__(
         self,
-        first: Session,
+        overlay: Overlay,
+        *,
         config: Config,
+        store: Store,
+        events: EventLog,
         start_learner: Callable[[Config], StartLearner],
-        places: Places,
+        clock: Callable[[], float],
     ) -> None:
-        """`first` is the session of the first job, which shares the `places`. `start_learner` as in
-        Supervisor, for the configuration of one job."""
-        self._first, self._config, self._start_learner = first, config, start_learner
-        self._places = places
-        places.order = lambda: ["", *sorted(self.added)]
-        places.touch = self._touch
-        self._local = first.local
-        self._participation = Participation(first.notices, first.local.overlay.members)
+        """`start_learner` as in Supervisor, for the configuration of one job. `clock` gives the
+        Unix time by which jobs take turns."""
+        self._overlay, self._store, self._config = overlay, store, config
+        self._start_learner = start_learner
+        self._added: dict[str, _Added] = {}
+        self._places = Places(
+            config.learner.jobs_at_once,
+            clock,
+            order=lambda: ["", *sorted(self._added)],
+            touch=self._touch,
+        )
+        self.sent = SentLog(store, self.report)
+        self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps())
+        self.first = LocalJob(self._local, config, start_learner(config), self._places)
+        self.notices = self.first.notices
+        self.versions = MemberVersions(self._local, self.notices)
+        self.name_of, self.changed = self._local.name_of, self._local.changed
+        self._participation = Participation(self.notices, overlay.members)
         self._nursery: trio.Nursery | None = None
         self._lock = trio.Lock()  # one change of terms at a time
-        self.added: dict[str, Added] = {}
-        self.beside: tuple[Task, ...] = ()  # run beside the session of each added job
 
-    # The life of the sessions.
+    def jobs(self) -> list[LocalJob]:
+        """All that are known, the first one first; also that while nothing is posted for it."""
+        return [self.first, *(added.job for added in self._added.values())]
+
+    def shown(self) -> list[LocalJob]:
+        """The jobs that are posted, were not removed, and are of this network."""
+        first = [self.first] if self.first.posted is not None else []
+        return first + [
+            added.job
+            for added in self._added.values()
+            if not (added.job.is_removed or added.job.board.is_void)
+        ]
+
+    def trained(self) -> list[LocalJob]:
+        """Those of them in which this peer takes part."""
+        return [job for job in self.shown() if job.is_trained]
+
+    def usual(self) -> LocalJob:
+        """The job that a client means if it names none: the only one that this peer trains, or else
+        the first one."""
+        trained = self.trained()
+        return trained[0] if len(trained) == 1 and not self.first.is_trained else self.first
+
+    # The life of the jobs.
 
     async def restore(self) -> None:
         """Restore the jobs that were known before a restart."""
-        stored = json.loads(await self._local.store.in_thread(self._local.store.get, STORED, "{}"))
+        await self.first.restore()
+        stored = json.loads(await self._store.in_thread(self._store.get, STORED, "{}"))
         for job, terms in stored.items():
-            added = self.added[job] = self._open(job, Terms(**terms))
-            await added.session.restore()
+            added = self._added[job] = self._open(job, Terms(**terms))
+            await added.job.restore()
 
     async def run(self) -> None:
-        """Run the sessions, until cancelled."""
+        """Run the jobs, until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            for added in self.added.values():
-                if added.is_trained and self._local.overlay.my_id not in self.trainers(added.id):
-                    self._participation.tell(added.id, Part())  # under another key than before
+            self._nursery.start_soon(_work, self.first)
+            for job, added in self._added.items():
+                if added.job.config.learner.enabled and not added.job.is_trained:
+                    self._participation.tell(job, Part())  # under another key than before
                 self._nursery.start_soon(self._run, added)
-            self._nursery.start_soon(self._places.run)
+            for task in (self.sent.run, self.versions.tell, self._places.run):
+                self._nursery.start_soon(task)
             while True:
                 self._follow()
-                await self._local.changed()
+                await self.changed()
 
     async def save(self) -> None:
         """Save checkpoints before the process ends."""
         async with trio.open_nursery() as nursery:
-            for added in self.added.values():
-                nursery.start_soon(added.session.save)
+            for job in self.jobs():
+                nursery.start_soon(job.save)
 
-    async def _run(self, added: Added) -> None:
+    async def _run(self, added: _Added) -> None:
         try:
             with added.scope:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(added.session.run)
-                    for task in self.beside:
-                        nursery.start_soon(task, added)
+                await _work(added.job)
         finally:
             added.ended.set()
 
-    def _open(self, job: str, terms: Terms) -> Added:
-        """A session that does not run yet."""
-        local = JobPeer(self._local, job, self._participation)
-        config = _config_of(self._config, job, terms)
-        session = Session(local, config, self._start_learner(config), job, self._places)
-        return Added(job, terms, config, local, session)
+    def _open(self, job: str, terms: Terms) -> _Added:
+        """A job that does not run yet."""
+        group = AddedGroup(self._overlay, job, self._participation)
+        peer, config = (
+            AddedPeer(group, self._store, self._local),
+            _config_of(self._config, job, terms),
+        )
+        return _Added(
+            LocalJob(peer, config, self._start_learner(config), self._places), peer, terms
+        )
 
     def _touch(self) -> None:
-        for session in self.sessions():
-            session.local.touch()
+        for job in self.jobs():
+            job.local.touch()
 
     def _follow(self) -> None:
         """Want links to the partners in each job, and greet new ones."""
-        for added in self.added.values():
-            if added.local.is_removed:
-                self._participation.tell(added.id, None)
-            added.local.trainers_changed()
-            now = {peer for peer in added.local.overlay.links if added.local.trains_with(peer)}
+        for job, added in self._added.items():
+            if added.job.is_removed:
+                self._participation.tell(job, None)
+            group = added.peer.group
+            group.follow()
+            now = set(filter(group.has_both, group.links))
             for peer in now - added.met:
-                added.session.linked(peer)
+                added.job.linked(peer)
             added.met = now
 
     # The owner's commands.
 
-    async def add(self, job: Job, terms: Terms) -> Added:
-        """Put a job beside the others, and train it. Raises as `Session.submit`."""
-        shown = [added.name for added in self.shown()]
+    async def add(self, job: Job, terms: Terms) -> LocalJob:
+        """Put a job beside the others, and train it. Raises as `LocalJob.submit`."""
+        shown = [one.name for one in self.shown() if one is not self.first]
         if job.name in shown:
             raise JobRejected(
                 f"there is a job {job.name!r} already: give this one another name, or replace that"
                 " one: gossipctl --job NAME job submit FILE"
             )
-        if len(shown) >= MAX_JOBS or len(self.added) >= MAX_KNOWN:
+        if len(shown) >= MAX_JOBS or len(self._added) >= MAX_KNOWN:
             raise JobRejected(f"the network has {len(shown)} added jobs, and takes no more")
         async with self._lock:
             added = self._open(secrets.token_hex(8), replace(terms, joined=True))
-            await added.session.restore()  # the owner's decisions that hold for all jobs
-            await added.session.submit(job)
-            self._begin(added)
-            await self._store()
-        return added
+            await added.job.restore()  # the owner's decisions that hold for all jobs
+            await added.job.submit(job)
+            await self._begin(added)
+        return added.job
 
-    async def join(self, job: str, terms: Terms) -> Added:
-        """Train an added job on other terms, or not any more. Raises StoreFailed."""
+    async def join(self, job: LocalJob, terms: Terms) -> LocalJob:
+        """Train a job on other terms, or not any more. The first job has the configuration's data
+        and script. Raises StoreFailed."""
+        if job is self.first:
+            await self._take_part_in_first(terms.joined)
+            await job.stop(not terms.joined)
+            return job
         async with self._lock:
-            before = self.added[job]
-            added = self._open(job, terms)
-            await added.session.restore()
-            await before.session.save()
+            before = self._added[job.id]
+            added = self._open(job.id, terms)
+            await added.job.restore()
+            await before.job.save()
             before.scope.cancel()
             await before.ended.wait()
-            self._places.want(job, None)
-            self._begin(added)
-            await self._store()
-        return added
+            self._places.want(job.id, None)
+            await self._begin(added)
+        return added.job
 
-    async def _store(self) -> None:
-        await self._local.store.in_thread(self._local.store.put, self._stored())
+    async def resume(self, job: LocalJob) -> None:
+        """Start a job's learner again, also after this peer has left the first job. Raises
+        StoreFailed."""
+        if job is self.first:
+            await self._take_part_in_first(True)
+        await job.stop(False)
 
-    def _begin(self, added: Added) -> None:
-        self.added[added.id] = added
-        self._participation.tell(added.id, Part() if added.is_trained else None)
+    async def _take_part_in_first(self, joined: bool) -> None:
+        if self._overlay.members.me.learner != joined:
+            await self._store.in_thread(self._store.put, {LEFT: "" if joined else "yes"})
+            self._overlay.describe_me(learner=joined)
+
+    async def _begin(self, added: _Added) -> None:
+        job = added.job
+        self._added[job.id] = added
+        self._participation.tell(job.id, Part() if job.config.learner.enabled else None)
         assert self._nursery is not None
         self._nursery.start_soon(self._run, added)
         self._follow()
+        await self._store.in_thread(self._store.put, self._stored())
 
     def _stored(self) -> dict[str, str]:
-        terms = {job: asdict(added.terms) for job, added in self.added.items()}
+        terms = {job: asdict(added.terms) for job, added in self._added.items()}
         return {STORED: json.dumps(terms)}
-
-    def shown(self) -> Iterator[Added]:
-        """The added jobs that were not removed, and are of this network."""
-        return (
-            added
-            for added in self.added.values()
-            if not (added.local.is_removed or added.session.jobs.board.is_void)
-        )
-
-    def trainers(self, job: str) -> list[str]:
-        """The ids of the live members that train an added job."""
-        return sorted(self._participation.parts(job))
-
-    def sessions(self) -> list[Session]:
-        """Those of all jobs."""
-        return [self._first, *(added.session for added in self.added.values())]
 
     def reconfigure(self, config: Config) -> None:
         """Apply the settings that can change while running."""
-        for session in self.sessions():
-            session.reconfigure(config)
+        self._config = config
+        self.first.reconfigure(config)
+        for job, added in self._added.items():
+            added.job.reconfigure(_config_of(config, job, added.terms))
 
     # The overlay's Listener.
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """An event of a member or a link."""
-        self._first.report(kind, data)
-        for added in self.added.values():
-            added.session.follow(kind, data)
-            added.local.touch()
+        """An event of the whole peer, such as of a member or a link. The log has it once."""
+        self._local.report(kind, data)
+        for added in self._added.values():
+            if added.terms.joined:
+                added.peer.events.add(kind, data)
+            added.peer.touch()
+        for job in self.jobs():
+            job.follow(kind, data)
 
     def note(self, peer: str, body: bytes) -> None:
         """A message from a neighbour. Raises WireError if it is invalid."""
         note = NOTES.decode(body)
         if not isinstance(note, InJob):
-            self._first.on_note(peer, note)
+            self.first.on_note(peer, note)
             return
         inner = NOTES.decode(note.body)
         if isinstance(inner, InJob):
             raise WireError("a job within a job")
-        if (added := self.added.get(note.job)) is not None:
-            added.session.on_note(peer, inner)
+        if (added := self._added.get(note.job)) is not None:
+            added.job.on_note(peer, inner)
+            if isinstance(inner, JobRequest) and not added.peer.trust.blocks(peer):
+                added.job.notices.on_linked(peer)  # it ignored them while it lacked the job
         elif isinstance(inner, JobState):
             self._ask_for(peer, note.job)
         elif isinstance(inner, JobOffer):
             self._take(peer, note.job, inner)
 
     def _ask_for(self, peer: str, job: str) -> None:
-        request = NOTES.encode(InJob(job, NOTES.encode(JobRequest())))
-        self._local.overlay.send_note(peer, request)
+        self._overlay.send_note(peer, NOTES.encode(InJob(job, NOTES.encode(JobRequest()))))
 
-    def _take(self, peer: str, job: str, offer: Note) -> None:
+    def _take(self, peer: str, job: str, offer: JobOffer) -> None:
         """Keep a new job, if its author may submit it."""
-        if len(self.added) >= MAX_KNOWN:
+        if len(self._added) >= MAX_KNOWN:
             return
         added = self._open(job, Terms())
-        added.session.on_note(peer, offer)
-        if added.posted is None:
+        added.job.on_note(peer, offer)
+        if added.job.posted is None:
             return
-        self.added[job] = added
+        self._added[job] = added
         self._local.remember(self._stored())
-        self._local.report("job.added", {"job": job, "name": added.name})
+        self._local.report("job.added", {"job": job, "name": added.job.name})
         if self._nursery is not None:
             self._nursery.start_soon(self._run, added)
         self._ask_for(peer, job)  # for what members have said about it
 
     def linked(self, peer: str) -> None:
         """A control link to `peer` is up."""
-        self._first.linked(peer)
-        if self._local.overlay.version_of(peer) >= JOBS_SINCE:
-            for added in self.added.values():
-                added.session.linked(peer)
+        self.first.linked(peer)
+        if self._overlay.version_of(peer) >= JOBS_SINCE:
+            for added in self._added.values():
+                added.job.linked(peer)
                 added.met.add(peer)
 
     def may_change_network(self) -> bool:
         """Whether this peer may join another network: it knows no other member and no job."""
-        return self._first.may_change_network() and not self.added
+        is_alone = len(self._overlay.members.records()) == 1
+        return is_alone and self.first.posted is None and not self._added
 
     def network_adopted(self, network_id: str) -> None:
         """This peer has joined a network."""
-        self._first.network_adopted(network_id)
+        self._local.remember({"network": network_id})
+        self.report("network.joined", {"network": network_id})
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
-        for added in self.added.values():
-            if added.run == want.scope:
-                return await added.session.provide(peer, want)
-        try:
-            return await self._first.provide(peer, want)
-        except FetchFailed:
-            if want.stream != ATTACHMENTS:
-                raise
-        for added in self.added.values():
-            try:
-                return await added.session.provide(peer, want)
-            except FetchFailed:
-                continue
-        raise FetchFailed("this peer does not have this attachment")
+        jobs = self.jobs()
+        if want.stream != ATTACHMENTS:
+            return await next((job for job in jobs if job.run == want.scope), self.first).provide(
+                peer, want
+            )
+        for job in jobs[:-1]:  # an attachment is requested by its hash
+            with suppress(FetchFailed):
+                return await job.provide(peer, want)
+        return await jobs[-1].provide(peer, want)
+
+
+async def _work(job: LocalJob) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(job.work)
+        nursery.start_soon(keep_record, job)
 
 
 def _config_of(config: Config, job: str, terms: Terms) -> Config:

@@ -34,7 +34,7 @@ def appoint(node: Node, peer: str) -> None:
     record, key = node.overlay.members.get(peer), node.credentials.authority_key
     assert record is not None
     assert key is not None
-    network, notices = node.credentials.network, node.session.notices
+    network, notices = node.credentials.network, node.catalogue.notices
     receiver = read_chain(record.chain).public_key
     sealed = seal_for(receiver, key.private_bytes_raw(), purpose=PURPOSE + network)
     last = notices.own(DEPUTIES)
@@ -45,7 +45,7 @@ def appoint(node: Node, peer: str) -> None:
 
 def deputies(node: Node) -> set[str]:
     """The ids of the members that have the key."""
-    return {notice.peer for notice in node.session.notices.about(DEPUTY, "")}
+    return {notice.peer for notice in node.catalogue.notices.about(DEPUTY, "")}
 
 
 async def take_appointment(node: Node) -> None:
@@ -58,14 +58,14 @@ async def take_appointment(node: Node) -> None:
                 log.error("the key of a deputy cannot be stored; it is tried again: %s", error)
                 await trio.sleep(RETRY_S)
                 continue
-        elif node.session.notices.own(DEPUTY) is None:
-            node.session.notices.post(DEPUTY, "yes")
-        await node.local.changed()
+        elif node.catalogue.notices.own(DEPUTY) is None:
+            node.catalogue.notices.post(DEPUTY, "yes")
+        await node.catalogue.changed()
 
 
 def _take(node: Node) -> None:
     credentials, me = node.credentials, node.overlay.my_id
-    for notice in node.session.notices.about(DEPUTIES, ""):
+    for notice in node.catalogue.notices.about(DEPUTIES, ""):
         if read_chain(notice.proof.chain).role != "founder":
             continue
         try:

@@ -27,18 +27,19 @@ from daemon.advice.calling import call_owner
 from daemon.advice.clock_watch import watch_clock
 from daemon.advice.identity_watch import watch_identity
 from daemon.api.service import ControlApi
+from daemon.catalogue import LEFT
 from daemon.config.settings import DEFAULT_PORT, Config
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.joining import CannotJoin, given_addresses, join_network, seeds
 from daemon.identity.renewal import keep_certificate
-from daemon.job.monitors.absences import watch_absences
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
+from daemon.job.processes.learner_process import open_learner
+from daemon.job.training.supervisor import StartLearner
 from daemon.migration import DirectoryTooNew, open_store
-from daemon.node import LEFT, Node
-from daemon.results.run_record import keep_record
+from daemon.node import Node
 from daemon.service_manager import keep_notifying, notify
 from daemon.storage.lock import Unusable, locked
 from daemon.storage.members import MemberKeeper
@@ -137,8 +138,7 @@ async def _until_it_leaves(node: Node) -> None:
     await trio.sleep(ANSWER_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_leave_network, node)
-        nursery.start_soon(node.catalogue.save)
-        await node.session.save()
+        await node.catalogue.save()
 
 
 async def _leave_network(node: Node) -> None:
@@ -155,7 +155,7 @@ async def _open_node(
     control: ControlApi,
     read_config: Callable[[], Config],
 ) -> AsyncIterator[Node]:
-    """A node with its overlay, session and tasks; the block ends them. Raises StartFailed."""
+    """A node with its overlay, jobs and tasks; the block ends them. Raises StartFailed."""
     async with AsyncExitStack() as stack:
         try:
             opened = _open_overlay(config, store, credentials, control, read_config)
@@ -171,18 +171,12 @@ async def _open_node(
             name = f"{config.display_name[:56]}:{port}"
             node.overlay.describe_me(name=name)
             store.put({"name": name})  # also if the port changes
-        await node.session.restore()
         await node.catalogue.restore()
-        node.catalogue.beside = (lambda added: keep_record(node.in_job(added)),)
         nursery = await stack.enter_async_context(open_unwrapping_nursery())
         await nursery.start(_handle_signals, node)
-        for task in (
-            _keep_members, watch_clock, watch_identity, watch_absences, call_owner, keep_notifying,
-            keep_record,
-        ):  # fmt: skip
+        for task in (_keep_members, watch_clock, watch_identity, call_owner, keep_notifying):
             nursery.start_soon(task, node)
         nursery.start_soon(watch_addresses, node)
-        nursery.start_soon(node.session.run)
         nursery.start_soon(node.catalogue.run)
         if node.signer is not None:
             nursery.start_soon(keep_certificate, node)
@@ -205,6 +199,10 @@ async def _open_overlay(
     signer = None if config.overlay.insecure else credentials.signer()
     keeper, pool = MemberKeeper(store), Pool()
 
+    def start_learner(of_job: Config) -> StartLearner:
+        log_file, nice = of_job.data_dir / "learner.log", of_job.learner.nice
+        return lambda reach: open_learner(log_file, pool, nice=nice, reach=reach)
+
     def make_node(overlay: Overlay) -> Node:
         return Node(
             overlay,
@@ -217,7 +215,7 @@ async def _open_overlay(
             transport=transport,
             signer=signer,
             read_config=read_config,
-            pool=pool,
+            start_learner=start_learner,
         )
 
     async with open_overlay(
@@ -246,18 +244,18 @@ async def _start(node: Node, job: Job | None) -> None:
     store.put({"port": str(port), "host": host})
     if addresses := seeds(node.config.overlay.join, store):
         overlay.step(Join(addresses))
-    posted = node.session.jobs.board.posted
+    posted = node.catalogue.first.posted
     is_new = job is None and posted is None
     if is_new and node.config.learner.script and node.credentials.is_founder:
         job = default_script_job()
     if job is None:
         return
     if posted is not None:
-        node.session.jobs.report_ignored(job)
+        node.catalogue.first.spreader.report_ignored(job)
     elif not node.config.overlay.join:
         await _post(node, job)
     else:
-        node.session.jobs.defer(job)
+        node.catalogue.first.spreader.defer(job)
 
 
 async def _handle_signals(
@@ -291,7 +289,7 @@ async def _keep_members(node: Node) -> None:
         await _save_members(node)
         settled = trio.current_time() - began > OFFER_AFTER_S
         if settled and node.overlay.network_id and node.overlay.links:
-            job = node.session.jobs.take_deferred()
+            job = node.catalogue.first.spreader.take_deferred()
             if job is not None:
                 await _post(node, job)
 
@@ -303,12 +301,12 @@ async def _save_members(node: Node) -> None:
 async def _post(node: Node, job: Job) -> None:
     """Post a job from the command line; if the disk is full, retry later."""
     try:
-        await node.session.submit(job)
+        await node.catalogue.first.submit(job)
     except (NotAnAuthor, JobRejected) as error:
-        node.session.report("job.ignored", {"reason": str(error)})
+        node.report("job.ignored", {"reason": str(error)})
     except StoreFailed as error:
         log.debug("the job is not posted yet: %s", error)  # reported once, by Store.tell
-        node.session.jobs.defer(job)
+        node.catalogue.first.spreader.defer(job)
 
 
 @contextmanager

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import logging
 import time
 from collections.abc import Callable
@@ -10,21 +9,16 @@ from typing import Any
 
 import trio
 
-from daemon.catalogue import Added, Catalogue
+from daemon.catalogue import Catalogue
 from daemon.config.loading import reloaded
 from daemon.config.settings import Config, OverlaySettings
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
-from daemon.job.local_job import Session
-from daemon.job.processes.learner_process import open_learner
-from daemon.job.state.local_peer import LocalPeer
-from daemon.job.training.places import Places
 from daemon.job.training.supervisor import StartLearner
 from daemon.port_mapping.keeper import PortMapping
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
-from learner.protocol.shared_memory import Pool
 from learner.schema import SchemaError
 from overlay.membership.signatures import MemberSigner
 from overlay.runtime import Overlay
@@ -34,7 +28,6 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
 
-LEFT = "left_first_job"  # in the store: whether this peer does not take part in it
 # A daemon that joined with a ticket waits so long for its first link before it answers.
 FIRST_LINK_S = 10.0
 
@@ -55,12 +48,12 @@ class Node:
         signer: MemberSigner | None,
         control_binds: list[str],
         read_config: Callable[[], Config],
-        pool: Pool,
+        start_learner: Callable[[Config], StartLearner],
+        clock: Callable[[], float] = time.time,
     ) -> None:
         """`transport` carries the overlay's links; `signer` signs for this member, None where links
-        are plain; `read_config` reads the configuration again; `pool` has the memory of
-        neighbours' models."""
-        self._read_config, self._pool = read_config, pool
+        are plain; `read_config` reads the configuration again; the last two as in Catalogue."""
+        self._read_config = read_config
         self.overlay = overlay
         self.config = config
         self.store = store
@@ -70,15 +63,20 @@ class Node:
         self.transport = transport
         self.signer = signer
         self.control_binds = control_binds
-        self.local = LocalPeer(overlay, store, events)
-        places = Places(config.learner.jobs_at_once)
-        self.session = Session(self.local, config, self._start_learner(config), places=places)
-        self.catalogue = Catalogue(self.session, config, self._start_learner, places)
+        self.catalogue = Catalogue(
+            overlay,
+            config=config,
+            store=store,
+            events=events,
+            start_learner=start_learner,
+            clock=clock,
+        )
         registrar = Registrar(credentials, store, overlay, self.exclude, self.report)
         self.registrar = registrar if signer else None
         self.router = PortMapping(overlay, lambda: self.config.overlay.map_port)
         self.started_at = time.monotonic()
         self.certificate_lock = trio.Lock()  # one renewal, or change of key, at a time
+        self.graph_lock = trio.Lock()  # one process at a time describes a graph
         self.wants_restart = False
         self._stopping = trio.Event()
         _limit(overlay, config.overlay)
@@ -89,33 +87,9 @@ class Node:
         """Gets the overlay's events."""
         return self.catalogue
 
-    async def take_part(self, joined: bool) -> None:
-        """Take part in the job, or not any more. Raises StoreFailed."""
-        if not self.config.job and self.overlay.members.me.learner != joined:
-            await self.store.in_thread(self.store.put, {LEFT: "" if joined else "yes"})
-            self.overlay.describe_me(learner=joined)
-        await self.session.stop(not joined)
-
-    def training(self, run: str) -> Node:
-        """This daemon as the added job with this current run sees it, else itself."""
-        return next((self.in_job(one) for one in self.catalogue.shown() if one.run == run), self)
-
-    def in_job(self, added: Added) -> Node:
-        """This daemon as an added job sees it."""
-        seen = copy.copy(self)
-        seen.session, seen.local, seen.config = added.session, added.local, added.config
-        seen.overlay, seen.store, seen.events = (
-            added.local.overlay, added.local.store, added.local.events,
-        )  # fmt: skip
-        return seen
-
-    def _start_learner(self, config: Config) -> StartLearner:
-        log_file, nice = config.data_dir / "learner.log", config.learner.nice
-        return lambda reach: open_learner(log_file, self._pool, nice=nice, reach=reach)
-
     def report(self, kind: str, data: dict[str, Any]) -> None:
         """Record an event."""
-        self.local.report(kind, data)
+        self.catalogue.report(kind, data)
 
     def use_certificate(self) -> None:
         """The certificate was renewed: show it on new links, and tell everybody."""
@@ -144,7 +118,7 @@ class Node:
         """The id of a neighbour, once there is a link; None if there is none within a while."""
         with trio.move_on_after(FIRST_LINK_S):
             while not self.overlay.links:
-                await self.local.changed()
+                await self.catalogue.changed()
         return next(iter(self.overlay.links), None)
 
     def replaced_by(self, node: Node) -> None:

@@ -31,5 +31,5 @@ async def keep_notifying(node: Node) -> None:
         return
     watchdog_s = int(os.environ.get("WATCHDOG_USEC", "0")) / 1e6
     while True:
-        notify("WATCHDOG=1", f"STATUS={headline(node).sentence}")
+        notify("WATCHDOG=1", f"STATUS={headline(node, node.catalogue.usual()).sentence}")
         await trio.sleep(min(STATUS_S, watchdog_s / 2 or STATUS_S))

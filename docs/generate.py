@@ -16,7 +16,6 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, get_type_hints
 
 ROOT = Path(__file__).parents[1]
@@ -28,12 +27,9 @@ from answers import from_answers
 
 from cli import gossipctl, gossipd
 from daemon.api import methods
-from daemon.api.dashboard import DashboardApi
-from daemon.api.prometheus import FIGURES
+from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
 from daemon.control.jsonrpc import describe
-from daemon.dashboard.sessions import Sessions
-from daemon.events import EventLog
 from learner.job.algorithms import ALGORITHMS, TRAITS
 from learner.job.combinations import FEATURES
 from learner.job.reading import job_from_table
@@ -121,10 +117,6 @@ def _combinations() -> str:
     return "\n\n".join(parts) + "\n"
 
 
-async def _serve(_port: int) -> str:
-    raise NotImplementedError
-
-
 def _api() -> str:
     parts = [
         "# Methods of the control API", NOTE,
@@ -132,9 +124,7 @@ def _api() -> str:
         " there are. `gossipctl rpc METHOD` calls a method. Those marked *read-only* can be called"
         " with the read-only token.",
     ]  # fmt: skip
-    node: Any = SimpleNamespace(events=EventLog())
-    dashboard = DashboardApi(Sessions(), _serve)
-    for name, method in methods.build(node, dashboard).items():
+    for name, method in methods.declared().items():
         parts.append(f"## {name}" + (" *(read-only)*" if method.read_only else ""))
         parts.append(method.text)
         rows = [
@@ -185,7 +175,7 @@ def _metrics() -> str:
         (
             _code(figure.full_name),
             "counter" if figure.is_counter else "gauge",
-            ", ".join(map(_code, figure.labels)),
+            ", ".join(map(_code, (*figure.labels, *[JOB_LABEL] * (figure in OF_JOB)))),
             figure.text,
         )
         for figure in FIGURES

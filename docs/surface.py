@@ -19,17 +19,13 @@ import re
 import textwrap
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, TypeGuard, get_type_hints
 
 import gossipd as gossipd_package
 from cli import gossipctl, gossipd
 from daemon.api import methods
-from daemon.api.dashboard import DashboardApi
-from daemon.api.prometheus import FIGURES
+from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
-from daemon.dashboard.sessions import Sessions
-from daemon.events import EventLog
 from daemon.job.state.messages import STATES
 from learner import imports
 from learner.algorithms import ALGORITHMS
@@ -84,6 +80,7 @@ def from_code() -> set[str]:
         *_events(),
         *(f"metric {figure.full_name}" for figure in FIGURES),
         *(f"metric {figure.full_name} {label}" for figure in FIGURES for label in figure.labels),
+        *(f"metric {figure.full_name} {JOB_LABEL}" for figure in OF_JOB),
         *_python(),
         *_members(),
         *_imports(),
@@ -110,13 +107,8 @@ def _commands(parser: argparse.ArgumentParser) -> Iterator[str]:
                 yield f"command {parser.prog} {name} {choice}"
 
 
-async def _serve(_port: int) -> str:
-    raise NotImplementedError
-
-
 def _methods() -> Iterator[str]:
-    node: Any = SimpleNamespace(events=EventLog())
-    for name, method in methods.build(node, DashboardApi(Sessions(), _serve)).items():
+    for name, method in methods.declared().items():
         yield f"method {name}" + " read-only" * method.read_only
         for key, parameter in method.parameters.items():
             default = "" if parameter.default is parameter.empty else f" = {parameter.default!r}"

@@ -77,6 +77,17 @@ def test_decisions_are_made_without_tasks_and_sockets(package):
     assert offences == []
 
 
+def test_a_job_knows_neither_the_node_nor_other_jobs():
+    above = ("daemon.node", "daemon.catalogue", "daemon.api", "daemon.advice")
+    offences = [
+        f"{path.relative_to(ROOT)} imports {name}"
+        for path in sorted((ROOT / "daemon" / "job").rglob("*.py"))
+        for name in sorted(imports(path))
+        if name.startswith(above)
+    ]
+    assert offences == []
+
+
 def package_of(module: str, modules: dict[str, Path]) -> str:
     """The package that a module is in; a module at the top of its folder stands for itself."""
     inner = module.count(".") > 1 and modules[module].name != "__init__.py"

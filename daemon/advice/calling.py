@@ -23,11 +23,12 @@ from daemon.advice.doctor import (
     certificate,
     duplicate,
     exclusion,
-    other_learners,
+    in_job,
     training,
 )
 from daemon.advice.headline import cut_off
 from daemon.config.settings import OCCASIONS
+from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from learner.job.reasons import APPROVAL
 
@@ -35,47 +36,55 @@ LOOK_S, LASTS_S, LIMIT_S = 10.0, 60.0, 60.0
 APPROVE, LEFT_OUT, CUT_OFF, WORSE, CERTIFICATE = OCCASIONS
 
 
-def occasions(node: Node) -> Iterator[tuple[str, Finding]]:
-    """What needs the owner now: one of OCCASIONS, and what was found."""
-    found = training(node)
-    if (excluded := exclusion(node)) is not None:
-        yield LEFT_OUT, excluded
-    elif found.state == "problem":
-        yield APPROVE if node.local.progress.told == APPROVAL else LEFT_OUT, found
-    elif (other := duplicate(node) or next(other_learners(node), None)) is not None:
-        yield LEFT_OUT, other
-    if (separated := cut_off(node)) is not None:
-        yield CUT_OFF, Finding("network", "problem", separated.sentence, separated.advice)
-    if worse := node.local.progress.worse:
-        yield WORSE, Finding("training", "problem", worse)
+Occasion = tuple[str, str]  # one of OCCASIONS, and the name of its job or ''
+
+
+def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
+    """What needs the owner now, and what was found."""
+    jobs = node.catalogue.trained() or [node.catalogue.usual()]
+    if (whole := exclusion(node) or duplicate(node)) is not None:
+        yield (LEFT_OUT, ""), whole
+    for job in jobs if exclusion(node) is None else ():
+        for occasion, finding in _of_job(job):
+            yield (occasion, job.name), in_job(finding, job) if len(jobs) > 1 else finding
+    if (separated := next(filter(None, map(cut_off, jobs)), None)) is not None:
+        yield (CUT_OFF, ""), Finding("network", "problem", separated.sentence, separated.advice)
     if node.signer is not None and (found := certificate(node)).state == "problem":
-        yield CERTIFICATE, found
+        yield (CERTIFICATE, ""), found
+
+
+def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
+    progress = job.local.progress
+    if (found := training(job)).state == "problem":
+        yield APPROVE if progress.told == APPROVAL else LEFT_OUT, found
+    if progress.worse:
+        yield WORSE, Finding("training", "problem", progress.worse)
 
 
 async def call_owner(node: Node) -> None:
     """Watch for occasions and call the owner, for ever."""
-    since: dict[str, float] = {}
-    called: set[str] = set()
+    since: dict[Occasion, float] = {}
+    called: set[Occasion] = set()
     while True:
         now, found = trio.current_time(), dict(occasions(node))
         since = {occasion: since.get(occasion, now) for occasion in found}
         called &= since.keys()
         command, wanted = node.config.node.notify, node.config.node.notify_about
         for occasion, finding in found.items():
-            lasts = now - since[occasion] >= LASTS_S
-            if command and lasts and occasion in wanted and occasion not in called:
+            lasts, (kind, job) = now - since[occasion] >= LASTS_S, occasion
+            if command and lasts and kind in wanted and occasion not in called:
                 called.add(occasion)
-                await _call(node, command, occasion, finding)
+                await _call(node, command, kind, finding, job)
         await trio.sleep(LOOK_S)
 
 
-async def _call(node: Node, command: str, occasion: str, finding: Finding) -> None:
-    """Run the command with one occasion."""
+async def _call(node: Node, command: str, occasion: str, finding: Finding, job: str = "") -> None:
+    """Run the command with one occasion, and the name of its job if it has one."""
     told = {
         "occasion": occasion, "found": finding.found, "remedy": finding.remedy,
         "name": node.overlay.members.me.name, "peer": node.overlay.my_id,
         "network": node.overlay.network_id, "data_dir": str(node.config.data_dir),
-        "at": time.time(),
+        "job": job, "at": time.time(),
     }  # fmt: skip
     reason = f"it did not end within {LIMIT_S:g} s"
     with trio.move_on_after(LIMIT_S):

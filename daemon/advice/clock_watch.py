@@ -60,7 +60,7 @@ async def watch_clock(node: Node) -> None:
             if not warned and now - wrong_since >= SETTLED_S:
                 warned = True
                 reason = f"this machine's clock is {state.problem}"
-                node.session.report("clock.wrong", {"ahead_s": state.ahead_s, "reason": reason})
+                node.report("clock.wrong", {"ahead_s": state.ahead_s, "reason": reason})
         elif state.ahead_s is not None:
             wrong_since, warned = None, False
         await trio.sleep(CHECK_S)

@@ -15,6 +15,7 @@ from typing import Literal
 from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.identity_watch import other_daemon
 from daemon.identity.joining import NEW_TICKET
+from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
 from daemon.node import Node
@@ -42,18 +43,18 @@ class Finding:
     remedy: str = ""
 
 
-def examine(node: Node) -> Iterator[Finding]:
-    """Look at everything that often keeps a peer from training."""
+def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """Look at everything that often keeps a peer from training a job."""
     if (excluded := exclusion(node)) is not None:
         yield excluded
         return
     if (found := duplicate(node)) is not None:
         yield found
-    yield training(node)
-    yield from other_learners(node)
+    yield training(job)
+    yield from _other_jobs(node, job)
     yield _members(node)
-    yield from left_out(node)
-    yield from _preparations(node)
+    yield from left_out(job)
+    yield from _preparations(job)
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", conflict.found, conflict.remedy)
     if node.signer is not None:
@@ -93,17 +94,24 @@ def failing_learner(progress: Progress) -> Finding | None:
     return Finding("training", "problem", f"{found})", remedy)
 
 
-def other_learners(node: Node) -> Iterator[Finding]:
-    """The same for the added jobs."""
-    for added in node.catalogue.shown():
-        if added.local is not node.local and (one := failing_learner(added.local.progress)):
-            yield replace(one, subject="other jobs", found=f"in {added.name!r}, {one.found}")
+def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """The problems of the other jobs that this peer trains."""
+    for other in node.catalogue.trained():
+        for finding in (training(other), *_preparations(other)) if other is not job else ():
+            if finding.state == "problem":
+                yield replace(in_job(finding, other), subject="other jobs")
 
 
-def training(node: Node) -> Finding:
+def in_job(finding: Finding, job: LocalJob) -> Finding:
+    """A finding that names its job, for an owner who looks at several."""
+    remedy = finding.remedy.replace("gossipctl ", f"gossipctl --job {shlex.quote(job.name)} ")
+    return replace(finding, found=f"in {job.name!r}, {finding.found}", remedy=remedy)
+
+
+def training(job: LocalJob) -> Finding:
     """Whether this peer takes part in the job."""
-    progress = node.local.progress
-    if node.session.jobs.board.unapproved:
+    progress = job.local.progress
+    if job.board.unapproved:
         found = "the job waits for your approval"
         return Finding("training", "problem", found, "look at it: gossipctl job approve")
     if (failing := failing_learner(progress)) is not None:
@@ -116,9 +124,9 @@ def training(node: Node) -> Finding:
     return Finding("training", state, f"{progress.state}{reason}")
 
 
-def left_out(node: Node) -> list[Finding]:
+def left_out(job: LocalJob) -> list[Finding]:
     """The others that do not train the job, and those for whom its author can do something."""
-    me, name_of, found = node.overlay.my_id, node.local.name_of, node.session.left_out
+    me, name_of, found = job.local.overlay.my_id, job.local.name_of, job.left_out
     return [
         Finding("others", "note", f"{name_of(peer)} does not train: {why}")
         for peer, why in sorted(found.members().items()) if peer != me
@@ -128,10 +136,10 @@ def left_out(node: Node) -> list[Finding]:
     ]  # fmt: skip
 
 
-def _preparations(node: Node) -> Iterator[Finding]:
+def _preparations(job: LocalJob) -> Iterator[Finding]:
     """The neighbours that prepare their data by another version. A peer without a trained model
     takes theirs."""
-    local, mine = node.local, node.local.train_state()
+    local, mine = job.local, job.local.train_state()
     for peer, version in local.view.prepare_otherwise(mine).items() if mine.trained else ():
         found, remedy = difference(local.name_of(peer), version, mine.preparation)
         yield Finding("data", "problem", found, remedy)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from daemon.advice.doctor import duplicate, examine, exclusion, failing_learner, left_out
+from daemon.job.local_job import LocalJob
 from daemon.job.monitors.absences import Absence, absences
 from daemon.job.monitors.evaluator import harmful
 from daemon.node import Node
@@ -40,32 +41,32 @@ class Headline:
     advice: str = ""
 
 
-def headline(node: Node) -> Headline:
+def headline(node: Node, job: LocalJob) -> Headline:
     """The most important thing to know now."""
-    return next(_problems(node), None) or _training(node)
+    return next(_problems(node, job), None) or _training(job)
 
 
-def _problems(node: Node) -> Iterator[Headline]:
+def _problems(node: Node, job: LocalJob) -> Iterator[Headline]:
     if (excluded := exclusion(node)) is not None:
         yield Headline("attention", _sentence(excluded.found), _sentence(excluded.remedy))
         return
-    for urgent in (duplicate(node), failing_learner(node.local.progress)):
+    for urgent in (duplicate(node), failing_learner(job.local.progress)):
         if urgent is not None:
             yield Headline("attention", _sentence(urgent.found), _sentence(urgent.remedy))
-    for finding in examine(node):
+    for finding in examine(node, job):
         if finding.state == "problem" and finding.subject in SERIOUS:
             found = f"{finding.subject}: {finding.found}"
             yield Headline("attention", _sentence(found), _sentence(finding.remedy))
-    progress = node.local.progress
+    progress = job.local.progress
     if progress.checkpoint_error:
         text = f"The model cannot be saved: {progress.checkpoint_error}"
         yield Headline("attention", _sentence(text), "Training goes on; free some space.")
 
 
-def _training(node: Node) -> Headline:
-    progress = node.local.progress
+def _training(job: LocalJob) -> Headline:
+    progress = job.local.progress
     reason = _sentence(progress.reason)
-    if progress.state == "training" and (found := next(_concerns(node), None)):
+    if progress.state == "training" and (found := next(_concerns(job), None)):
         return found
     match progress.state:
         case "training" if progress.warnings or progress.reason:
@@ -76,18 +77,18 @@ def _training(node: Node) -> Headline:
         case "training":
             return Headline("good", "Training goes well.")
         case "waiting":
-            return _waiting(node)
-        case "idle" if node.session.jobs.board.posted is None:
+            return _waiting(job)
+        case "idle" if job.board.posted is None:
             advice = "Give the network one: gossipctl job submit job.toml."
             return Headline("quiet", "There is no job yet.", advice)
         case "idle" | "starting" | "bootstrapping":
             return Headline("quiet", "Training is about to start.", reason)
-        case "paused" if node.local.paused:
+        case "paused" if job.local.paused:
             return Headline("quiet", "Training is paused.", "Resume it when you like.")
-        case "paused" | "stopped" if node.local.paused_for_all or node.local.stopped_for_all:
+        case "paused" | "stopped" if job.local.paused_for_all or job.local.stopped_for_all:
             advice = "Whoever may submit jobs can go on: gossipctl job resume."
             return Headline("quiet", f"Training is {progress.state} {progress.reason}.", advice)
-        case "stopped" if reason := node.session.jobs.board.unapproved:
+        case "stopped" if reason := job.board.unapproved:
             advice = "Look at it and approve it: gossipctl job approve."
             return Headline("attention", _sentence(reason), advice)
         case "stopped":
@@ -117,35 +118,35 @@ def _training(node: Node) -> Headline:
             return Headline("attention", "Training does not work at this peer.", reason)
 
 
-def cut_off(node: Node) -> Headline | None:
+def cut_off(job: LocalJob) -> Headline | None:
     """Whether this peer has lost its links to all others."""
-    lost = node.events.since(0, prefix="link.down")
-    if node.local.others() < 2 or node.overlay.links or not lost:
+    lost = job.local.events.since(0, prefix="link.down")
+    if job.local.others() < 2 or job.local.overlay.links or not lost:
         return None
     since = time.strftime("%H:%M on %d %B", time.localtime(lost[-1].at))
     text = f"This peer has been cut off since {since}, or all others are away."
     return Headline("attention", text, CHECK_LINE)
 
 
-def _concerns(node: Node) -> Iterator[Headline]:
+def _concerns(job: LocalJob) -> Iterator[Headline]:
     """What the owner should know about the other peers while training goes on."""
-    if found := _separated(node):
+    if found := _separated(job):
         yield found
-    yield from _left_out(node)
-    neighbours = node.local.view.states()  # without blocked ones
-    judged = {peer: found for peer, found in node.local.influence.items() if peer in neighbours}
+    yield from _left_out(job)
+    neighbours = job.local.view.states()  # without blocked ones
+    judged = {peer: found for peer, found in job.local.influence.items() if peer in neighbours}
     for peer in harmful(judged):
-        name = node.local.name_of(peer)
+        name = job.local.name_of(peer)
         text = f"The model of {name} makes this peer's model worse on its held-out data."
         yield Headline("attention", text, HARM.format(name))
 
 
-def _separated(node: Node) -> Headline | None:
+def _separated(job: LocalJob) -> Headline | None:
     """Whether this peer has lost all others, or at least half of them are away."""
-    others, away = node.local.others(), absences(node)
-    if found := cut_off(node):
+    others, away = job.local.others(), absences(job.local)
+    if found := cut_off(job):
         return found
-    if away and node.local.trainers() == 1:
+    if away and job.local.trainers() == 1:
         return Headline("attention", f"{_away(away)} This peer trains alone.", CALL_THEM)
     if len(away) > 1 and 2 * len(away) >= others:
         text = f"{len(away)} of {others} other peers are away. {_away(away)}"
@@ -153,11 +154,11 @@ def _separated(node: Node) -> Headline | None:
     return None
 
 
-def _left_out(node: Node) -> Iterator[Headline]:
+def _left_out(job: LocalJob) -> Iterator[Headline]:
     """Others that do not train, and neighbours whose data mean something else."""
-    mine = node.local.train_state()
-    for peer, state in sorted(node.local.view.states().items()):
-        name = node.local.name_of(peer)
+    mine = job.local.train_state()
+    for peer, state in sorted(job.local.view.states().items()):
+        name = job.local.name_of(peer)
         if state.run == mine.run and mine.fits(state) and not mine.has_facts_of(state):
             text = f"{name} trains on other columns than this peer, or in another order"
             advice = (
@@ -166,20 +167,20 @@ def _left_out(node: Node) -> Iterator[Headline]:
                 " COLUMN."
             )
             yield Headline("attention", f"{text}.", advice)
-    if others := left_out(node):
+    if others := left_out(job):
         advice = "This peer goes on. The owner there sees more with: gossipctl status."
         yield Headline("attention", f"{others[0].found}.", _sentence(others[0].remedy) or advice)
 
 
-def _waiting(node: Node) -> Headline:
+def _waiting(job: LocalJob) -> Headline:
     """Who is missing, and how many peers."""
-    posted = node.session.jobs.board.posted
+    posted = job.board.posted
     assert posted is not None
-    missing = max(1, posted.job.peers_needed - node.local.trainers())
+    missing = max(1, posted.job.peers_needed - job.local.trainers())
     waits = f"Training waits for {_count(missing, 'more peer')}."
-    if away := absences(node):
+    if away := absences(job.local):
         return Headline("attention", f"{_away(away)} {waits}", CALL_THEM)
-    if others := left_out(node):
+    if others := left_out(job):
         found = "; ".join(other.found for other in others[:NAMED])
         return Headline("attention", waits, f"{found}.")
     return Headline("attention", waits, "Invite others: gossipctl invite.")

@@ -32,6 +32,6 @@ async def watch_identity(node: Node) -> None:
     while True:
         reason = other_daemon(node)
         if reason and not warned:
-            node.session.report("identity.duplicated", {"reason": reason})
+            node.report("identity.duplicated", {"reason": reason})
         warned = bool(reason)
         await trio.sleep(CHECK_S)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any
 
+from daemon.api.declaring import method
 from daemon.control.access import Right
 from daemon.control.errors import Code, RpcError
 from daemon.dashboard.sessions import LINK_S, Sessions
@@ -13,24 +15,27 @@ from daemon.dashboard.sessions import LINK_S, Sessions
 Serve = Callable[[int], Awaitable[str]]
 
 
-class DashboardApi:
+@dataclass(frozen=True, slots=True)
+class Dashboard:
     """The web page for this daemon's owner."""
 
-    def __init__(self, sessions: Sessions, serve: Serve) -> None:
-        self._sessions, self._serve = sessions, serve
+    sessions: Sessions
+    serve: Serve
 
-    async def open(
-        self, port: int = 0, read_only: bool = False, user: int | None = None
-    ) -> dict[str, Any]:
-        """A link to the dashboard that works once; `user` (a number) may open it, default: anybody.
 
-        `port`: of the page, for an SSH tunnel; default: any."""
-        if not 0 <= port < 65536:
-            raise RpcError(Code.BAD_ADDRESS, f"{port} is no port: 1 to 65535")
-        try:
-            address = await self._serve(port)
-        except OSError as error:
-            message = f"port {port} cannot be used ({error.strerror or error}); name another one"
-            raise RpcError(Code.BAD_ADDRESS, message) from None
-        code = self._sessions.invite(Right.READ_ONLY if read_only else Right.ADMIN, user)
-        return {"url": f"{address}/#{code}", "valid_s": LINK_S}
+@method("dashboard.open")
+async def open_page(
+    dashboard: Dashboard, /, port: int = 0, read_only: bool = False, user: int | None = None
+) -> dict[str, Any]:
+    """A link to the dashboard that works once; `user` (a number) may open it, default: anybody.
+
+    `port`: of the page, for an SSH tunnel; default: any."""
+    if not 0 <= port < 65536:
+        raise RpcError(Code.BAD_ADDRESS, f"{port} is no port: 1 to 65535")
+    try:
+        address = await dashboard.serve(port)
+    except OSError as error:
+        message = f"port {port} cannot be used ({error.strerror or error}); name another one"
+        raise RpcError(Code.BAD_ADDRESS, message) from None
+    code = dashboard.sessions.invite(Right.READ_ONLY if read_only else Right.ADMIN, user)
+    return {"url": f"{address}/#{code}", "valid_s": LINK_S}

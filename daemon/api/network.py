@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from daemon.api.declaring import method
 from daemon.api.tickets import PLAIN
 from daemon.control.errors import Code, RpcError, refused
 from daemon.deputies import appoint
@@ -13,7 +14,6 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
-from daemon.subject import Subject
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import read_id, spelled
 from overlay.membership.revocations import MAX_REVOCATIONS
@@ -26,98 +26,102 @@ JOBLESS = (
 )
 
 
-class NetworkApi(Subject):
-    """Who is in the network."""
+@method("network.revoke")
+async def revoke(node: Node, /, peer: str, reason: str = "") -> dict[str, Any]:
+    """Exclude a member (id, beginning of the id, or name) from the network."""
+    credentials, signer = node.credentials, node.signer
+    if signer is None:
+        raise refused(PLAIN)
+    if not credentials.may_enrol:
+        raise refused("only the founder and issuers revoke: ask one of them")
+    if len(reason) > MAX_REASON or not reason.isprintable():
+        raise refused(f"the reason must be printable, {MAX_REASON} characters at most")
+    # The founder may exclude a peer that the members have forgotten: its key still signs.
+    out = peer_named(node, peer, besides=_id_in(peer) if credentials.is_founder else ())
+    record = node.overlay.members.get(out)
+    if out == node.overlay.my_id:
+        raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
+    revocation = signer.revocation(out, reason, record)
+    if credentials.authority_key is not None:
+        revocation = seal(revocation, credentials.authority_key, signer.network, chain=())
+    elif record is None or node.overlay.my_id not in read_chain(record.chain).issuers:
+        raise refused("an issuer revokes only members that it certified: ask the founder")
+    if not signer.may_revoke(revocation):
+        raise refused("this peer's certificate is not valid now: compare clocks")
+    if not await node.exclude(revocation):
+        raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
+    return {
+        "revoked": out,
+        "name": record.name if record else "",
+        "reason": reason,
+        **await _submit_again(node, out),
+    }
 
-    async def revoke(self, peer: str, reason: str = "") -> dict[str, Any]:
-        """Exclude a member (id, beginning of the id, or name) from the network."""
-        node = self._node
-        credentials, signer = node.credentials, node.signer
-        if signer is None:
-            raise refused(PLAIN)
-        if not credentials.may_enrol:
-            raise refused("only the founder and issuers revoke: ask one of them")
-        if len(reason) > MAX_REASON or not reason.isprintable():
-            raise refused(f"the reason must be printable, {MAX_REASON} characters at most")
-        # The founder may exclude a peer that the members have forgotten: its key still signs.
-        out = peer_named(node, peer, besides=_id_in(peer) if credentials.is_founder else ())
-        record = node.overlay.members.get(out)
-        if out == node.overlay.my_id:
-            raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
-        revocation = signer.revocation(out, reason, record)
-        if credentials.authority_key is not None:
-            revocation = seal(revocation, credentials.authority_key, signer.network, chain=())
-        elif record is None or node.overlay.my_id not in read_chain(record.chain).issuers:
-            raise refused("an issuer revokes only members that it certified: ask the founder")
-        if not signer.may_revoke(revocation):
-            raise refused("this peer's certificate is not valid now: compare clocks")
-        if not await node.exclude(revocation):
-            raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
-        return {
-            "revoked": out,
-            "name": record.name if record else "",
-            "reason": reason,
-            **await self._submit_again(out),
-        }
 
-    async def _submit_again(self, revoked: str) -> dict[str, str]:
-        """Submit the network's job again if its author was revoked, because new members do not take
-        it from a revoked author. Returns the new run as `submitted`, or '' and a `warning`."""
-        if self._posted is None or self._posted.brief()["author"] != revoked:
-            return {"submitted": ""}
+async def _submit_again(node: Node, revoked: str) -> dict[str, str]:
+    """Submit the network's first job again if its author was revoked, because new members do not
+    take it from a revoked author. Returns the new run as `submitted`, or '' and a `warning`. An
+    added job ends with its author."""
+    first = node.catalogue.first
+    if first.posted is None or first.posted.brief()["author"] != revoked:
+        return {"submitted": ""}
+    try:
+        return {"submitted": (await first.spreader.submit(first.posted.job)).run}
+    except (NotAnAuthor, JobRejected, StoreFailed) as error:
+        return {"submitted": "", "warning": JOBLESS.format(error=error)}
+
+
+@method("network.deputize")
+async def deputize(node: Node, /, peer: str) -> dict[str, Any]:
+    """Give a member a copy of the authority's key, with which it can take over.
+
+    Only the founder can. The copy is encrypted for the member, which may be away."""
+    if node.signer is None:
+        raise refused(PLAIN)
+    if not node.credentials.is_founder:
+        raise refused("only the network's founder has the key: ask the founder")
+    chosen = peer_named(node, peer)
+    if chosen == node.overlay.my_id or node.is_revoked(chosen):
+        raise refused("name another member: gossipctl members lists them")
+    appoint(node, chosen)
+    return {"peer": chosen, "name": node.catalogue.name_of(chosen)}
+
+
+@method("network.take_over")
+async def take_over(node: Node, /) -> dict[str, Any]:
+    """This deputy becomes a founder of the network: it invites, renews and revokes members."""
+    credentials = node.credentials
+    if node.signer is None:
+        raise refused(PLAIN)
+    if credentials.is_founder:
+        raise refused("this peer is a founder already")
+    if credentials.deputy_key is None:
+        raise refused("this peer is no deputy: the founder appoints one with: gossipctl deputy")
+    async with node.certificate_lock:
         try:
-            return {"submitted": (await self._node.session.jobs.submit(self._posted.job)).run}
-        except (NotAnAuthor, JobRejected, StoreFailed) as error:
-            return {"submitted": "", "warning": JOBLESS.format(error=error)}
+            credentials.take_over()
+        except OSError as error:
+            raise refused(f"the key cannot be stored: {error}") from None
+        node.use_certificate()
+    node.report("network.taken_over", {})
+    return {"role": credentials.certified.role}
 
-    async def deputize(self, peer: str) -> dict[str, Any]:
-        """Give a member a copy of the authority's key, with which it can take over.
 
-        Only the founder can. The copy is encrypted for the member, which may be away."""
-        node = self._node
-        if node.signer is None:
-            raise refused(PLAIN)
-        if not node.credentials.is_founder:
-            raise refused("only the network's founder has the key: ask the founder")
-        chosen = peer_named(node, peer)
-        if chosen == node.overlay.my_id or node.is_revoked(chosen):
-            raise refused("name another member: gossipctl members lists them")
-        appoint(node, chosen)
-        return {"peer": chosen, "name": node.local.name_of(chosen)}
-
-    async def take_over(self) -> dict[str, Any]:
-        """This deputy becomes a founder of the network: it invites, renews and revokes members."""
-        node, credentials = self._node, self._node.credentials
-        if node.signer is None:
-            raise refused(PLAIN)
-        if credentials.is_founder:
-            raise refused("this peer is a founder already")
-        if credentials.deputy_key is None:
-            raise refused("this peer is no deputy: the founder appoints one with: gossipctl deputy")
-        async with node.certificate_lock:
-            try:
-                credentials.take_over()
-            except OSError as error:
-                raise refused(f"the key cannot be stored: {error}") from None
-            node.use_certificate()
-        node.report("network.taken_over", {})
-        return {"role": credentials.certified.role}
-
-    async def rotate(self) -> dict[str, Any]:
-        """Change this peer's key: the daemon starts over under a new id, in the same network."""
-        node = self._node
-        if node.signer is None:
-            raise refused(PLAIN)
-        old, had_links = node.overlay.my_id, bool(node.overlay.links)
-        try:
-            new = await rotate(node)
-        except (NotRenewed, OSError) as error:
-            raise refused(f"nobody certifies the new key: {error}") from None
-        successor = await node.successor()
-        if had_links:
-            await successor.first_neighbour()
-        # `restarting`: the first release answered before its next node was there.
-        return {"before": old, "peer": new, "spelled": spelled(new), "restarting": True}
+@method("network.rotate")
+async def rotate_key(node: Node, /) -> dict[str, Any]:
+    """Change this peer's key: the daemon starts over under a new id, in the same network."""
+    if node.signer is None:
+        raise refused(PLAIN)
+    old, had_links = node.overlay.my_id, bool(node.overlay.links)
+    try:
+        new = await rotate(node)
+    except (NotRenewed, OSError) as error:
+        raise refused(f"nobody certifies the new key: {error}") from None
+    successor = await node.successor()
+    if had_links:
+        await successor.first_neighbour()
+    # `restarting`: the first release answered before its next node was there.
+    return {"before": old, "peer": new, "spelled": spelled(new), "restarting": True}
 
 
 def _id_in(word: str) -> tuple[str, ...]:

@@ -15,92 +15,97 @@ from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.doctor import examine, reach
 from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
+from daemon.api.declaring import method
 from daemon.control.errors import Code, RpcError
+from daemon.job.local_job import LocalJob
 from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
-from daemon.subject import Subject
 from daemon.version import VERSION
 from overlay.runtime import Overlay
 
 
-class NodeApi(Subject):
-    """This daemon."""
+@method("node.info", read_only=True)
+async def info(node: Node, /) -> dict[str, Any]:
+    """The daemon's version, ids, addresses and files."""
+    return {
+        "version": VERSION,
+        "pid": os.getpid(),
+        "peer": node.overlay.my_id,
+        "name": node.overlay.members.me.name,
+        "network": node.overlay.network_id,
+        "listen": node.overlay.address,
+        "addresses": list(node.overlay.members.me.addresses),
+        "encrypted": node.signer is not None,
+        "deputy": node.credentials.deputy_key is not None and not node.credentials.is_founder,
+        **_membership(node),
+        "control": node.control_binds,
+        "data_dir": str(node.config.data_dir),
+        "config": config if await trio.Path(config := node.config.file).is_file() else "",
+        "learner": node.config.learner.enabled,
+    }
 
-    async def info(self) -> dict[str, Any]:
-        """The daemon's version, ids, addresses and files."""
-        node = self._node
-        return {
-            "version": VERSION,
-            "pid": os.getpid(),
-            "peer": node.overlay.my_id,
-            "name": node.overlay.members.me.name,
-            "network": node.overlay.network_id,
-            "listen": node.overlay.address,
-            "addresses": list(node.overlay.members.me.addresses),
-            "encrypted": node.signer is not None,
-            "deputy": node.credentials.deputy_key is not None and not node.credentials.is_founder,
-            **_membership(node),
-            "control": node.control_binds,
-            "data_dir": str(node.config.data_dir),
-            "config": config if await trio.Path(config := node.config.file).is_file() else "",
-            "learner": node.config.learner.enabled,
-        }
 
-    async def status(self) -> dict[str, Any]:
-        """How training goes, and the state of the daemon.
+@method("node.status", read_only=True)
+async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
+    """How training goes, and the state of the daemon.
 
-        - `headline`: how training goes, in a `sentence`, with `advice` and a `tone` (good, quiet or
-          attention)
-        - `train`: like `train.status`, without the neighbours; `job`: what is trained, and
-          `unapproved`: why it waits for this peer's owner; `other_jobs`: the names of further ones
-        - `members`, `neighbours` (connected) and `wanted` (required by the graph)
-        - `reach`: how other members reach this peer; `passed_on`: connections and bytes between
-          other members that lead through this peer
-        - `connections`: by neighbour whether the link is `direct`, `punched` (directly through
-          routers) or `relayed` (through another member), the round-trip time (s), and the speed of
-          the last large transfer in each direction (bytes/s)
-        - `clock`: `ahead_s`, how far this clock is ahead of the neighbours' clocks, and `problem`
-        - `duplicate`: a warning if another daemon uses this peer's identity
-        - `uptime_s`, `traffic`, `cpu_s`, `rss_bytes`, `checkpoint_bytes`
-        """
-        node = self._node
-        live, posted = node.overlay.members.live(), self._posted
-        usage = resource.getrusage(resource.RUSAGE_SELF)
-        return {
-            **await self.info(),
-            "headline": asdict(headline(node)),
-            "uptime_s": time.monotonic() - node.started_at,
-            "clock": asdict(look_at_clock(node)),
-            "duplicate": other_daemon(node),
-            "members": len(live),
-            "join_error": _join_error(node),
-            "reach": asdict(reach(node)) if node.signer is not None else None,
-            "neighbours": sorted(node.overlay.links),
-            "wanted": sorted(node.overlay.graph.wanted),
-            "connections": connections(node.overlay),
-            "train": node.local.progress.to_json(),
-            "paused": node.local.paused,
-            "job": posted.brief() if posted else None,
-            "unapproved": node.session.jobs.board.unapproved,
-            "other_jobs": [added.name for added in node.catalogue.shown()],
-            "checkpoint_bytes": await node.store.in_thread(disk_usage, node.config.data_dir),
-            "traffic": asdict(node.overlay.traffic()),
-            "passed_on": asdict(node.overlay.passed_on()),
-            "cpu_s": usage.ru_utime + usage.ru_stime,
-            "rss_bytes": _rss_bytes(),
-        }
+    - `headline`: how training goes, in a `sentence`, with `advice` and a `tone` (good, quiet or
+      attention)
+    - `train`: like `train.status`, without the neighbours; `job`: what is trained, and
+      `unapproved`: why it waits for this peer's owner; `other_jobs`: the names of further ones
+    - `members`, `neighbours` (connected) and `wanted` (required by the graph)
+    - `reach`: how other members reach this peer; `passed_on`: connections and bytes between
+      other members that lead through this peer
+    - `connections`: by neighbour whether the link is `direct`, `punched` (directly through
+      routers) or `relayed` (through another member), the round-trip time (s), and the speed of
+      the last large transfer in each direction (bytes/s)
+    - `clock`: `ahead_s`, how far this clock is ahead of the neighbours' clocks, and `problem`
+    - `duplicate`: a warning if another daemon uses this peer's identity
+    - `uptime_s`, `traffic`, `cpu_s`, `rss_bytes`, `checkpoint_bytes`
+    """
+    live, posted = node.overlay.members.live(), job.posted
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return {
+        **await info(node),
+        "data_dir": str(job.config.data_dir),
+        "learner": job.config.learner.enabled,
+        "headline": asdict(headline(node, job)),
+        "uptime_s": time.monotonic() - node.started_at,
+        "clock": asdict(look_at_clock(node)),
+        "duplicate": other_daemon(node),
+        "members": len(live),
+        "join_error": _join_error(node),
+        "reach": asdict(reach(node)) if node.signer is not None else None,
+        "neighbours": sorted(node.overlay.links),
+        "wanted": sorted(node.overlay.graph.wanted),
+        "connections": connections(node.overlay),
+        "train": job.local.progress.to_json(),
+        "paused": job.local.paused,
+        "job": posted.brief() if posted else None,
+        "unapproved": job.board.unapproved,
+        "other_jobs": [one.name for one in node.catalogue.shown() if one.id],
+        "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
+        "traffic": asdict(node.overlay.traffic()),
+        "passed_on": asdict(node.overlay.passed_on()),
+        "cpu_s": usage.ru_utime + usage.ru_stime,
+        "rss_bytes": _rss_bytes(),
+    }
 
-    async def doctor(self) -> dict[str, Any]:
-        """What may keep this peer from training, and what to do about it.
 
-        `findings`: each with its `subject`, `state` (ok, note or problem), what was `found`, and a
-        `remedy`."""
-        return {"findings": [asdict(finding) for finding in examine(self._node)]}
+@method("node.doctor", read_only=True)
+async def doctor(node: Node, job: LocalJob, /) -> dict[str, Any]:
+    """What may keep this peer from training, and what to do about it.
 
-    async def stop(self) -> dict[str, Any]:
-        """Leave the network and end the daemon."""
-        self._node.stop()
-        return {"stopping": True}
+    `findings`: each with its `subject`, `state` (ok, note or problem), what was `found`, and a
+    `remedy`. Problems of other jobs that this peer trains have the subject `other jobs`."""
+    return {"findings": [asdict(finding) for finding in examine(node, job)]}
+
+
+@method("node.stop")
+async def stop(node: Node, /) -> dict[str, Any]:
+    """Leave the network and end the daemon."""
+    node.stop()
+    return {"stopping": True}
 
 
 def connections(overlay: Overlay) -> dict[str, dict[str, Any]]:
@@ -118,23 +123,23 @@ def connections(overlay: Overlay) -> dict[str, dict[str, Any]]:
     }
 
 
-class EventsApi(Subject):
-    """The daemon's events."""
+@method("events.list", read_only=True)
+async def list_events(
+    job: LocalJob, /, since: int = 0, prefix: str = "", limit: int = 200
+) -> dict[str, Any]:
+    """The kept events numbered above `since` whose kind begins with `prefix`."""
+    events = job.local.events.since(since, prefix=prefix, limit=max(0, limit))
+    return {"events": [event.to_json() for event in events]}
 
-    async def list(self, since: int = 0, prefix: str = "", limit: int = 200) -> dict[str, Any]:
-        """The kept events numbered above `since` whose kind begins with `prefix`."""
-        events = self._node.events.since(since, prefix=prefix, limit=max(0, limit))
-        return {"events": [event.to_json() for event in events]}
 
-    async def subscribe(
-        self, connection: Any, prefix: str = "", since: int | None = None
-    ) -> dict[str, Any]:
-        """Send events as they happen, as `event` notifications (websocket only)."""
-        if connection is None:
-            message = "events.subscribe needs the websocket /rpc; over HTTP use events.list"
-            raise RpcError(Code.NEEDS_WEBSOCKET, message)
-        connection.follow(prefix, since)
-        return {"subscribed": prefix}
+@method("events.subscribe", read_only=True)
+async def subscribe(connection: Any, prefix: str = "", since: int | None = None) -> dict[str, Any]:
+    """Send events as they happen, as `event` notifications (websocket only)."""
+    if connection is None:
+        message = "events.subscribe needs the websocket /rpc; over HTTP use events.list"
+        raise RpcError(Code.NEEDS_WEBSOCKET, message)
+    connection.follow(prefix, since)
+    return {"subscribed": prefix}
 
 
 def _membership(node: Node) -> dict[str, Any]:

@@ -11,12 +11,13 @@ from typing import Any
 
 import trio
 
+from daemon.api.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
 from daemon.identity.joining import needs_ticket, take_ticket
+from daemon.job.local_job import LocalJob
 from daemon.job.state.mixing_graph import Rows, rows_of
 from daemon.node import Node
-from daemon.subject import Subject
 from learner.job.liars.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
@@ -24,7 +25,7 @@ from overlay.enrolment.protocol import Denied, Unreachable
 from overlay.enrolment.tickets import is_ticket, read_ticket
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import short
-from overlay.membership.neighbours import MEMBERSHIP_RINGS
+from overlay.membership.neighbours import MEMBERSHIP_RINGS, Neighbourhood
 from overlay.runtime import JoinFailed
 from overlay.topology.mixing_matrix import MAX_DENSE
 from overlay.transport.websocket import Tcp
@@ -75,193 +76,207 @@ async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> d
     return found
 
 
-class OverlayApi(Subject):
-    """The overlay."""
+@method("overlay.members", read_only=True)
+async def members(node: Node, job: LocalJob, /) -> list[dict[str, Any]]:
+    """Every known member: id, name, state, addresses, whether it is a neighbour.
 
-    def __init__(self, node: Node) -> None:
-        super().__init__(node)
-        self._report_lock = trio.Lock()  # one process at a time
+    `links`, of this peer and its neighbours: the members that they are linked to. `accuracy`:
+    of this peer, and of neighbours that share it (`share.metrics`). `trains`: yes, no, or the
+    state of a neighbour's training; `left_out`: why a member does not train, ''.
+    `deputy`: whether it can take over from the founder. `version`: of its gossipd, null if it
+    has not told this peer."""
+    left_out, having_key = job.left_out.members(), deputies(node)
+    versions = node.catalogue.versions.known()
+    return [
+        _member(
+            node,
+            job,
+            member,
+            left_out=left_out.get(member.record.peer_id, ""),
+            has_key=member.record.peer_id in having_key,
+            version=versions.get(member.record.peer_id),
+        )
+        for member in node.overlay.members.members()
+    ]
 
-    async def members(self) -> list[dict[str, Any]]:
-        """Every known member: id, name, state, addresses, whether it is a neighbour.
 
-        `links`, of this peer and its neighbours: the members that they are linked to. `accuracy`:
-        of this peer, and of neighbours that share it (`share.metrics`). `trains`: yes, no, or the
-        state of a neighbour's training; `left_out`: why a member does not train, ''.
-        `deputy`: whether it can take over from the founder. `version`: of its gossipd, null if it
-        has not told this peer."""
-        left_out, having_key = self._node.session.left_out.members(), deputies(self._node)
-        versions = self._node.session.versions.known()
-        return [
-            self._member(
-                member,
-                left_out=left_out.get(member.record.peer_id, ""),
-                has_key=member.record.peer_id in having_key,
-                version=versions.get(member.record.peer_id),
-            )
-            for member in self._node.overlay.members.members()
-        ]
+def _member(
+    node: Node, job: LocalJob, member: Member, *, left_out: str, has_key: bool, version: str | None
+) -> dict[str, Any]:
+    overlay, record = node.overlay, member.record
+    is_near = record.peer_id in overlay.links or record.peer_id == overlay.my_id
+    state, in_job = (
+        job.local.view.state(record.peer_id),
+        job.local.overlay.members.get(record.peer_id) or record,
+    )
+    certificate = _certificate(record)
+    return {
+        "peer": record.peer_id,
+        "name": record.name,
+        "state": str(member.state),
+        "version": version,
+        "addresses": list(record.addresses),
+        "incarnation": record.incarnation,
+        "learner": in_job.learner,
+        "part": in_job.part + 1 if in_job.part >= 0 else None,
+        "self": record.peer_id == overlay.my_id,
+        "neighbour": record.peer_id in overlay.links,
+        "links": sorted(overlay.graph.links(record.peer_id)) if is_near else None,
+        **certificate,
+        "deputy": has_key and certificate["role"] != "founder",
+        "train": state.state if state is not None else None,
+        "trains": "no" if left_out or not in_job.learner else _trains(job, member),
+        "left_out": left_out,
+        "accuracy": _accuracy(job, record.peer_id),
+    }
 
-    def _member(
-        self, member: Member, *, left_out: str, has_key: bool, version: str | None
-    ) -> dict[str, Any]:
-        overlay, record = self._node.overlay, member.record
-        is_near = record.peer_id in overlay.links or record.peer_id == overlay.my_id
-        state = self._node.local.view.state(record.peer_id)
-        certificate = _certificate(record)
-        return {
-            "peer": record.peer_id,
-            "name": record.name,
-            "state": str(member.state),
-            "version": version,
-            "addresses": list(record.addresses),
-            "incarnation": record.incarnation,
-            "learner": record.learner,
-            "part": record.part + 1 if record.part >= 0 else None,
-            "self": record.peer_id == overlay.my_id,
-            "neighbour": record.peer_id in overlay.links,
-            "links": sorted(overlay.graph.links(record.peer_id)) if is_near else None,
-            **certificate,
-            "deputy": has_key and certificate["role"] != "founder",
-            "train": state.state if state is not None else None,
-            "trains": "no" if left_out else self._trains(member),
-            "left_out": left_out,
-            "accuracy": self._accuracy(record.peer_id),
-        }
 
-    def _trains(self, member: Member) -> str:
-        node, record = self._node, member.record
-        if not record.learner or not member.is_live or self._posted is None:
-            return "no"
-        state = node.local.view.state(record.peer_id)
-        told = state.state if state is not None else "training"
-        if record.peer_id == node.overlay.my_id:
-            told = node.local.progress.state
-        return {"training": "yes", "failed": "no", "off": "no", "idle": "no"}.get(told, told)
+def _trains(job: LocalJob, member: Member) -> str:
+    record = member.record
+    if not member.is_live or job.posted is None:
+        return "no"
+    state = job.local.view.state(record.peer_id)
+    told = state.state if state is not None else "training"
+    if record.peer_id == job.local.overlay.my_id:
+        told = job.local.progress.state
+    return {"training": "yes", "failed": "no", "off": "no", "idle": "no"}.get(told, told)
 
-    def _accuracy(self, peer: str) -> float | None:
-        """This peer's, or that of a neighbour that tells it."""
-        local = self._node.local
-        if peer == self._node.overlay.my_id:
-            return local.progress.figures.get("accuracy_after")
-        return local.view.shared(peer)["accuracy"]
 
-    async def topology(self, graph: str = "", round: int = 0) -> dict[str, Any]:
-        """The mixing graph as this peer computes it, with its weights and spectral properties.
+def _accuracy(job: LocalJob, peer: str) -> float | None:
+    """This peer's, or that of a neighbour that tells it."""
+    local = job.local
+    if peer == local.overlay.my_id:
+        return local.progress.figures.get("accuracy_after")
+    return local.view.shared(peer)["accuracy"]
 
-        Degree, diameter, connectivity and spectral gap; `edges_list` has the weights.
 
-        `round` is the round of the graph (default: the current one). With `graph` = overlay: the
-        links for membership (the default if no peer trains)."""
-        node, hood = self._node, self._node.overlay.graph
-        which = graph or ("mixing" if hood.learners() else "overlay")
-        if which not in ("mixing", "overlay"):
-            message = f"{graph!r} is not a graph: use mixing or overlay"
-            raise RpcError(Code.BAD_GRAPH, message)
-        if not 0 <= round < 2**53:
-            raise RpcError(Code.BAD_GRAPH, f"{round} is not a round: they start at 1")
-        number = round or node.local.progress.round + 1
-        posted = self._posted
-        rule = posted.job.gossip.mixing if posted is not None else "metropolis"
-        period = hood.topology.period if which == "mixing" else 1
-        at = (number - 1) % period
-        # The spectral gap of a whole period is computed only for small graphs.
-        steps = range(period) if len(hood.members()) <= MAX_DENSE else (at,)
-        rounds = [rows_of(hood, which, step + 1) for step in steps]
-        figures = await self._report(rounds, steps.index(at), rule, hood.me)
-        unblocked = sum(not node.local.trust.blocks(peer) for peer in figures["weights"])
-        table, choice = node.overlay.members, hood.choice
-        names = {peer: record.name for peer in rounds[0] if (record := table.get(peer))}
-        return {
-            "peer": hood.me,
-            "graph": which,
-            "topology": choice.name if which == "mixing" else "expander",
-            "degree": choice.degree if which == "mixing" else 2 * MEMBERSHIP_RINGS,
-            "round": number,
-            **figures,
-            "period": period,
-            "robust": _robust(posted.job.robust, unblocked) if posted else None,
-            "neighbours": sorted(figures["weights"]),
-            "links": sorted(hood.wanted),
-            "names": names,
-        }
+@method("overlay.topology", read_only=True)
+async def topology(node: Node, job: LocalJob, /, graph: str = "", round: int = 0) -> dict[str, Any]:
+    """The mixing graph as this peer computes it, with its weights and spectral properties.
 
-    async def _report(self, rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
-        if missing := " ".join(name for name in GRAPH_LIBRARIES if find_spec(name) is None):
-            message = f"this daemon lacks libraries for graphs; install them: pip install {missing}"
-            raise RpcError(Code.BAD_GRAPH, message)
-        with trio.move_on_after(REPORT_TIMEOUT_S):
-            async with self._report_lock:
-                return await run_graph_report(rounds, at, rule, me)
-        message = f"the graph of {len(rounds[0])} peers took more than {REPORT_TIMEOUT_S:g} s"
+    Degree, diameter, connectivity and spectral gap; `edges_list` has the weights.
+
+    `round` is the round of the graph (default: the current one). With `graph` = overlay: the
+    links for membership (the default if no peer trains)."""
+    hood, whole = job.local.overlay.graph, node.overlay.graph
+    which = graph or ("mixing" if hood.learners() else "overlay")
+    if which not in ("mixing", "overlay"):
+        message = f"{graph!r} is not a graph: use mixing or overlay"
         raise RpcError(Code.BAD_GRAPH, message)
+    if not 0 <= round < 2**53:
+        raise RpcError(Code.BAD_GRAPH, f"{round} is not a round: they start at 1")
+    number = round or job.local.progress.round + 1
+    posted = job.posted
+    rule = posted.job.gossip.mixing if posted is not None else "metropolis"
+    period = hood.topology.period if which == "mixing" else 1
+    at = (number - 1) % period
+    # The spectral gap of a whole period is computed only for small graphs.
+    steps = range(period) if len(whole.members()) <= MAX_DENSE else (at,)
+    rounds = [rows_of(hood, step + 1) if which == "mixing" else _links(whole) for step in steps]
+    figures = await _report(node, rounds, steps.index(at), rule, hood.me)
+    unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
+    table, choice = node.overlay.members, hood.choice
+    names = {peer: record.name for peer in rounds[0] if (record := table.get(peer))}
+    return {
+        "peer": hood.me,
+        "graph": which,
+        "topology": choice.name if which == "mixing" else "expander",
+        "degree": choice.degree if which == "mixing" else 2 * MEMBERSHIP_RINGS,
+        "round": number,
+        **figures,
+        "period": period,
+        "robust": _robust(posted.job.robust, unblocked) if posted else None,
+        "neighbours": sorted(figures["weights"]),
+        "links": sorted(whole.wanted),
+        "names": names,
+    }
 
-    async def join(self, address: str) -> dict[str, Any]:
-        """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
 
-        With a ticket, all links restart."""
-        if is_ticket(address):
-            return await self._join_by_ticket(address)
-        self._check_not_revoked()
-        try:
-            split_address(address)
-        except ValueError as error:
-            raise RpcError(Code.BAD_ADDRESS, str(error)) from None
-        try:
-            with trio.fail_after(JOIN_TIMEOUT_S):
-                peer = await self._node.overlay.join(address)
-        except JoinFailed as error:
-            message = f"{error}; is a gossipd running there?" if error.kind == "refused" else error
-            raise RpcError(Code.JOIN_FAILED, str(message), outcome=error.kind) from None
-        except trio.TooSlowError:
-            message = f"no answer from {address} within {JOIN_TIMEOUT_S:.0f} s"
-            raise RpcError(Code.JOIN_FAILED, message, outcome="unreachable") from None
-        return {"peer": peer, "network": self._node.overlay.network_id}
+def _links(graph: Neighbourhood) -> Rows:
+    """The links for membership, of all live members."""
+    return {peer: dict.fromkeys(sorted(graph.observers(peer))) for peer in graph.members()}
 
-    async def _join_at_any(self, addresses: tuple[str, ...]) -> dict[str, Any]:
-        for address in addresses[:-1]:
-            with suppress(RpcError):
-                return await self.join(address)
-        return await self.join(addresses[-1])
 
-    def _check_not_revoked(self) -> None:
-        node = self._node
-        if node.is_revoked(node.overlay.my_id):
-            raise _not_joined(
-                "this peer was revoked: ask the founder for a new ticket, then: gossipctl join"
-                " TICKET",
-                why="revoked",
-            )
+async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -> dict[str, Any]:
+    if missing := " ".join(name for name in GRAPH_LIBRARIES if find_spec(name) is None):
+        message = f"this daemon lacks libraries for graphs; install them: pip install {missing}"
+        raise RpcError(Code.BAD_GRAPH, message)
+    with trio.move_on_after(REPORT_TIMEOUT_S):
+        async with node.graph_lock:
+            return await run_graph_report(rounds, at, rule, me)
+    message = f"the graph of {len(rounds[0])} peers took more than {REPORT_TIMEOUT_S:g} s"
+    raise RpcError(Code.BAD_GRAPH, message)
 
-    async def _join_by_ticket(self, text: str) -> dict[str, Any]:
-        node = self._node
-        try:
-            ticket = read_ticket(text)
-        except ValueError as error:
-            raise RpcError(Code.BAD_ADDRESS, str(error)) from None
-        is_back = ticket.network == node.credentials.network
-        is_revoked = node.is_revoked(node.overlay.my_id)
-        if is_back and not needs_ticket(node.credentials, is_revoked=is_revoked):
-            return await self._join_at_any(ticket.addresses)
-        if node.signer is None:
-            raise _not_joined("this daemon has plain links (--insecure); start another without")
-        if not is_back and not node.session.may_change_network():
-            raise _not_joined(
-                f"this daemon belongs to network {short(node.credentials.network)} already; start"
-                " another with another --data-dir"
-            )
-        try:
-            tcp = Tcp(loopback_only=bool(node.config.lie.attack))
-            await take_ticket(ticket, node.store, node.credentials, tcp, is_revoked=is_revoked)
-        except Denied as error:
-            raise _not_joined(f"the ticket is refused: {error}", why=error.kind) from None
-        except Unreachable as error:
-            raise _not_joined(str(error), outcome="unreachable") from None
-        node.restart()
-        successor = await node.successor()
-        return {"peer": await successor.first_neighbour(), "network": ticket.network}
 
-    async def leave(self) -> dict[str, Any]:
-        """Leave the network and end the daemon (the same as node.stop)."""
-        self._node.stop()
-        return {"leaving": True}
+@method("overlay.join")
+async def join(node: Node, /, address: str) -> dict[str, Any]:
+    """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
+
+    With a ticket, all links restart."""
+    if is_ticket(address):
+        return await _join_by_ticket(node, address)
+    _check_not_revoked(node)
+    try:
+        split_address(address)
+    except ValueError as error:
+        raise RpcError(Code.BAD_ADDRESS, str(error)) from None
+    try:
+        with trio.fail_after(JOIN_TIMEOUT_S):
+            peer = await node.overlay.join(address)
+    except JoinFailed as error:
+        message = f"{error}; is a gossipd running there?" if error.kind == "refused" else error
+        raise RpcError(Code.JOIN_FAILED, str(message), outcome=error.kind) from None
+    except trio.TooSlowError:
+        message = f"no answer from {address} within {JOIN_TIMEOUT_S:.0f} s"
+        raise RpcError(Code.JOIN_FAILED, message, outcome="unreachable") from None
+    return {"peer": peer, "network": node.overlay.network_id}
+
+
+async def _join_at_any(node: Node, addresses: tuple[str, ...]) -> dict[str, Any]:
+    for address in addresses[:-1]:
+        with suppress(RpcError):
+            return await join(node, address)
+    return await join(node, addresses[-1])
+
+
+def _check_not_revoked(node: Node) -> None:
+    if node.is_revoked(node.overlay.my_id):
+        raise _not_joined(
+            "this peer was revoked: ask the founder for a new ticket, then: gossipctl join TICKET",
+            why="revoked",
+        )
+
+
+async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
+    try:
+        ticket = read_ticket(text)
+    except ValueError as error:
+        raise RpcError(Code.BAD_ADDRESS, str(error)) from None
+    is_back = ticket.network == node.credentials.network
+    is_revoked = node.is_revoked(node.overlay.my_id)
+    if is_back and not needs_ticket(node.credentials, is_revoked=is_revoked):
+        return await _join_at_any(node, ticket.addresses)
+    if node.signer is None:
+        raise _not_joined("this daemon has plain links (--insecure); start another without")
+    if not is_back and not node.catalogue.may_change_network():
+        raise _not_joined(
+            f"this daemon belongs to network {short(node.credentials.network)} already; start"
+            " another with another --data-dir"
+        )
+    try:
+        tcp = Tcp(loopback_only=bool(node.config.lie.attack))
+        await take_ticket(ticket, node.store, node.credentials, tcp, is_revoked=is_revoked)
+    except Denied as error:
+        raise _not_joined(f"the ticket is refused: {error}", why=error.kind) from None
+    except Unreachable as error:
+        raise _not_joined(str(error), outcome="unreachable") from None
+    node.restart()
+    successor = await node.successor()
+    return {"peer": await successor.first_neighbour(), "network": ticket.network}
+
+
+@method("overlay.leave")
+async def leave(node: Node, /) -> dict[str, Any]:
+    """Leave the network and end the daemon (the same as node.stop)."""
+    node.stop()
+    return {"leaving": True}

@@ -4,6 +4,7 @@ Rules kept here:
 - names follow https://prometheus.io/docs/practices/naming/: base units, ratios from 0 to 1, times
   as Unix time;
 - no label takes more than a few dozen values over weeks: figures by peer are in the control API;
+- a metric of a job has the label `job_name` for each added job that this peer trains;
 - the names that the first release served stay beside those that replaced them.
 """
 
@@ -12,40 +13,46 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from typing import Generic, TypeVar
 
 from prometheus_client import ProcessCollector, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
+from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.version import VERSION
 from overlay.links.link import Link
 
 PREFIX = "gossipd_"
 MAX_REPORTED = 32  # figures of a training script
+JOB_LABEL = "job_name"  # Prometheus itself sets `job`
 # With these states, rounds should follow each other.
 BUSY = ("starting", "bootstrapping", "waiting", "training", "failed", "no script")
 
 Value = float | None
+Subject = TypeVar("Subject", Node, LocalJob)
 
 
 @dataclass(frozen=True, slots=True)
-class Figure:
-    """A metric. `read` returns its value, or its values by `labels`; None means not known."""
+class Figure(Generic[Subject]):
+    """A metric of the whole peer, or of each job. `read` returns its value, or its values by
+    `labels`; None means not known."""
 
     name: str
     text: str
-    read: Callable[[Node], Value | Mapping[tuple[str, ...], Value]]
+    read: Callable[[Subject], Value | Mapping[tuple[str, ...], Value]]
     labels: tuple[str, ...] = ()
     is_counter: bool = False
 
-    def collect(self, node: Node) -> Metric:
-        """Its current samples."""
-        kind = CounterMetricFamily if self.is_counter else GaugeMetricFamily
-        family = kind(PREFIX + self.name, self.text, labels=self.labels)
-        found = self.read(node)
-        for values, value in (found if isinstance(found, Mapping) else {(): found}).items():
-            if value is not None:
-                family.add_metric(values, value)
+    def collect(self, subjects: Iterable[tuple[Subject, dict[str, str]]]) -> Metric:
+        """Its current samples for these subjects, each with its further labels."""
+        family = Metric(PREFIX + self.name, self.text, "counter" if self.is_counter else "gauge")
+        for subject, further in subjects:
+            found = self.read(subject)
+            for values, value in (found if isinstance(found, Mapping) else {(): found}).items():
+                if value is not None:
+                    labels = dict(zip(self.labels, values, strict=True))
+                    family.add_sample(self.full_name, labels | further, value)
         return family
 
     @property
@@ -54,30 +61,30 @@ class Figure:
         return PREFIX + self.name + "_total" * self.is_counter
 
 
-def _of_round(key: str) -> Callable[[Node], Value]:
+def _of_round(key: str) -> Callable[[LocalJob], Value]:
     """A figure of the last round."""
-    return lambda node: node.local.progress.figures.get(key)
+    return lambda job: job.local.progress.figures.get(key)
 
 
-def _accuracy(node: Node) -> Mapping[tuple[str, ...], Value]:
-    figures = node.local.progress.figures
+def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
+    figures = job.local.progress.figures
     return {(when,): figures.get(f"accuracy_{when}") for when in ("before", "after")}
 
 
-def _refused(node: Node) -> Mapping[tuple[str, ...], Value]:
+def _refused(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
     counts: dict[tuple[str, ...], Value] = {}
-    for (_, cause), count in _refused_by_peer(node).items():
+    for (_, cause), count in _refused_by_peer(job).items():
         counts[cause,] = (counts.get((cause,)) or 0) + (count or 0)
     return counts
 
 
-def _refused_by_peer(node: Node) -> Mapping[tuple[str, ...], Value]:
-    refused = node.local.trust.to_json()["refused"]
+def _refused_by_peer(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
+    refused = job.local.trust.to_json()["refused"]
     return {(peer, cause): n for peer, causes in refused.items() for cause, n in causes.items()}
 
 
-def _reported(node: Node) -> Mapping[tuple[str, ...], Value]:
-    found = node.local.progress.figures.get("reported") or {}
+def _reported(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
+    found = job.local.progress.figures.get("reported") or {}
     return {(name,): value for name, value in sorted(found.items())[:MAX_REPORTED]}
 
 
@@ -93,7 +100,7 @@ def _worst(
     return of
 
 
-FIGURES = (
+OF_PEER: tuple[Figure[Node], ...] = (
     Figure("build_info", "Always 1, with the version", lambda node: {(VERSION,): 1}, ("version",)),
     Figure("members", "Live members, this peer included",
            lambda node: len(node.overlay.members.live())),
@@ -112,21 +119,38 @@ FIGURES = (
     Figure("slowest_received_bytes_per_second",
            "Speed of the last model received over the slowest link",
            _worst(min, lambda link: link.speeds.received)),
+    Figure("certificate_expiry_timestamp_seconds",
+           "End of this peer's certificate, as Unix time",
+           lambda node: node.signer.certified.expires_at if node.signer else None),
+    Figure("free_disk_bytes", "Free space for the data directory",
+           lambda node: shutil.disk_usage(node.config.data_dir).free),
+    # The names of the first release.
+    Figure("links", "The same as gossipd_neighbours", lambda node: len(node.overlay.links)),
+    Figure("data_sent_bytes", 'The same as gossipd_sent_bytes_total{link="data"}',
+           lambda node: node.overlay.traffic().data_sent, is_counter=True),
+    Figure("data_received_bytes", 'The same as gossipd_received_bytes_total{link="data"}',
+           lambda node: node.overlay.traffic().data_received, is_counter=True),
+    Figure("control_sent_bytes", 'The same as gossipd_sent_bytes_total{link="control"}',
+           lambda node: node.overlay.traffic().control_sent, is_counter=True),
+    Figure("control_received_bytes", 'The same as gossipd_received_bytes_total{link="control"}',
+           lambda node: node.overlay.traffic().control_received, is_counter=True),
+)  # fmt: skip
+OF_JOB: tuple[Figure[LocalJob], ...] = (
     Figure("training_expected",
            "1 if rounds should follow each other: there is a job, and the owner lets it run",
-           lambda node: int(node.local.progress.state in BUSY)),
+           lambda job: int(job.local.progress.state in BUSY)),
     Figure("training", "1 while training",
-           lambda node: int(node.local.progress.state == "training")),
-    Figure("round", "Completed rounds of the job", lambda node: node.local.progress.round),
-    Figure("rounds", "All rounds of the job", lambda node: node.local.progress.rounds),
+           lambda job: int(job.local.progress.state == "training")),
+    Figure("round", "Completed rounds of the job", lambda job: job.local.progress.round),
+    Figure("rounds", "All rounds of the job", lambda job: job.local.progress.rounds),
     Figure("last_round_timestamp_seconds", "End of the last round, as Unix time",
-           lambda node: node.local.progress.round_at),
+           lambda job: job.local.progress.round_at),
     Figure("round_duration_seconds", "Duration of the last round", _of_round("round_s")),
     Figure("round_wait_seconds", "Time of the last round that passed with waiting for neighbours",
            _of_round("wait_s")),
     Figure("mixed_models", "Neighbours' models that the last round averaged", _of_round("mixed")),
     Figure("alone_rounds", "Latest rounds in a row that averaged no other model",
-           lambda node: node.local.progress.alone_rounds),
+           lambda job: job.local.progress.alone_rounds),
     Figure("training_loss", "Mean training loss of the last round", _of_round("loss")),
     Figure("accuracy_ratio", "Accuracy on held-out data, before and after averaging", _accuracy,
            ("averaging",)),
@@ -137,14 +161,8 @@ FIGURES = (
     Figure("refused_vectors", "Models of neighbours that were refused before averaging", _refused,
            ("cause",), True),
     Figure("warnings", "Warnings in `gossipctl status`",
-           lambda node: len(node.local.progress.warnings)),
-    Figure("certificate_expiry_timestamp_seconds",
-           "End of this peer's certificate, as Unix time",
-           lambda node: node.signer.certified.expires_at if node.signer else None),
-    Figure("free_disk_bytes", "Free space for the data directory",
-           lambda node: shutil.disk_usage(node.config.data_dir).free),
+           lambda job: len(job.local.progress.warnings)),
     # The names of the first release.
-    Figure("links", "The same as gossipd_neighbours", lambda node: len(node.overlay.links)),
     Figure("train_loss", "The same as gossipd_training_loss", _of_round("loss")),
     Figure("accuracy_before_mixing", 'The same as gossipd_accuracy_ratio{averaging="before"}',
            _of_round("accuracy_before")),
@@ -152,17 +170,10 @@ FIGURES = (
            _of_round("accuracy_after")),
     Figure("consensus_distance", "The same as gossipd_consensus_distance_ratio",
            _of_round("consensus_distance")),
-    Figure("data_sent_bytes", 'The same as gossipd_sent_bytes_total{link="data"}',
-           lambda node: node.overlay.traffic().data_sent, is_counter=True),
-    Figure("data_received_bytes", 'The same as gossipd_received_bytes_total{link="data"}',
-           lambda node: node.overlay.traffic().data_received, is_counter=True),
-    Figure("control_sent_bytes", 'The same as gossipd_sent_bytes_total{link="control"}',
-           lambda node: node.overlay.traffic().control_sent, is_counter=True),
-    Figure("control_received_bytes", 'The same as gossipd_received_bytes_total{link="control"}',
-           lambda node: node.overlay.traffic().control_received, is_counter=True),
     Figure("vectors_refused", "The same as gossipd_refused_vectors_total, also by peer",
            _refused_by_peer, ("peer", "cause"), is_counter=True),
 )  # fmt: skip
+FIGURES: tuple[Figure[Node] | Figure[LocalJob], ...] = (*OF_PEER, *OF_JOB)
 
 _PROCESS = ProcessCollector(registry=None)  # CPU time, memory and open files, under standard names
 
@@ -177,5 +188,7 @@ class _Collected:
 
 def render(node: Node) -> str:
     """The exposition text. Figures that are not known have a name, but no value."""
-    found = [figure.collect(node) for figure in FIGURES]
+    added = [(job, {JOB_LABEL: job.name}) for job in node.catalogue.trained() if job.id]
+    found = [figure.collect([(node, {})]) for figure in OF_PEER]
+    found += [figure.collect([(node.catalogue.first, {}), *added]) for figure in OF_JOB]
     return generate_latest(_Collected([*found, *_PROCESS.collect()])).decode()

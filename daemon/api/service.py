@@ -7,8 +7,8 @@ from collections.abc import Mapping
 import trio
 
 from daemon.api import methods, prometheus
-from daemon.api.catalogue import chosen
-from daemon.api.dashboard import DashboardApi
+from daemon.api.catalogue import named
+from daemon.api.dashboard import Dashboard
 from daemon.config.settings import Config
 from daemon.control.access import Access, access_over_tcp, read_tokens
 from daemon.control.app import ControlApp, Gate
@@ -18,7 +18,7 @@ from daemon.control.transfers import Transfers
 from daemon.dashboard.app import DashboardApp, PageGate
 from daemon.dashboard.sessions import Sessions
 from daemon.events import EventLog
-from daemon.job.local_job import Session
+from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from overlay.addresses import joined_address, split_address
 
@@ -35,15 +35,13 @@ class ControlApi:
         self._sessions = Sessions()
         self._dashboards: dict[int, str] = {}  # addresses by port
         self._open = trio.Lock()
-        self._methods: dict[str, Method] = {}
-        self._dashboard = DashboardApi(self._sessions, self._serve_dashboard)
-        self._of_jobs: dict[str, tuple[Session, dict[str, Method]]] = {}  # by the job's id
+        self._dashboard = Dashboard(self._sessions, self._serve_dashboard)
         self._replaced = trio.Event()
 
     async def serve(self, node: Node) -> None:
         """Use the methods of this node from now on. Raises OSError if a listener cannot be
         opened."""
-        self._node, self._methods = node, methods.build(node, self._dashboard)
+        self._node = node
         self._replaced.set()
         self._replaced = trio.Event()
         if not self.binds:
@@ -88,20 +86,17 @@ class ControlApi:
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
         node = await self._current()
-        if (added := chosen(node, job)) is None:
-            return self._methods
-        session, table = self._of_jobs.get(added.id, (None, {}))
-        if session is not added.session:
-            own = methods.build(node.in_job(added), self._dashboard)
-            table = methods.of_job(self._methods, own)
-            self._of_jobs[added.id] = added.session, table
-        return table
+        return methods.table(node, _meant(node, job), self._dashboard)
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job."""
-        added = chosen(await self._current(), job)
-        return self.events if added is None else added.local.events
+        return _meant(await self._current(), job).local.events
 
     async def metrics(self) -> str:
         """The newest figures in Prometheus' text format."""
         return prometheus.render(await self._current())
+
+
+def _meant(node: Node, name: str) -> LocalJob:
+    """Raises RpcError."""
+    return named(node, name) if name else node.catalogue.usual()

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from daemon.api.declaring import method
 from daemon.control.errors import refused
 from daemon.identity.invitations import InvitationRefused, Registrar
-from daemon.subject import Subject
+from daemon.node import Node
 from overlay.addresses import MAX_ADDRESSES, is_loopback, is_private, split_address
 from overlay.identity.certificates import Role
 
@@ -29,105 +30,110 @@ OTHERS = 3
 PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
 
 
-class TicketApi(Subject):
-    """The tickets that this peer makes."""
+@method("network.invite")
+async def invite(
+    node: Node, /, ttl_s: float = 3600.0, uses: int = 1, role: str = "member", remote: bool = False
+) -> dict[str, Any]:
+    """A ticket with which `uses` peers can join within `ttl_s` seconds, as member or issuer.
 
-    async def invite(
-        self, ttl_s: float = 3600.0, uses: int = 1, role: str = "member", remote: bool = False
-    ) -> dict[str, Any]:
-        """A ticket with which `uses` peers can join within `ttl_s` seconds, as member or issuer.
+    Only the founder and issuers can create one. With `remote`, for peers on other machines: if
+    the daemon listens on 127.0.0.1, it first starts over and listens for them, too."""
+    registrar = _registrar(node)
+    wanted: Role = "issuer" if role == "issuer" else "member"
+    if role not in ("member", "issuer"):
+        raise refused(f"{role[:40]!r} is no role: member or issuer")
+    if remote and is_loopback(split_address(node.overlay.address)[0]):
+        node = await _listen_for_others(node)
+        registrar = _registrar(node)
+    addresses, warning = await _addresses(node)
+    try:
+        text, ticket = await registrar.invite(addresses, ttl_s=ttl_s, uses=uses, role=wanted)
+    except InvitationRefused as error:
+        raise refused(str(error)) from None
+    return {
+        "ticket": text,
+        "network": ticket.network,
+        "addresses": list(ticket.addresses),
+        "expires_at": ticket.expires_at,
+        "uses": uses,
+        "role": wanted,
+        "warning": warning,
+    }
 
-        Only the founder and issuers can create one. With `remote`, for peers on other machines: if
-        the daemon listens on 127.0.0.1, it first starts over and listens for them, too."""
-        registrar = self._registrar()
-        wanted: Role = "issuer" if role == "issuer" else "member"
-        if role not in ("member", "issuer"):
-            raise refused(f"{role[:40]!r} is no role: member or issuer")
-        if remote and is_loopback(split_address(self._node.overlay.address)[0]):
-            registrar = await self._listen_for_others()
-        addresses, warning = await self._addresses()
-        try:
-            text, ticket = await registrar.invite(addresses, ttl_s=ttl_s, uses=uses, role=wanted)
-        except InvitationRefused as error:
-            raise refused(str(error)) from None
-        return {
-            "ticket": text,
-            "network": ticket.network,
-            "addresses": list(ticket.addresses),
-            "expires_at": ticket.expires_at,
-            "uses": uses,
-            "role": wanted,
-            "warning": warning,
+
+@method("network.tickets", read_only=True)
+async def tickets(node: Node, /) -> list[dict[str, Any]]:
+    """The tickets made here that can still be used: `id`, `role`, `uses`, who `used` it."""
+    made = await _registrar(node).tickets()
+    return [
+        {
+            "id": invitation.hash,
+            "role": invitation.role,
+            "uses": invitation.uses,
+            "used": [{"peer": p, "name": node.catalogue.name_of(p)} for p in used],
+            "expires_at": invitation.expires_at,
         }
+        for invitation, used in made
+    ]
 
-    async def tickets(self) -> list[dict[str, Any]]:
-        """The tickets made here that can still be used: `id`, `role`, `uses`, who `used` it."""
-        made = await self._registrar().tickets()
-        return [
-            {
-                "id": invitation.hash,
-                "role": invitation.role,
-                "uses": invitation.uses,
-                "used": [{"peer": p, "name": self._node.local.name_of(p)} for p in used],
-                "expires_at": invitation.expires_at,
-            }
-            for invitation, used in made
-        ]
 
-    async def cancel(self, ticket: str) -> dict[str, Any]:
-        """Nobody can use a ticket any more. `ticket`: its text, or the beginning of its id."""
-        try:
-            cancelled = await self._registrar().cancel(ticket)
-        except InvitationRefused as error:
-            raise refused(str(error)) from None
-        return {"cancelled": cancelled}
+@method("network.cancel")
+async def cancel(node: Node, /, ticket: str) -> dict[str, Any]:
+    """Nobody can use a ticket any more. `ticket`: its text, or the beginning of its id."""
+    try:
+        cancelled = await _registrar(node).cancel(ticket)
+    except InvitationRefused as error:
+        raise refused(str(error)) from None
+    return {"cancelled": cancelled}
 
-    def _registrar(self) -> Registrar:
-        if self._node.registrar is None:
-            raise refused(PLAIN)
-        return self._node.registrar
 
-    async def _listen_for_others(self) -> Registrar:
-        """Start over with a port on all interfaces. Raises RpcError if the owner decided against
-        it."""
-        node = self._node
-        if listen := node.config.overlay.listen:
+def _registrar(node: Node) -> Registrar:
+    if node.registrar is None:
+        raise refused(PLAIN)
+    return node.registrar
+
+
+async def _listen_for_others(node: Node) -> Node:
+    """Start over with a port on all interfaces. Returns the next node. Raises RpcError if the
+    owner decided against it."""
+    if listen := node.config.overlay.listen:
+        port = split_address(node.overlay.address)[1]
+        raise refused(HERE_ONLY.format(listen=listen, port=port, file=node.config.file))
+    await node.listen_for_others()
+    return await node.successor()
+
+
+async def _addresses(node: Node) -> tuple[tuple[str, ...], str]:
+    """Where strangers can reach this peer, the best first, and a warning if only some can."""
+    found = _found(node)
+    is_here_only, is_home_only = min(map(_public_first, found))
+    if is_here_only:
+        return found, LOCAL_TICKET
+    if is_home_only and not node.config.overlay.advertise:
+        await node.router.ask()
+        found = _found(node)
+        if min(map(_public_first, found))[1]:
             port = split_address(node.overlay.address)[1]
-            raise refused(HERE_ONLY.format(listen=listen, port=port, file=node.config.file))
-        await node.listen_for_others()
-        self._node = await node.successor()
-        return self._registrar()
+            return found, HOME_TICKET.format(port=port)
+    return found, ""
 
-    async def _addresses(self) -> tuple[tuple[str, ...], str]:
-        """Where strangers can reach this peer, the best first, and a warning if only some can."""
-        node = self._node
-        found = self._found()
-        is_here_only, is_home_only = min(map(_public_first, found))
-        if is_here_only:
-            return found, LOCAL_TICKET
-        if is_home_only and not node.config.overlay.advertise:
-            await node.router.ask()
-            found = self._found()
-            if min(map(_public_first, found))[1]:
-                port = split_address(node.overlay.address)[1]
-                return found, HOME_TICKET.format(port=port)
-        return found, ""
 
-    def _found(self) -> tuple[str, ...]:
-        """As many addresses as a ticket can have, this peer's first."""
-        own = sorted(self._node.overlay.members.me.own_addresses, key=_public_first)
-        return (*own, *self._others())[:MAX_ADDRESSES]
+def _found(node: Node) -> tuple[str, ...]:
+    """As many addresses as a ticket can have, this peer's first."""
+    own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
+    return (*own, *_others(node))[:MAX_ADDRESSES]
 
-    def _others(self) -> list[str]:
-        """The best addresses of a few neighbours that can be dialled. They ask the issuers for
-        whoever has a ticket."""
-        overlay = self._node.overlay
-        records = [overlay.members.get(peer) for peer in sorted(overlay.links)
-                   if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
-        best = [min(record.own_addresses, key=_public_first)
-                for record in records
-                if record is not None and record.own_addresses and not record.relays]  # fmt: skip
-        return sorted(best, key=_public_first)[:OTHERS]
+
+def _others(node: Node) -> list[str]:
+    """The best addresses of a few neighbours that can be dialled. They ask the issuers for
+    whoever has a ticket."""
+    overlay = node.overlay
+    records = [overlay.members.get(peer) for peer in sorted(overlay.links)
+               if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
+    best = [min(record.own_addresses, key=_public_first)
+            for record in records
+            if record is not None and record.own_addresses and not record.relays]  # fmt: skip
+    return sorted(best, key=_public_first)[:OTHERS]
 
 
 def _public_first(address: str) -> tuple[bool, bool]:

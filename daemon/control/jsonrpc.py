@@ -52,11 +52,10 @@ class Method:
     @property
     def parameters(self) -> dict[str, inspect.Parameter]:
         """The parameters a caller may give, with their types resolved."""
-        hints = typing.get_type_hints(self.handler)
         return {
-            name: parameter.replace(annotation=hints[name])
-            for name, parameter in inspect.signature(self.handler).parameters.items()
-            if name != "connection"
+            name: parameter
+            for name, parameter in inspect.signature(self.handler, eval_str=True).parameters.items()
+            if name != "connection" and parameter.kind is not parameter.POSITIONAL_ONLY
         }
 
     @property

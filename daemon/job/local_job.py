@@ -1,7 +1,7 @@
-"""The session connects the overlay to the learner.
+"""One job at this peer: its posting, its learner and its current run.
 
-It passes the overlay's events and the neighbours' messages to the job, to the view of the
-neighbours and to the current run, and executes the owner's commands.
+Every job of the network is a `LocalJob`, the first one too. It passes the overlay's events and the
+neighbours' messages to its parts, and executes the owner's commands.
 """
 
 from __future__ import annotations
@@ -11,19 +11,18 @@ from typing import Any
 import trio
 
 from daemon.config.settings import Config
+from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
 from daemon.job.posting.attachments import STREAM as COLUMNS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.left_out import LeftOut
-from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.notices import Notices
-from daemon.job.posting.orders import Orders
+from daemon.job.posting.orders import FOR_GOOD, Orders
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
-    NOTES,
     Announce,
     Fetched,
     Have,
@@ -55,25 +54,21 @@ class NotTraining(Exception):
     """No learner is running; the message says why."""
 
 
-class Session:
-    """One peer's training while the daemon runs. Implements the overlay's Listener."""
+class LocalJob:
+    """One job while the daemon runs."""
 
     def __init__(
-        self,
-        local: LocalPeer,
-        config: Config,
-        start_learner: StartLearner,
-        job: str = "",
-        places: Places | None = None,
+        self, local: LocalPeer, config: Config, start_learner: StartLearner, places: Places
     ) -> None:
-        """`start_learner` as in Supervisor. `job`: the id of an added job (`daemon.catalogue`).
-        `places`: shared with the other jobs of this peer."""
-        self.local, self._is_added = local, bool(job)
+        """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
+        are shared with the other jobs of this peer."""
+        self.local, self.config, self.id = local, config, config.job
+        self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
-        authors = Authors(config.learner.jobs_from, local.overlay, job)
+        authors = Authors(config.learner.jobs_from, local.overlay, self.id)
         self.orders = Orders(local, self.notices, authors)
-        self.jobs = JobSpreader(
+        self.spreader = JobSpreader(
             local,
             JobBoard(
                 config.learner.allow,
@@ -88,11 +83,11 @@ class Session:
             self.attachments,
             config.learner.allow,
         )
-        self.left_out = LeftOut(local, self.notices, self.jobs.board)
-        self.versions = MemberVersions(local, self.notices)
+        self.board = self.spreader.board
+        self.left_out = LeftOut(local, self.notices, self.board)
         self._early_end = EarlyEnd(local, self.notices)
         self._supervisor = Supervisor(
-            local, self.jobs.board, config, start_learner, self.attachments, places or Places()
+            local, self.board, config, start_learner, self.attachments, places
         )
         self._has_learner = config.learner.enabled
         local.shares_metrics = config.share.metrics
@@ -100,23 +95,45 @@ class Session:
         if not self._has_learner:
             local.progress.state = "off"
 
+    @property
+    def posted(self) -> PostedJob | None:
+        """The job itself, None while there is none."""
+        return self.board.posted
+
+    @property
+    def name(self) -> str:
+        """The job's name."""
+        return self.posted.job.name if self.posted is not None else ""
+
+    @property
+    def run(self) -> str:
+        """The name of its current run."""
+        return self.posted.run if self.posted is not None else ""
+
+    @property
+    def is_trained(self) -> bool:
+        """Whether this peer takes part in it."""
+        return self._has_learner and self.local.overlay.members.me.learner
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether it was taken out of the catalogue for good."""
+        return self.local.stopped_for_all.startswith(FOR_GOOD)
+
     async def restore(self) -> None:
         """Restore the state of the previous start of the daemon."""
         await self.local.trust.restore()
         self.notices.restore()
-        await self.jobs.restore()
+        await self.spreader.restore()
         await self._supervisor.restore()
 
-    async def run(self) -> None:
+    async def work(self) -> None:
         """Train and store the metrics, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
-            if not self._is_added:
-                nursery.start_soon(self.versions.tell)
-            if self._has_learner or not self._is_added:
-                nursery.start_soon(self.local.rounds.run)
-                nursery.start_soon(self.local.sent.run)
+            nursery.start_soon(watch_absences, self.local)
             if self._has_learner:
+                nursery.start_soon(self.local.rounds.run)
                 nursery.start_soon(self.left_out.tell)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
@@ -135,7 +152,7 @@ class Session:
     async def submit(self, job: Job) -> PostedJob:
         """Make `job` the network's job. It gets a wire format if it leaves the choice to gossipd,
         and ends with one model unless it says otherwise. Raises as `JobSpreader.submit`."""
-        posted = await self.jobs.submit(with_wire(job, self.jobs.wire_for(job).wire))
+        posted = await self.spreader.submit(with_wire(job, self.spreader.wire_for(job).wire))
         if not job.training.merge and job.can_merge:
             self.orders.merge()
         return posted
@@ -179,10 +196,11 @@ class Session:
     def reconfigure(self, config: Config) -> None:
         """Apply the settings that can change while running: `learner.allow`, `jobs_from`,
         `approve` and `code`, and `share.metrics`."""
-        self.jobs.board.approve = config.learner.approve
-        self.jobs.board.code = config.learner.code
+        self.config = config
+        self.board.approve = config.learner.approve
+        self.board.code = config.learner.code
         self.local.shares_metrics = config.share.metrics
-        self.jobs.allow(config.learner.allow, config.learner.jobs_from)
+        self.spreader.allow(config.learner.allow, config.learner.jobs_from)
         self.orders.obey()
 
     def running(self) -> Run:
@@ -195,17 +213,12 @@ class Session:
             raise NotTraining(f"{progress.state}: {progress.reason or no_reason}")
         return run
 
-    # The overlay's Listener.
-
-    def report(self, kind: str, data: dict[str, Any]) -> None:
-        """An event of a member or a link."""
-        self.local.report(kind, data)
-        self.follow(kind, data)
+    # What the overlay reports.
 
     def follow(self, kind: str, data: dict[str, Any]) -> None:
-        """Act on such an event."""
+        """Act on an event of a member or a link."""
         if kind == "member.revoked":
-            self.jobs.check_author()
+            self.spreader.check_author()
             self.orders.obey()
         if kind == "link.down" and "peer" in data and self._may_return(data):
             self.local.view.on_lost(data["peer"])
@@ -218,20 +231,14 @@ class Session:
         """Whether a link was lost by itself, so that both peers connect again at once."""
         return bool(link.get("lost")) and self.local.overlay.members.is_live(link["peer"])
 
-    def note(self, peer: str, body: bytes) -> None:
-        """A message from a neighbour's session. Raises WireError if it is invalid."""
-        self.on_note(peer, NOTES.decode(body))
-
     def on_note(self, peer: str, note: Note) -> None:
-        """The same, decoded."""
+        """A neighbour's message about this job. Raises WireError if it is invalid."""
         local, run = self.local, self._supervisor.current
         is_blocked, now = local.trust.blocks(peer), trio.current_time()
         match note:
             case JobState() | JobRequest() | JobOffer():
                 if not is_blocked:
-                    self.jobs.on_note(peer, note)
-                    if isinstance(note, JobRequest) and self._is_added:  # who asks lacks these too
-                        self.notices.on_linked(peer)
+                    self.spreader.on_note(peer, note)
             case TrainState():
                 self._check_round(note)
                 if local.view.on_state(
@@ -278,7 +285,7 @@ class Session:
 
     def _check_round(self, note: TrainState | Announce) -> None:
         """Raises WireError for a round beyond the job's last one, which would mislead all peers."""
-        posted = self.jobs.board.posted
+        posted = self.board.posted
         if posted is None or note.run != posted.run:
             return
         if note.round > posted.job.training.rounds:
@@ -286,21 +293,12 @@ class Session:
 
     def linked(self, peer: str) -> None:
         """Tell a new neighbour the current job and this peer's state of training."""
-        self.jobs.on_linked(peer)
+        self.spreader.on_linked(peer)
         self.notices.on_linked(peer)
         self.local.view.on_linked(peer)
         self.local.send(peer, self.local.train_state())
         for exchange in self._exchanges:
             exchange.on_linked(peer)
-
-    def may_change_network(self) -> bool:
-        """Whether this peer may join another network: it knows no other member and no job."""
-        return len(self.local.overlay.members.records()) == 1 and self.jobs.board.posted is None
-
-    def network_adopted(self, network_id: str) -> None:
-        """This peer has joined a network."""
-        self.local.remember({"network": network_id})
-        self.local.report("network.joined", {"network": network_id})
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
@@ -319,7 +317,7 @@ class Session:
     def _on_posted(self) -> None:
         """The current job has changed."""
         local = self.local
-        if (posted := self.jobs.board.posted) is not None:
+        if (posted := self.board.posted) is not None:
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]

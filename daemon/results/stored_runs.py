@@ -14,10 +14,10 @@ from typing import Any
 import trio
 
 from daemon.control.errors import Code, RpcError, refused
+from daemon.job.local_job import LocalJob
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, saved_runs
-from daemon.node import Node
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.protocol.confinement import environment, program, with_home
@@ -28,15 +28,14 @@ COLUMNS_S = 5.0
 
 
 class StoredRuns:
-    """Those in the data directory of a node."""
+    """Those of one job."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._lock = trio.Lock()
+    def __init__(self, job: LocalJob) -> None:
+        self._job, self._store = job, job.local.store
 
     async def all(self) -> list[SavedRun]:
         """The runs with checkpoints, the last saved first."""
-        return await self._node.store.in_thread(saved_runs, self._node.config.data_dir)
+        return await self._store.in_thread(saved_runs, self._job.config.data_dir)
 
     async def named(self, run: str) -> SavedRun:
         """The run with this name. Raises RpcError (unknown_run)."""
@@ -48,7 +47,7 @@ class StoredRuns:
 
     async def check(self, run: str) -> None:
         """Raises RpcError (unknown_run) for a run without metrics and without checkpoints."""
-        if run not in await self._node.store.in_thread(self._node.store.runs):
+        if run not in await self._store.in_thread(self._store.runs):
             await self.named(run)
 
     async def newest(self, run: str) -> Path:
@@ -66,7 +65,7 @@ class StoredRuns:
 
     async def evaluate(self, saved: SavedRun) -> dict[str, Any]:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
-        board = self._node.session.jobs.board
+        board = self._job.board
         code = [name for name in _job(saved).local_names(own_data=True) if is_code_reference(name)]
         # A client that may only read must not start code that the owner has taken back.
         if saved.run != board.own_run and (names := board.not_allowed(code)):
@@ -83,14 +82,13 @@ class StoredRuns:
 
     async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
         _readable(saved)
-        config, job = self._node.config, _job(saved)
+        config, job = self._job.config, _job(saved)
         with trio.move_on_after(COLUMNS_S):
             try:
-                job = await self._node.session.attachments.whole(job, lambda reason: None)
+                job = await self._job.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
-        store = self._node.store
-        version = await store.in_thread(preparation.of_saved_run, store, saved)
+        version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
         question = {
             "folder": str(saved.folder),
@@ -102,7 +100,7 @@ class StoredRuns:
             "data_dir": str(config.datasets),
             "own": config.own_table,
         }
-        async with self._lock:
+        async with self._job.checkpoint_reader:
             with with_home(reach_of(config, job, saved.folder)) as reach:
                 done = await trio.run_process(
                     program("learner.results.saved_model", reach), env=environment(reach),

@@ -8,7 +8,8 @@ from typing import Any
 
 import trio
 
-from daemon.storage.store import Store, StoreFailed
+from daemon.storage.job_store import JobStore
+from daemon.storage.store import StoreFailed
 
 # Overflow rule: if this many rounds are waiting, the metrics of new rounds are lost, which is
 # reported once.
@@ -19,7 +20,7 @@ DISK_RETRY_S = 5.0
 class RoundLog:
     """Writes metrics in the background, so that training does not wait for the disk."""
 
-    def __init__(self, store: Store, report: Callable[[str, dict[str, Any]], None]) -> None:
+    def __init__(self, store: JobStore, report: Callable[[str, dict[str, Any]], None]) -> None:
         self._store = store
         self._report = report
         self._send, self._receive = trio.open_memory_channel[tuple[str, int, dict[str, Any]]](

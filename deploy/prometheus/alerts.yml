@@ -11,8 +11,8 @@ groups:
       - alert: GossipdNoRound
         # After a restart, the time counts from its beginning.
         expr: >-
-          gossipd_training_expected == 1 and on (job, instance)
-          time() - (gossipd_last_round_timestamp_seconds or process_start_time_seconds) > 1800
+          gossipd_training_expected == 1 and time() - (gossipd_last_round_timestamp_seconds or
+          (0 * gossipd_training_expected + on (job, instance) group_left process_start_time_seconds)) > 1800
         for: 1m
         labels: { severity: warning }
         annotations:

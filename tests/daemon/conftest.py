@@ -1,4 +1,4 @@
-"""Coroutine tests on Trio, and peers that live in memory: real sessions and overlays, virtual time.
+"""Coroutine tests on Trio, and peers that live in memory: real nodes and overlays, virtual time.
 
 A test that asks for `clock` (or for `peers`, which does) runs on a MockClock that jumps to the next
 deadline as soon as all tasks wait: waiting costs nothing and no thread is started. The learner is
@@ -25,13 +25,13 @@ with warnings.catch_warnings():
 
 import trio.lowlevel
 
-from daemon.catalogue import Catalogue
+from daemon.api.methods import table
 from daemon.config.settings import Config
 from daemon.events import EventLog
-from daemon.job.local_job import Session
+from daemon.identity.credentials import Credentials
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
-from daemon.job.state.local_peer import LocalPeer
-from daemon.job.training.places import Places
+from daemon.node import Node
+from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
 from learner.job.settings import Data, Gossip, Job, Model, Optimizer, Partition, Training
 from learner.learner import Learner
@@ -240,7 +240,7 @@ def _idle_s():
 
 
 class Peer:
-    """One peer in memory: session, overlay and learner, in its own cancel scope."""
+    """One peer in memory: node, overlay and learner, in its own cancel scope."""
 
     profile = PROFILES["local"]
 
@@ -250,8 +250,7 @@ class Peer:
         self.events = EventLog()
         config.data_dir.mkdir(parents=True, exist_ok=True)
         self.store = Store(config.data_dir / "state.db")
-        self.registrar = None
-        self.prepare = lambda peer: None  # called once the session is there, before its first link
+        self.prepare = lambda peer: None  # called once the node is there, before its first link
         self.learners = []
         self.work_s, self.configure_s = 0.1, 0.0
         self.faults = {}
@@ -269,16 +268,32 @@ class Peer:
             learner.die("its daemon ended it")
 
     def _with_overlay(self, overlay):
-        """Complete this peer; it is the overlay's Host."""
+        """Complete this peer; its node is the overlay's Host."""
         self.overlay = overlay
-        self.local = LocalPeer(overlay, self.store, self.events)
-        places = Places(self.config.learner.jobs_at_once, trio.current_time)
-        self.session = Session(self.local, self.config, self._start_learner, places=places)
-        self.catalogue = Catalogue(
-            self.session, self.config, lambda config: self._start_learner, places
+        self.node = Node(
+            overlay,
+            config=self.config,
+            store=self.store,
+            credentials=Credentials(self.config.data_dir),
+            events=self.events,
+            keeper=MemberKeeper(self.store),
+            transport=self._network,
+            signer=None,
+            control_binds=[],
+            read_config=lambda: self.config,
+            start_learner=lambda config: self._start_learner,
+            clock=trio.current_time,
         )
+        self.catalogue = self.node.catalogue
+        self.job = self.catalogue.first
+        self.local = self.job.local
         self.prepare(self)
-        return self
+        return self.node
+
+    async def call(self, method, /, about=None, **parameters):
+        """Call a method of the control API, `about` a job or the usual one. Raises RpcError."""
+        found = table(self.node, about or self.catalogue.usual(), None)[method]
+        return await found.handler(**parameters)
 
     async def live(self, network_id, join, task_status):
         me = Record(self.id, self.config.display_name, (), 1, True, -1)
@@ -297,9 +312,7 @@ class Peer:
                     ),
                     trio.open_nursery() as nursery,
                 ):
-                    await self.session.restore()
                     await self.catalogue.restore()
-                    nursery.start_soon(self.session.run)
                     nursery.start_soon(self.catalogue.run)
                     if join:
                         self.overlay.step(Join((join,)))
@@ -311,11 +324,6 @@ class Peer:
     def vanish(self):
         """End without leaving the network, like `kill -9`."""
         self._scope.cancel()
-
-    @property
-    def listener(self):
-        """Gets the overlay's events."""
-        return self.catalogue
 
     @property
     def progress(self):
@@ -384,7 +392,7 @@ def peers(clock, tmp_path):
                     lambda task_status: peer.live("" if join else network_id, join, task_status)
                 )
                 if job is not None:
-                    await peer.session.jobs.submit(job)
+                    await peer.job.spreader.submit(job)
                 return peer
 
             start.cut_off = network.cut_off

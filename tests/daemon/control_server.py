@@ -3,14 +3,13 @@
 import contextlib
 import json
 import ssl
-from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
 import trio_websocket
 
-from daemon.api.node import EventsApi
+from daemon.api.node import subscribe as follow_events
 from daemon.control.access import Access, Tokens, access_over_tcp
 from daemon.control.app import ControlApp
 from daemon.control.jsonrpc import Method
@@ -121,11 +120,10 @@ def serving(tmp_path):
     @contextlib.asynccontextmanager
     async def make(tcp=False, names=(), tls=None, bound="127.0.0.1"):
         events = EventLog()
-        api = EventsApi(SimpleNamespace(events=events))
         methods = {
             "status": Method("status", "Fine.", status, True),
             "stop": Method("stop", "Changes something.", stop, False),
-            "events.subscribe": Method("events.subscribe", "Follow.", api.subscribe, True),
+            "events.subscribe": Method("events.subscribe", "Follow.", follow_events, True),
         }
         tokens = Tokens(TOKEN, READ_TOKEN)
         access = access_over_tcp(bound, names=names, tokens=tokens) if tcp else Access()

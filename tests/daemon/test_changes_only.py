@@ -34,7 +34,7 @@ async def test_peers_fetch_whole_copies_once_and_then_changes(peers, job):
     async with peers() as start:
         three = [await start(name) for name in "abc"]
         await linked(*three)
-        await three[0].session.jobs.submit(training(job, rounds=15, min_peers=3))
+        await three[0].job.spreader.submit(training(job, rounds=15, min_peers=3))
         for peer in three:
             await peer.until_state("finished")
             assert peer.progress.figures["accuracy_after"] > 0.85
@@ -82,14 +82,14 @@ async def test_a_restarted_learner_and_an_imported_model_need_whole_copies_again
         job = training(job, rounds=30, min_peers=2, checkpoint_every=5)
         one, other = [await start(name) for name in "ab"]
         await linked(one, other)
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until(lambda: one.progress.round >= 5)
         one.learner.die()
         await one.until(lambda: len(one.learners) == 2 and one.progress.round >= 15)
         assert sizes(one, other)[0] > 10 * min(sizes(one, other))
         path = tmp_path / "model.safetensors"
-        await other.session.running().ask(Export(str(path)), Exported)
-        await one.session.running().import_model(str(path))
+        await other.job.running().ask(Export(str(path)), Exported)
+        await one.job.running().import_model(str(path))
         for peer in (one, other):
             await peer.until_state("finished")
         from_one = sizes(other, one)
@@ -108,7 +108,7 @@ async def test_after_an_exchange_over_several_rounds_a_slow_connection_carries_c
         await linked(*four)
         last = four[3]
         Lines({**dict.fromkeys(four, 1), last: 15}, whole_bytes=4 * 650)
-        await four[0].session.jobs.submit(training(job, rounds=30, min_peers=4))
+        await four[0].job.spreader.submit(training(job, rounds=30, min_peers=4))
         for peer in four:
             await peer.until_state("finished", within_s=3400)
         rows = rows_of(last)
@@ -120,7 +120,7 @@ async def test_a_lost_link_costs_no_whole_copy(peers, job):
     async with peers() as start, trio.open_nursery() as nursery:
         two = [await start(name, work_s=1) for name in "ab"]
         await linked(*two)
-        await two[0].session.jobs.submit(training(job, rounds=20, min_peers=2))
+        await two[0].job.spreader.submit(training(job, rounds=20, min_peers=2))
         nursery.start_soon(cut, two[0], 7.3)
         for peer, other in (two, reversed(two)):
             await peer.until_state("finished")

@@ -41,9 +41,9 @@ async def test_a_full_disk_delays_an_appointment(tmp_path, monkeypatch):
             my_id=mine.peer_id, members=SimpleNamespace(get=lambda peer: record)
         )
         return SimpleNamespace(
-            credentials=mine, overlay=overlay, session=SimpleNamespace(notices=Board()),
+            credentials=mine, overlay=overlay,
+            catalogue=SimpleNamespace(notices=Board(), changed=changed),
             report=lambda kind, data: reported.append(kind),
-            local=SimpleNamespace(changed=changed),
         )  # fmt: skip
 
     keep = member.become_deputy

@@ -29,14 +29,14 @@ async def test_peers_train_merge_join_export_and_import(peers, monkeypatch, tmp_
     with SimulatedDevice():
         async with peers() as start:
             group = [await start(name, learner={"device": "cuda"}) for name in "abc"]
-            await group[0].session.jobs.submit(job)
+            await group[0].job.spreader.submit(job)
             await group[0].until_state("finished")
             group.append(await start("late", learner={"device": "cuda"}))
             for peer in group:
                 await peer.until_state("finished")
                 assert peer.learner.learner._session._trainer.x.device == CUDA
                 assert peer.saw("train.retry") + peer.saw("checkpoint.failed") == []
-            run = group[0].session.running()
+            run = group[0].job.running()
             await run.ask(messages.Export(path), messages.Exported)
             if kind != "adapters":  # an export has them in its weights
                 assert (await run.import_model(path)).accuracy > 0

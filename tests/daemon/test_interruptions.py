@@ -74,7 +74,7 @@ async def test_after_repeated_errors_the_delay_grows(peers, endless):
             one.faults[RunLocal] = LearnerFailed("model", "the loss is not finite")
 
         one.on_configured = spoil
-        await one.session.jobs.submit(endless)
+        await one.job.spreader.submit(endless)
         await one.until(lambda: len(one.saw("train.retry")) == 10, 600)
         waits = [told["restart_in_s"] for told in one.saw("train.retry")]
         assert waits == [0.5, 1, 2, 4, 8, 16, 32, 60, 60, 60]
@@ -85,7 +85,7 @@ async def test_a_job_that_cannot_start_here_waits_for_the_user(peers, endless, k
     async with peers() as start:
         one = await start("a")
         one.faults[Configure] = LearnerFailed(kind, "it is wrong")
-        await one.session.jobs.submit(endless)
+        await one.job.spreader.submit(endless)
         await one.until_state("failed")
         await trio.sleep(1000)
         assert (one.progress.state, one.progress.reason) == ("failed", "it is wrong")
@@ -96,7 +96,7 @@ async def test_missing_data_is_looked_for_again(peers, endless):
     async with peers() as start:
         one = await start("a")
         one.faults[Configure] = LearnerFailed("data", "there is no folder /data/scans")
-        await one.session.jobs.submit(endless)
+        await one.job.spreader.submit(endless)
         await one.until(lambda: one.progress.round >= 1, 60)
 
 
@@ -110,7 +110,7 @@ async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, end
         one.work_s = 5000.0
         await one.until(lambda: one.progress.steps == 50 and one.progress.step == 10, 5000)
         began, at = trio.current_time(), one.progress.round
-        await one.session.stop(True)
+        await one.job.stop(True)
         assert trio.current_time() - began <= 100  # a fiftieth of the round
         assert (one.progress.checkpoint_round, one.saw("checkpoint.skipped")) == (at, [])
         await one.until_state("stopped")
@@ -129,7 +129,7 @@ async def test_a_client_that_disconnects_does_not_interrupt_a_stop(peers, endles
         one = await start("a", job=endless, work_s=100)
         await one.until(lambda: one.progress.step >= 3)
         with trio.move_on_after(0.01):
-            await one.session.stop(True)
+            await one.job.stop(True)
         await one.until_state("stopped")
 
 
@@ -137,13 +137,13 @@ async def test_a_pause_interrupts_a_long_round_between_two_batches(peers, endles
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)
         await one.until(lambda: one.progress.step == 10)
-        one.session.pause(True)
+        one.job.pause(True)
         await one.until_state("paused", 25)
         await trio.sleep(2000)
         assert (one.progress.round, one.progress.step) == (0, 11)
-        reply, _ = await one.session.running().ask(Snapshot(), SnapshotTaken)
+        reply, _ = await one.job.running().ask(Snapshot(), SnapshotTaken)
         assert reply.round == 0
-        one.session.pause(False)
+        one.job.pause(False)
         await one.until(lambda: one.progress.round == 1, 1000)
         assert sum(isinstance(c, RunLocal) for c in one.learner.commands) >= 1
 
@@ -157,7 +157,7 @@ async def test_commands_and_joining_peers_do_not_wait_for_the_end_of_a_long_roun
             peer.work_s = 600.0
         await trio.sleep(300)
         began = trio.current_time()
-        reply, _ = await old[0].session.running().ask(Evaluate(), Evaluated)
+        reply, _ = await old[0].job.running().ask(Evaluate(), Evaluated)
         assert reply.samples == 360
         new = await start("c")
         await new.until(lambda: new.saw("train.bootstrapped"), 120)
@@ -171,7 +171,7 @@ async def test_neighbours_wait_for_a_slower_peer_in_a_long_round(peers, endless)
         two = [await start(name) for name in "ab"]
         await linked(*two)
         two[1].work_s = 400.0
-        await two[0].session.jobs.submit(training(endless, rounds=6, min_peers=2))
+        await two[0].job.spreader.submit(training(endless, rounds=6, min_peers=2))
         for peer in two:
             await peer.until_state("finished", 3400)
             assert all(row["mixed"] == 1 for row in rows_of(peer))
@@ -181,14 +181,14 @@ async def test_neighbours_wait_for_a_slower_peer_in_a_long_round(peers, endless)
 
 
 def rows_of(peer):
-    return peer.store.rounds(peer.session.jobs.board.posted.run, since=0, limit=99)
+    return peer.store.rounds(peer.job.board.posted.run, since=0, limit=99)
 
 
 async def test_neighbours_do_not_wait_for_ever_for_a_learner_that_hangs(peers, endless):
     async with peers() as start:
         two = [await start(name) for name in "ab"]
         await linked(*two)
-        await two[0].session.jobs.submit(training(endless, min_peers=2))
+        await two[0].job.spreader.submit(training(endless, min_peers=2))
         await two[0].until(lambda: two[0].progress.round >= 2)
         async with two[1].learner._lock:  # as a batch that never ends
             await two[0].until(lambda: two[0].progress.alone_rounds > 5, 1500)
@@ -213,7 +213,7 @@ async def test_a_job_ends_as_finished_alone_if_no_other_peer_was_mixed(peers, sm
         one, other = await start("a"), await start("b")
         await linked(one, other)
         other.vanish()
-        await one.session.jobs.submit(small_job)
+        await one.job.spreader.submit(small_job)
         await one.until(lambda: one.progress.state == "finished alone")
         assert "ALONE: the last 6 rounds mixed with no other peer" in one.progress.reason
         assert one.progress.warnings == [one.progress.reason]
@@ -230,4 +230,4 @@ async def test_a_learner_that_dies_while_saving_does_not_prevent_leaving(peers, 
         one = await start("a", job=dataclasses.replace(endless, training=Training(rounds=10**6)))
         await one.until(lambda: one.progress.round >= 1)
         one.faults[SaveCheckpoint] = LearnerDied("killed by SIGTERM")
-        await one.session.save()
+        await one.job.save()

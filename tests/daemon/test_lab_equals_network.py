@@ -49,7 +49,7 @@ async def live(peers, job):
         running = [await start(peer[0], peer_id=peer) for peer in IDS]
         for peer in running:
             await peer.until(lambda peer=peer: len(peer.overlay.links) == 3)
-        await running[0].session.jobs.submit(job)
+        await running[0].job.spreader.submit(job)
         for peer in running:
             await peer.until_state("finished")
         running.sort(key=lambda peer: peer.progress.part)
@@ -207,7 +207,7 @@ async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients
         running = [await start(peer[0], peer_id=peer) for peer in IDS]
         for peer in running:
             await peer.until(lambda peer=peer: len(peer.overlay.links) == 3)
-        await running[0].session.jobs.submit(job)
+        await running[0].job.spreader.submit(job)
         *left, gone = running
         await gone.until(lambda: gone.progress.round >= 5)
         gone.vanish()

@@ -49,7 +49,7 @@ async def three_and_an_attacker(start, job, *, prepare=None, **sections):
     await linked(*honest, attacker)
     if hasattr(attacker, "once_linked"):
         attacker.once_linked()
-    await honest[0].session.jobs.submit(job)
+    await honest[0].job.spreader.submit(job)
     return honest, attacker
 
 
@@ -59,7 +59,7 @@ def refused(peer, other):
 
 
 def rows_of(peer):
-    run = peer.session.jobs.board.posted.run
+    run = peer.job.board.posted.run
     return peer.store.rounds(run, since=0, limit=9999)
 
 
@@ -70,12 +70,12 @@ def answering(change):
     """Let a peer answer its neighbours' requests with a blob that `change` returns."""
 
     def prepare(peer):
-        provide = peer.session.provide
+        provide = peer.job.provide
 
         async def another(neighbour, want):
             return await change(await provide(neighbour, want))
 
-        peer.session.provide = another
+        peer.job.provide = another
 
     return prepare
 
@@ -174,7 +174,7 @@ async def test_among_honest_peers_of_different_speeds_nothing_is_refused(peers, 
         job = robust(small_job, mode="async", rounds=6)
         four = [await start(name, work_s=0.05 + place / 20) for place, name in enumerate("abcd")]
         await linked(*four)
-        await four[0].session.jobs.submit(job)
+        await four[0].job.spreader.submit(job)
         for peer in four:
             await peer.until_state("finished")
             assert peer.local.trust.to_json()["refused"] == {}
@@ -211,7 +211,7 @@ async def test_too_few_neighbours_for_the_rule_are_reported_once(peers, small_jo
         job = robust(small_job, min_peers=3)
         three = [await start(name) for name in "abc"]
         await linked(*three)
-        await three[0].session.jobs.submit(job)
+        await three[0].job.spreader.submit(job)
         for peer in three:
             await peer.until_state("finished")
             (told,) = peer.saw("robust.too_small")
@@ -315,13 +315,13 @@ async def test_a_blocked_peer_is_excluded_and_all_continue_to_train(peers, small
         honest, other = await three_and_an_attacker(start, job)
         one = honest[0]
         await one.until(lambda: one.progress.round >= 5)
-        await one.session.block(other.id, True)
+        await one.job.block(other.id, True)
         assert one.saw("peer.blocked") == [{"peer": other.id}]
         at, theirs = one.progress.round + 1, other.progress.round + 2
-        run = one.session.jobs.board.posted.run
+        run = one.job.board.posted.run
         for stream in ("round", "model"):
             with pytest.raises(FetchFailed, match="has blocked you"):
-                await one.session.provide(other.id, Want(1, run, stream, -1))
+                await one.job.provide(other.id, Want(1, run, stream, -1))
         for peer in (*honest, other):
             await peer.until(lambda peer=peer: peer.progress.round >= max(at, theirs) + 5)
         mixes, senders = senders_since(one, at)
@@ -340,7 +340,7 @@ async def test_a_blocked_peer_is_excluded_and_all_continue_to_train(peers, small
             )
         if mode == "sync":  # the others do not wait for it
             assert sum(row["round_s"] for row in rows_of(other)[-3:]) < 3
-        await one.session.block(other.id, False)
+        await one.job.block(other.id, False)
         assert one.saw("peer.unblocked") == [{"peer": other.id}]
         again = one.progress.round + 3
         await one.until(lambda: one.progress.round >= again + 3)
@@ -354,9 +354,9 @@ async def test_a_block_survives_a_restart_of_the_daemon(peers, small_job):
         two = [await start("b"), await start("c")]
         one = await start("a")
         await linked(one, *two)
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until(lambda: one.progress.round >= 3)
-        await one.session.block(two[0].id, True)
+        await one.job.block(two[0].id, True)
         one.vanish()
         await two[0].until(lambda: one.id not in two[0].overlay.links)
         one = await start("a", peer_id=one.id)
@@ -369,11 +369,11 @@ async def test_a_blocked_peers_job_is_ignored(peers, small_job):
     async with peers() as start:
         one, other = await start("a"), await start("b")
         await linked(one, other)
-        await one.session.block(other.id, True)
-        await other.session.jobs.submit(small_job)
+        await one.job.block(other.id, True)
+        await other.job.spreader.submit(small_job)
         await other.until_state("finished")
         await trio.sleep(30)
-        assert one.session.jobs.board.posted is None
+        assert one.job.board.posted is None
 
 
 async def test_a_block_does_not_stop_training_if_min_peers_is_all_peers(peers, small_job):
@@ -382,9 +382,9 @@ async def test_a_block_does_not_stop_training_if_min_peers_is_all_peers(peers, s
         job = dataclasses.replace(job, robust=Robust())
         one, other = await start("a"), await start("b")
         await linked(one, other)
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until(lambda: one.progress.round >= 2)
-        await one.session.block(other.id, True)
+        await one.job.block(other.id, True)
         await trio.sleep(1)
         assert one.progress.state == "training", one.progress.reason
 

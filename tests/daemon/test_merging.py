@@ -27,7 +27,7 @@ async def started(start, job, names=NAMES):
     running = [await start(name) for name in names]
     for peer in running:
         await peer.until(lambda peer=peer: len(peer.overlay.links) == len(running) - 1)
-    await running[0].session.jobs.submit(job)
+    await running[0].job.spreader.submit(job)
     return running
 
 
@@ -129,7 +129,7 @@ async def test_who_trained_alone_until_the_merge_does_not_finish_alone(peers, me
     async with peers() as start:
         one, *rest = await started(start, merging_job)
         await one.until(lambda: merges(one))
-        pace = one.session.running()._rounds.pace
+        pace = one.job.running()._rounds.pace
         pace.alone_rounds, pace.warnings["alone"] = 1000, "ALONE"
         assert pace.is_alone
         await finished([one, *rest])
@@ -140,9 +140,9 @@ async def test_a_pause_in_the_merge_stops_nobody_else(peers, merging_job):
     async with peers() as start:
         one, *rest = await started(start, merging_job)
         await one.until(lambda: merges(one))
-        one.session.pause(True)
+        one.job.pause(True)
         await finished(rest)
-        one.session.pause(False)
+        one.job.pause(False)
         await finished([one])
         assert distance([one, *rest]) < 1e-5
 
@@ -166,7 +166,7 @@ async def test_a_job_goes_on_from_the_merged_model(peers, merging_job):
         running = await started(start, merging_job)
         await finished(running)
         merged = running[0].model()
-        await running[0].session.jobs.submit(longer)
+        await running[0].job.spreader.submit(longer)
         for peer in running:
             await peer.until(lambda peer=peer: peer.progress.round == 5)
         await finished(running)
@@ -195,8 +195,8 @@ async def test_a_new_job_ends_with_a_merge_unless_it_says_otherwise(
         running = [await start(name) for name in NAMES]
         for peer in running:
             await peer.until(lambda peer=peer: len(peer.overlay.links) == 5)
-        await running[0].session.submit(dataclasses.replace(merging_job, training=training))
+        await running[0].job.submit(dataclasses.replace(merging_job, training=training))
         await finished(running)
         assert (distance(running) < 1e-5) == is_merged
-        posted = running[1].session.jobs.board.posted
+        posted = running[1].job.board.posted
         assert posted.job.training.merge == merge  # so that older peers can read the job

@@ -50,7 +50,7 @@ async def test_after_an_upgrade_the_job_its_metrics_and_its_checkpoint_are_found
     open_store(old).close()
     async with peers() as start:
         one = await start("a", prepare=with_short_rounds)
-        posted = one.session.jobs.board.posted
+        posted = one.job.board.posted
         assert (posted.version, posted.job.name) == (3, "moons")
         await one.until(lambda: one.saw("train.resumed"))
         assert one.saw("train.resumed") == [{"round": 3}]
@@ -79,8 +79,8 @@ async def test_a_directory_of_the_release_before_opens_whole(tmp_path, peers):
     store.close()
     async with peers() as start:
         one = await start("a")
-        posted = one.session.jobs.board.posted
-        assert (posted.run, one.session.jobs.board.approval.run) == (RUN_OF_10F101A,) * 2
+        posted = one.job.board.posted
+        assert (posted.run, one.job.board.approval.run) == (RUN_OF_10F101A,) * 2
         await one.until(lambda: one.saw("train.resumed"))
         assert one.saw("train.resumed") == [{"round": 6}]
         rows = one.store.rounds(posted.run, since=0, limit=99)

@@ -58,7 +58,7 @@ def node(config, tmp_path):
         signer=None,
         control_binds=[],
         read_config=lambda: made.next(),
-        pool=None,
+        start_learner=lambda config: None,
     )
     yield made
     store.close()

@@ -38,7 +38,7 @@ async def test_a_topology_is_not_called_without_its_owners_permission(peers, sma
         assert "gossipctl allow" in stranger.progress.reason
         graph = stranger.overlay.graph
         assert graph.choice.own is None
-        stranger.session.jobs.allow((f"{CODE}:ring",), "member")
+        stranger.job.spreader.allow((f"{CODE}:ring",), "member")
         await stranger.until_state("finished")
         assert graph.choice.own is not None
 

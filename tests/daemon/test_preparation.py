@@ -89,7 +89,7 @@ async def test_the_owner_is_asked_about_a_run_of_two_releases(peers, job):
         await a.until_state("failed")
         assert f"gossipctl train prepare VERSION {run}" in a.progress.reason
         preparation.remember(a.store, run, 1)
-        await a.session.load_again()
+        await a.job.load_again()
         await a.until_state("finished")
         assert loaded_with(a)[-1] == 1
 
@@ -111,7 +111,7 @@ async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers
             (other_model, 2, False),  # begins with a new model
             (job.prepared_by(2), 2, True),
         ):
-            run = (await a.session.jobs.submit(later)).run
+            run = (await a.job.spreader.submit(later)).run
             await a.until(lambda run=run: a.progress.run == run and a.progress.is_ready)
             await a.until_state("finished")
             assert loaded_with(a)[-1] == version
@@ -121,23 +121,23 @@ async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers
 async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixed(peers, job):
     async with peers() as start:
         a = await start("a", **own_data(job))
-        posted = a.session.jobs.board.proposal(long := with_rounds(job, 10_000))
+        posted = a.job.board.proposal(long := with_rounds(job, 10_000))
         preparation.remember(a.store, posted.run, 1)
-        await a.session.jobs.submit(long)
+        await a.job.spreader.submit(long)
         await a.until(lambda: a.progress.round > 2)
         b = await start("b", **own_data(job))
         await b.until(lambda: b.progress.figures.get("mixed") == 1)
         assert loaded_with(b) == [2, 1]
 
         preparation.remember(b.store, posted.run, 2)
-        await b.session.load_again()
+        await b.job.load_again()
         for peer, other, theirs in ((b, "a", 1), (a, "b", 2)):
             text = f"{other} prepares its data by version {theirs}"
             await peer.until(lambda p=peer, t=text: any(t in w for w in p.progress.warnings))
             assert peer.progress.figures["mixed"] == 0
 
         preparation.remember(b.store, posted.run, 1)
-        await b.session.load_again()
+        await b.job.load_again()
         await a.until(lambda: a.progress.figures["mixed"] == 1 and not a.progress.warnings)
 
 

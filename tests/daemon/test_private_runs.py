@@ -50,14 +50,7 @@ def steps(peer):
 
 
 def methods_of(peer):
-    return method_table(
-        session=peer.session,
-        local=peer.local,
-        store=peer.store,
-        overlay=peer.overlay,
-        report=peer.local.report,
-        config=peer.config,
-    )
+    return method_table(peer.node, peer.job)
 
 
 def rested(peer):
@@ -71,7 +64,7 @@ async def test_a_job_for_private_data_waits_for_the_owner(peers, small_job, own_
         await b.until(lambda: "would train on your data" in b.progress.reason)
         assert not b.learners
         assert b.progress.state == "stopped"
-        methods = method_table(session=b.session, local=b.local, store=b.store, overlay=b.overlay)
+        methods = method_table(b.node, b.job)
         shown = await methods["job.show"].handler()
         assert (shown["private_data"], bool(shown["unapproved"])) == (own_data, True)
         await methods["job.approve"].handler(run=shown["run"])
@@ -93,7 +86,7 @@ async def test_the_owner_chooses_what_to_approve(
         await start("a", job=small_job)
         data = {"source": own_data} if source else {}
         b = await start("b", data=data, learner={"approve": approve})
-        await b.until(lambda: b.learners or b.session.jobs.board.unapproved)
+        await b.until(lambda: b.learners or b.job.board.unapproved)
         assert bool(b.learners) != waits
 
 
@@ -161,8 +154,8 @@ async def test_an_owner_who_requires_privacy_refuses_other_jobs(peers, small_job
         await b.until_state("failed")
         assert "privacy.require" in b.progress.reason
         with pytest.raises(Exception, match=r"privacy\.require"):
-            await b.session.jobs.submit(small_job)
-        await a.session.jobs.submit(private_job)
+            await b.job.spreader.submit(small_job)
+        await a.job.spreader.submit(private_job)
         await b.until_state("finished")
 
 
@@ -199,7 +192,7 @@ async def test_a_private_script_gets_the_noise_and_its_steps_are_counted(
         model = {"w": torch.zeros(4)}
         privately = Privately(0.25, turns.append)
         script = Script(one.config.data_dir, model, privately=privately)
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until_state("finished")
         script.ended()
         (taken,) = one.store.private_steps()
@@ -217,10 +210,10 @@ async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, pr
     async with peers() as start:
         one = await start("a")
         script = Script(one.config.data_dir, {"w": torch.zeros(4)})
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until_state("finished")
         script.ended()
-        assert one.session.is_declared_by_script
+        assert one.job.is_declared_by_script
         assert not one.store.private_steps()
         assert capsys.readouterr().err.count("gossipd adds no noise") == 1
     async with peers() as start:  # after a restart, "spent: 0.00" would be false
@@ -238,7 +231,7 @@ async def test_a_private_job_goes_on_from_private_models_only(peers, small_job, 
         await one.until_state("finished")
         for rounds, continues in ((3, 0), (4, 1)):
             training = dataclasses.replace(alone, rounds=rounds)
-            await one.session.jobs.submit(dataclasses.replace(private_job, training=training))
+            await one.job.spreader.submit(dataclasses.replace(private_job, training=training))
             await one.until(lambda: one.progress.state == "idle" or not one.progress.is_ready)
             await one.until_state("finished")
             assert len(one.saw("train.continued")) == continues
@@ -255,8 +248,8 @@ async def test_a_job_without_approval_gets_no_model_of_private_data(peers, small
         b = await start("b", job=own)  # the owner's own job
         await b.until_state("finished")
         a = await start("a")
-        await a.until(lambda: a.session.jobs.board.posted)
-        await a.session.jobs.submit(longer)
+        await a.until(lambda: a.job.board.posted)
+        await a.job.spreader.submit(longer)
         await b.until(lambda: b.progress.run == a.progress.run)
         await b.until_state("finished")
         assert not b.saw("train.continued")
@@ -266,7 +259,7 @@ async def test_what_the_owner_declares_counts_for_the_run_too(peers, private_job
     alone = dataclasses.replace(private_job.training, min_peers=1)
     async with peers() as start:
         one = await start("a", work_s=5.0)
-        await one.session.jobs.submit(dataclasses.replace(private_job, training=alone))
+        await one.job.spreader.submit(dataclasses.replace(private_job, training=alone))
         await one.until(lambda: steps(one) >= 10)
         methods = methods_of(one)
         with pytest.raises(Exception, match="the learner still has the old data"):
@@ -287,7 +280,7 @@ async def test_another_job_goes_on_with_a_partly_trained_model(peers, small_job,
         one = await start("a", job=first)
         await one.until_state("finished")
         before = one.model()
-        await one.session.jobs.submit(second)
+        await one.job.spreader.submit(second)
         await one.until(lambda: one.saw("train.continued"))
         await one.until_state("finished")
         assert torch.equal(one.model(), before)
@@ -298,7 +291,7 @@ async def test_a_spent_budget_does_not_stop_a_robust_job(peers, private_job):
     robust = dataclasses.replace(private_job, robust=Robust(liars=1))
     async with peers() as start:
         one = await start("a", privacy={"epsilon": 1.0}, prepare=spent)
-        await one.session.jobs.submit(robust)
+        await one.job.spreader.submit(robust)
         others = [await start(name) for name in "bc"]
         for peer in (one, *others):
             await peer.until_state("finished")
@@ -331,19 +324,19 @@ async def test_a_private_job_imports_no_model_that_was_trained_without_privacy(
     async with peers() as start:
         one = await start("a", job=small_job)
         await one.until_state("finished")
-        await one.session.running().export_model(exported)
+        await one.job.running().export_model(exported)
         checkpoint = checkpoint_files(one.config.data_dir / "checkpoints" / one.progress.run)[0]
-        await one.session.jobs.submit(dataclasses.replace(private_job, training=alone))
+        await one.job.spreader.submit(dataclasses.replace(private_job, training=alone))
         await one.until(lambda: steps(one))
         await one.until_state("finished")
         before, show = one.model(), methods_of(one)["privacy.show"].handler
         for file in (exported, checkpoint):
             with pytest.raises(LearnerFailed, match="a job without privacy has trained"):
-                await one.session.running().import_model(str(file))
+                await one.job.running().import_model(str(file))
         assert torch.equal(one.model(), before)
         assert (await show())["uncounted"] == []
 
         safetensors.torch.save_file(safetensors.torch.load_file(exported), weights)
-        await one.session.running().import_model(str(weights))
+        await one.job.running().import_model(str(weights))
         shown = privacy(await show() | {"spent": 2.0, "spent_by_job": 2.0})
         assert "what an imported model had learnt before" in shown

@@ -141,9 +141,9 @@ async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, pau
         await four[0].until(lambda: all(p.progress.figures.get("mixed") == 3 for p in four))
         await trio.sleep(0.03)
         for peer in four[:paused]:
-            peer.session.pause(True)
+            peer.job.pause(True)
         await trio.sleep(0.1 * (behind + 1))  # a round takes 0.1 s, and this one is completed
         for peer in four[:paused]:
-            peer.session.pause(False)
+            peer.job.pause(False)
         await trio.sleep(0.6)
         assert [peer.progress.figures["mixed"] for peer in four] == [3] * 4

@@ -1,11 +1,9 @@
 """Several jobs at the same peer: what the next run continues, and which checkpoints are kept."""
 
 import dataclasses
-from types import SimpleNamespace
 
 import pytest
 
-from daemon.api.model import ModelApi
 from daemon.control.errors import RpcError
 from learner.job.settings import Algorithm, Model, Optimizer
 from learner.protocol.messages import RunLocal
@@ -15,7 +13,7 @@ from tests.daemon.test_session import distance, linked, start_all, training
 async def submitted(peer, job):
     """Submit a job and wait until it is finished; returns the rounds trained for it."""
     before = len(peer.learners)
-    await peer.session.jobs.submit(job)
+    await peer.job.spreader.submit(job)
     await peer.until(
         lambda: len(peer.learners) > before and peer.progress.state.startswith("finished")
     )
@@ -33,7 +31,7 @@ async def test_the_same_training_with_more_rounds_continues(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=6))
         await one.until_state("finished")
-        first, model = one.session.jobs.board.posted.run, one.model()
+        first, model = one.job.board.posted.run, one.model()
         seen = watched_model(one)
         assert await submitted(one, training(small_job, rounds=12)) == list(range(7, 13))
         ((round, begun),) = seen
@@ -63,7 +61,7 @@ async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_contin
     async with peers() as start:
         one = await start("a", job=small_job)
         await one.until_state("finished")
-        first, model = one.session.jobs.board.posted.run, one.model()
+        first, model = one.job.board.posted.run, one.model()
         assert await submitted(one, small_job) == []
         assert one.model().equal(model)
         assert one.progress.round == 6
@@ -151,7 +149,7 @@ async def test_every_run_keeps_its_last_checkpoint(peers, small_job, tmp_path):
         runs = []
         for job in (small_job, training(small_job, rounds=8), small_job, small_job):
             await submitted(one, job)
-            runs.append(one.session.jobs.board.posted.run)
+            runs.append(one.job.board.posted.run)
         assert sorted(path.name for path in folder.iterdir()) == sorted(runs)
         counts = [len(list((folder / run).glob("checkpoint-*.safetensors"))) for run in runs]
         assert counts[:-1] == [1, 1, 1]
@@ -160,21 +158,14 @@ async def test_every_run_keeps_its_last_checkpoint(peers, small_job, tmp_path):
 # What the owner sees of them, and does with them.
 
 
-def api_of(peer):
-    node = SimpleNamespace(
-        session=peer.session, store=peer.store, config=peer.config, local=peer.session.local
-    )
-    return ModelApi(node)
-
-
 async def test_runs_are_listed_imported_and_deleted(peers, small_job):
     async with peers() as start:
         one = await start("a", job=dataclasses.replace(small_job, name="first"))
         await one.until_state("finished")
-        first, model = one.session.jobs.board.posted.run, one.model()
+        first, model = one.job.board.posted.run, one.model()
         await submitted(one, dataclasses.replace(small_job, name="second", seed=2))
-        second, api = one.session.jobs.board.posted.run, api_of(one)
-        answer = await api.runs()
+        second = one.job.board.posted.run
+        answer = await one.call("model.list")
         shown = [(r["run"], r["name"], r["round"], r["in_force"]) for r in answer["runs"]]
         assert shown == [(second, "second", 6, True), (first, "first", 6, False)]
         folder = one.config.data_dir / "checkpoints"
@@ -182,25 +173,25 @@ async def test_runs_are_listed_imported_and_deleted(peers, small_job):
         assert answer["size_bytes"] == sum(r["size_bytes"] for r in answer["runs"]) == on_disk
 
         assert not one.model().equal(model)
-        assert (await api.import_file(first))["trained"] == 12
+        assert (await one.call("model.import", path=first))["trained"] == 12
         assert one.model().equal(model)
 
         for runs, kind in (([first, second], "run_in_force"), ([first, "../.."], "unknown_run")):
             with pytest.raises(RpcError) as refused:
-                await api.delete(runs)
+                await one.call("model.delete", runs=runs)
             assert refused.value.data["kind"] == kind
-        assert len((await api.runs())["runs"]) == 2
-        assert (await api.delete([first]))["deleted"] == [first]
+        assert len((await one.call("model.list"))["runs"]) == 2
+        assert (await one.call("model.delete", runs=[first]))["deleted"] == [first]
         assert [path.name for path in folder.iterdir()] == [second]
         with pytest.raises(RpcError, match="gossipctl model list shows them"):
-            await api.import_file(first)
+            await one.call("model.import", path=first)
 
 
 async def test_whoever_asks_for_the_model_too_early_waits_for_it(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=small_job)
         assert not one.progress.is_ready
-        await api_of(one).gather(str(tmp_path), 1, False)
+        await one.call("model.gather", folder=str(tmp_path), moments=1, neighbours=False)
         assert (tmp_path / "own.000").stat().st_size > 0
 
 
@@ -211,11 +202,11 @@ async def test_a_damaged_checkpoint_is_listed_and_can_be_deleted(peers, small_jo
         damaged = one.config.data_dir / "checkpoints" / "1-0123456789abcdef"
         damaged.mkdir()
         (damaged / "checkpoint-00000001.safetensors").write_bytes(b"nonsense")
-        *_, last = (await api_of(one).runs())["runs"]
+        *_, last = (await one.call("model.list"))["runs"]
         assert (last["run"], last["round"], last["size_bytes"]) == (damaged.name, None, 8)
         with pytest.raises(RpcError, match="no checkpoint that can be read"):
-            await api_of(one).import_file(damaged.name)
-        await api_of(one).delete([damaged.name])
+            await one.call("model.import", path=damaged.name)
+        await one.call("model.delete", runs=[damaged.name])
         assert not damaged.exists()
 
 
@@ -230,7 +221,7 @@ async def test_a_joining_peer_takes_a_trained_model_at_round_0(peers, small_job)
         slow = dataclasses.replace(
             training(small_job, min_peers=2, rounds=4), optimizer=Optimizer(lr=0.0)
         )
-        await one.session.jobs.submit(slow)
+        await one.job.spreader.submit(slow)
         await one.until_state("waiting")
         assert one.progress.round == 0
         two = await start("b")
@@ -251,7 +242,7 @@ async def test_peers_continue_together_when_a_running_job_gets_more_rounds(
         three = await start_all(start, 3, training(job, rounds=1000))
         for peer in three:
             await peer.until(lambda peer=peer: peer.progress.round >= 9)
-        await three[1].session.jobs.submit(training(job, rounds=16, min_peers=3))
+        await three[1].job.spreader.submit(training(job, rounds=16, min_peers=3))
         for peer in three:
             await peer.until(lambda peer=peer: peer.progress.rounds == 16)
             await peer.until_state("finished")
@@ -274,7 +265,7 @@ async def test_a_peer_without_a_checkpoint_waits_for_neighbours_that_load_theirs
             path.unlink()
         one.configure_s = 20.0
         other = dataclasses.replace(training(small_job, rounds=4), optimizer=Optimizer(lr=0.0))
-        await two.session.jobs.submit(other)
+        await two.job.spreader.submit(other)
         for peer in (one, two):
             await peer.until(lambda peer=peer: peer.progress.rounds == 4)
             await peer.until_state("finished")
@@ -291,11 +282,11 @@ async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, smal
     job = dataclasses.replace(long, optimizer=Optimizer(lr=0.0))
     async with peers() as start:
         two = await start("b")
-        await two.session.jobs.submit(small_job)
-        await two.session.jobs.submit(job)
+        await two.job.spreader.submit(small_job)
+        await two.job.spreader.submit(job)
         await two.until(lambda: two.progress.round >= 5)
         again = await start("a")
-        await again.until(lambda: again.session.jobs.board.posted.job == job)
+        await again.until(lambda: again.job.board.posted.job == job)
         await again.until(lambda: again.progress.round >= 5)
         assert not again.saw("train.bootstrapped")
         await again.until_state("finished")
@@ -323,7 +314,7 @@ async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):
 
     async with peers() as start:
         one = await start("a", prepare=lambda peer: setattr(peer, "on_configured", spoil))
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until_state("finished")
         best, last = one.progress.best, one.saw("train.round")[-1]
         assert best["round"] < 5

@@ -32,7 +32,7 @@ async def test_scripts_start_from_the_weights_of_one_peer_and_stay_together(peer
         one, two = await start("a"), await start("b")
         await linked(one, two)
         scripts = {one.id: script_of(one, 100), two.id: script_of(two, 200)}
-        await one.session.jobs.submit(script_job())
+        await one.job.spreader.submit(script_job())
         for peer in (one, two):
             await peer.until_state("finished")
             scripts[peer.id].ended()
@@ -50,7 +50,7 @@ async def test_scripts_train_without_waiting_for_each_other(peers, delay):
         await linked(one, two)
         scripts = [script_of(one, 100), script_of(two, 100)]
         job = script_job(mode="async", rounds=30, delay=delay, min_peers=2)
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         for peer in (one, two):
             await peer.until_state("finished")
         models = [script.ended().model["w"] for script in scripts]
@@ -79,7 +79,7 @@ async def test_a_run_goes_on_with_another_script_after_a_crash(peers):
         one = await start("a")
         again = []
         script_of(one, 100, steps=5, then=lambda: again.append(script_of(one, 0)))
-        await one.session.jobs.submit(script_job(rounds=20))
+        await one.job.spreader.submit(script_job(rounds=20))
         await one.until_state("finished")
         assert again[0].ended().model["w"].tolist() == [60] * 4
         assert again[0].taken == 36  # the interrupted round again, from its beginning
@@ -100,7 +100,7 @@ async def test_of_two_models_that_begin_together_one_has_to_change(peers):
             right.append(script_of(higher, 0))
 
         threading.Thread(target=correct_it, daemon=True).start()
-        await one.session.jobs.submit(script_job(min_peers=2))
+        await one.job.spreader.submit(script_job(min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
         assert "w is [5] here and [4] at" in str(refused.error)
@@ -115,7 +115,7 @@ async def test_robust_rules_mix_the_models_of_scripts(peers):
         for peer in running:
             await peer.until(lambda peer=peer: len(peer.overlay.links) == 3)
         scripts = [script_of(p, value) for p, value in zip(running, (10, 10, 10, 999), strict=True)]
-        await running[0].session.jobs.submit(script_job(liars=1, min_peers=4, rounds=1))
+        await running[0].job.spreader.submit(script_job(liars=1, min_peers=4, rounds=1))
         for peer in running:
             await peer.until_state("finished")
             assert not peer.saw("train.bootstrapped")
@@ -128,9 +128,9 @@ async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers)
         await linked(one, two)
         short = script_of(one, 100, steps=5, ends=True)
         long = script_of(two, 100)
-        await one.session.jobs.submit(script_job(rounds=20, min_peers=2))
+        await one.job.spreader.submit(script_job(rounds=20, min_peers=2))
         await one.until(lambda: "has ended in round 3 of 20" in one.progress.reason)
-        left_out = two.session.left_out
+        left_out = two.job.left_out
         await two.until(lambda: "script has ended" in left_out.members().get(one.id, ""))
         for peer in (one, two):
             await peer.until_state("finished")
@@ -145,7 +145,7 @@ async def test_the_job_ends_when_all_scripts_have_ended(peers):
         one, two = await start("a"), await start("b")
         await linked(one, two)
         scripts = [script_of(one, 100, steps=5, ends=True), script_of(two, 100, steps=9, ends=True)]
-        await one.session.jobs.submit(script_job(rounds=100_000, min_peers=2))
+        await one.job.spreader.submit(script_job(rounds=100_000, min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
             assert "all training scripts have ended" in peer.progress.reason
@@ -158,7 +158,7 @@ async def test_scripts_that_do_the_same_work_are_told(peers, capsys):
         one, two = await start("a"), await start("b")
         await linked(one, two)
         scripts = script_of(one, 100), script_of(two, 100)
-        await one.session.jobs.submit(script_job(min_peers=2))
+        await one.job.spreader.submit(script_job(min_peers=2))
         for peer, other in ((one, "b"), (two, "a")):
             await peer.until_state("finished")
             (warning,) = peer.saw("train.warning")
@@ -176,7 +176,7 @@ async def test_scripts_that_disagree_are_not_mixed(peers):
         lower, higher = sorted((one, two), key=lambda peer: peer.id)
         right = script_of(lower, 100, agree={"classes": ["cat", "dog"]})
         wrong = script_of(higher, 100, agree={"classes": ["dog", "cat"]})
-        await one.session.jobs.submit(script_job(min_peers=2))
+        await one.job.spreader.submit(script_job(min_peers=2))
         await higher.until(lambda: not wrong.is_alive())
         assert "classes is dog, cat here and cat, dog at" in str(wrong.error)
         right.steps = 0
@@ -204,7 +204,7 @@ async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
             model = with_frozen_layer()
             model[1].weight.data.fill_(value)
             scripts.append(Script(peer.config.data_dir, model, after=unfreeze))
-        await one.session.jobs.submit(script_job(rounds=8, min_peers=2))
+        await one.job.spreader.submit(script_job(rounds=8, min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
             assert peer.progress.round == 8
@@ -228,7 +228,7 @@ async def test_a_script_that_unfreezes_layers_alone_is_told(peers):
             Script(peer.config.data_dir, with_frozen_layer(), after=after)
             for peer, after in ((one, unfreeze), (two, lambda peer, changed: None))
         ]
-        await one.session.jobs.submit(script_job(rounds=50, min_peers=2))
+        await one.job.spreader.submit(script_job(rounds=50, min_peers=2))
         for peer, other in ((one, "b"), (two, "a")):
             text = f"trains other layers than that of {other}"
             await peer.until(lambda peer=peer, text=text: text in " ".join(peer.progress.warnings))

@@ -46,8 +46,8 @@ async def test_figures_in_messages_are_on_record_at_their_author_only(peers, sma
             await peer.until_state("finished")
         topics = notices.FIGURES, notices.RESULTS
         for topic in topics:
-            a.session.notices.post(topic, "1", run=a.progress.run)
-        await b.until(lambda: all(any(b.session.notices.newest(t)) for t in topics))
+            a.job.notices.post(topic, "1", run=a.progress.run)
+        await b.until(lambda: all(any(b.job.notices.newest(t)) for t in topics))
         own, others = {"job", "metrics", *topics}, {"round", "sketch"}
         assert own | others <= (await sent(a)).keys() <= KINDS.keys()
         assert others <= (await sent(b)).keys() <= KINDS.keys() - own

@@ -55,7 +55,7 @@ async def start_all(start, count, job, *, together=True):
     job = training(job, min_peers=count if together else 1)
     peers = [await start(name) for name in "abcde"[:count]]
     await linked(*peers)
-    await peers[0].session.jobs.submit(job)
+    await peers[0].job.spreader.submit(job)
     return peers
 
 
@@ -76,7 +76,7 @@ async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, s
             assert peer.progress.round == 12
             assert peer.progress.figures["accuracy_after"] > 0.85
             assert not peer.saw("train.behind")
-            rows = peer.store.rounds(peer.session.jobs.board.posted.run, since=0, limit=99)
+            rows = peer.store.rounds(peer.job.board.posted.run, since=0, limit=99)
             assert [row["round"] for row in rows] == list(range(1, 13))
             assert all((row["neighbours"], row["missing"]) == (2, 0) for row in rows)
         assert distance(three[0], three[1]) < 1e-5
@@ -90,7 +90,7 @@ async def test_lockstep_waits_for_the_slowest_peer(peers, small_job):
         for peer in two:
             await peer.until_state("finished")
         assert distance(*two) < 1e-5
-        rows = two[0].store.rounds(two[0].session.jobs.board.posted.run, since=2, limit=99)
+        rows = two[0].store.rounds(two[0].job.board.posted.run, since=2, limit=99)
         assert all(row["missing"] == 0 and row["wait_s"] > 1 for row in rows)
 
 
@@ -144,7 +144,7 @@ async def test_one_sync_round_equals_w_times_x(peers, small_job, topology):
     async with peers() as start:
         all_of_them = [await start(i, peer_id=ids[i], prepare=prepare) for i in "abcd"]
         await linked(*all_of_them)
-        await all_of_them[0].session.jobs.submit(job)
+        await all_of_them[0].job.spreader.submit(job)
         for peer in all_of_them:
             await peer.until_state("finished")
         graph = all_of_them[0].overlay.graph
@@ -182,9 +182,7 @@ async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before
         assert told["neighbours"] == sorted(peer.id for peer in old)
         assert told["accuracy"] > 0.85
         assert abs(told["accuracy"] - old[0].progress.figures["accuracy_after"]) < 0.05
-        assert joiner.session.jobs.board.posted == dataclasses.replace(
-            old[0].session.jobs.board.posted
-        )
+        assert joiner.job.board.posted == dataclasses.replace(old[0].job.board.posted)
         for peer in [*old, joiner]:
             await peer.until_state("finished")
         assert distance(old[0], joiner) < 1e-4
@@ -215,13 +213,13 @@ async def test_the_networks_job_replaces_a_joining_peers_own_job(peers, small_jo
     async with peers() as start:
         old = await start("a", job=training(small_job, rounds=2))
         joiner = await start("b")
-        joiner.session.jobs.defer(Job(name="mine"))
-        await joiner.until(lambda: joiner.session.jobs.board.posted)
-        assert joiner.session.jobs.take_deferred() is None
+        joiner.job.spreader.defer(Job(name="mine"))
+        await joiner.until(lambda: joiner.job.board.posted)
+        assert joiner.job.spreader.take_deferred() is None
         assert joiner.saw("job.ignored")
-        assert joiner.session.jobs.take_deferred() is None
+        assert joiner.job.spreader.take_deferred() is None
         assert len(joiner.saw("job.ignored")) == 1
-        assert old.session.jobs.board.posted.job.name == "digits"
+        assert old.job.board.posted.job.name == "digits"
 
 
 async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers, small_job):
@@ -230,11 +228,11 @@ async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers,
             start, 2, training(small_job, rounds=4000, evaluate_every=20), together=False
         )
         await slow.until(lambda: slow.progress.round >= 2)
-        slow.session.pause(True)
+        slow.job.pause(True)
         await slow.until_state("paused")
         behind = slow.progress.round
         await quick.until(lambda: quick.progress.round > behind + 10)
-        slow.session.pause(False)
+        slow.job.pause(False)
         await slow.until(lambda: slow.saw("train.behind"))
         assert slow.saw("train.behind") == [{"round": behind}]
         await slow.until_state("training")
@@ -290,12 +288,12 @@ async def test_pause_keeps_the_state_and_resume_continues(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=200))
         await one.until(lambda: one.progress.round >= 2)
-        one.session.pause(True)
+        one.job.pause(True)
         await one.until_state("paused")
         kept = one.progress.round
         await trio.sleep(60)
         assert (one.progress.round, one.progress.reason) == (kept, "by this peer's owner")
-        one.session.pause(False)
+        one.job.pause(False)
         await one.until(lambda: one.progress.round > kept)
         assert len(one.learners) == 1
 
@@ -304,15 +302,15 @@ async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_j
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=200, checkpoint_every=1000))
         await one.until(lambda: one.progress.round >= 3)
-        await one.session.stop(True)
+        await one.job.stop(True)
         await one.until_state("stopped")
         kept = one.progress.checkpoint_round
         assert kept >= 3
         assert one.progress.learner_pid is None
         assert one.store.get("stopped") == "yes"
         with pytest.raises(NotTraining, match="stopped: by this peer's owner"):
-            one.session.running()
-        await one.session.stop(False)
+            one.job.running()
+        await one.job.stop(False)
         await one.until(lambda: one.progress.round > kept)
         assert one.saw("train.resumed") == [{"round": kept}]
         assert len(one.learners) == 2
@@ -322,12 +320,12 @@ async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
     async with peers() as start:
         one = await start("a", peer_id=A, job=training(small_job, rounds=5))
         await one.until_state("finished")
-        run = one.session.jobs.board.posted.run
+        run = one.job.board.posted.run
         one.vanish()
     async with peers() as start:
         again = await start("a", peer_id=A)
         await again.until_state("finished")
-        assert again.session.jobs.board.posted.run == run
+        assert again.job.board.posted.run == run
         assert again.saw("train.resumed") == [{"round": 5}]
         assert again.progress.part == 0
 
@@ -368,7 +366,7 @@ async def test_a_learner_that_dies_repeatedly_is_restarted_after_growing_delays(
             one.faults[RunLocal] = LearnerDied("exit code 1")
 
         one.on_configured = die
-        await one.session.jobs.submit(small_job)
+        await one.job.spreader.submit(small_job)
         await one.until(lambda: len(one.saw("learner.died")) == 4)
         waits = [told["restart_in_s"] for told in one.saw("learner.died")]
         assert waits == [0.5, 1.0, 2.0, 4.0]
@@ -381,14 +379,14 @@ async def test_a_learner_that_ends_together_with_the_daemon_does_not_prevent_lea
         one = await start("a", job=training(small_job, rounds=100))
         await one.until(lambda: one.progress.round >= 1)
         one.faults[SaveCheckpoint] = LearnerDied("killed by SIGTERM")
-        await one.session.save()
+        await one.job.save()
 
 
 async def test_with_a_full_disk_a_checkpoint_is_skipped_and_training_continues(peers, small_job):
     async with peers() as start:
         one = await start("a")
         one.faults[SaveCheckpoint] = LearnerFailed("disk", "no space left on device")
-        await one.session.jobs.submit(small_job)
+        await one.job.spreader.submit(small_job)
         await one.until(lambda: one.saw("checkpoint.failed"))
         assert one.saw("checkpoint.failed") == [{"reason": "no space left on device"}]
         await one.until_state("finished")
@@ -398,7 +396,7 @@ async def test_with_a_full_disk_a_checkpoint_is_skipped_and_training_continues(p
 async def test_with_a_full_database_claiming_a_part_and_training_continue(peers, small_job):
     async with peers() as start:
         one = await start("a")
-        await one.session.jobs.submit(small_job)
+        await one.job.spreader.submit(small_job)
         put = one.store.put
 
         def full(values):
@@ -414,8 +412,8 @@ async def test_with_a_full_database_claiming_a_part_and_training_continue(peers,
 async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
     async with peers() as start:
         one, two = await start("a", job=small_job), await start("b")
-        await two.until(lambda: two.session.jobs.board.posted)
-        before = one.session.jobs.board.posted
+        await two.until(lambda: two.job.board.posted)
+        before = one.job.board.posted
         put = one.store.put
 
         def full(values):
@@ -423,16 +421,16 @@ async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
 
         one.store.put = full
         with pytest.raises(StoreFull):
-            await one.session.jobs.submit(Job(name="another"))
+            await one.job.spreader.submit(Job(name="another"))
         one.store.put = put
         await trio.sleep(5)
-        assert one.session.jobs.board.posted == before == two.session.jobs.board.posted
+        assert one.job.board.posted == before == two.job.board.posted
 
 
 async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
     async with peers() as start:
         one = await start("a")
-        await one.session.jobs.submit(small_job)
+        await one.job.spreader.submit(small_job)
         one.store._db.execute("PRAGMA max_page_count = 1")  # no page more than there are
         large = "INSERT INTO meta VALUES (new.id, hex(zeroblob(1000000)))"
         one.store._db.execute(f"CREATE TRIGGER full AFTER INSERT ON rounds BEGIN {large}; END")
@@ -441,7 +439,7 @@ async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
         assert len(one.saw("disk.full")) == 1
         assert not one.saw("store.recovered")
         one.store._db.execute("DROP TRIGGER full")
-        run = one.session.jobs.board.posted.run
+        run = one.job.board.posted.run
         await one.until(lambda: len(one.store.rounds(run, since=0, limit=9)) == 6)
         await one.until(lambda: one.saw("store.recovered"))
         assert len(one.saw("disk.full")) == 1
@@ -465,14 +463,14 @@ async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(
 
 def odd_layout(peer):
     """Let this peer's learner build an MLP instead of the job's model."""
-    configuration = peer.session._supervisor._configuration
+    configuration = peer.job._supervisor._configuration
 
     async def another(posted, runs):
         command = await configuration(posted, runs)
         job = dataclasses.replace(posted.job, model=Model("mlp", {"hidden": [4]}))
         return dataclasses.replace(command, job=job.to_json())
 
-    peer.session._supervisor._configuration = another
+    peer.job._supervisor._configuration = another
 
 
 # Jobs.
@@ -487,10 +485,10 @@ async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
             training(small_job, rounds=3, min_peers=3), name="other",
             model=Model("mlp", {"hidden": [8]}), gossip=Gossip(topology="ring"),
         )  # fmt: skip
-        posted = await three[1].session.jobs.submit(other)
+        posted = await three[1].job.spreader.submit(other)
         for peer in three:
             await peer.until_state("finished")
-            assert peer.session.jobs.board.posted.run == posted.run
+            assert peer.job.board.posted.run == posted.run
             assert read_offer(peer.store.get("job_offer")).text == other.to_json()
             assert peer.progress.layout_text == "4 tensors, 610 values"
             assert peer.overlay.graph.choice.name == "ring"
@@ -506,7 +504,7 @@ async def test_a_starting_learner_does_not_announce_the_last_jobs_layout(peers, 
         assert one.local.train_state().layout
         heard = []
         one.on_configured = lambda learner: heard.append(one.local.train_state())
-        await one.session.jobs.submit(dataclasses.replace(small_job, model=Model("mlp")))
+        await one.job.spreader.submit(dataclasses.replace(small_job, model=Model("mlp")))
         await one.until(lambda: heard)
         assert (heard[0].state, heard[0].layout, heard[0].layout_text) == ("starting", "", "")
 
@@ -521,8 +519,8 @@ async def test_a_job_with_code_is_refused_unless_the_owner_allows_it(peers, smal
         await linked(one, wary, open_minded)
         one.faults[Configure] = LearnerFailed("model", "not today")
         open_minded.faults[Configure] = LearnerFailed("model", "not today")
-        await one.session.jobs.submit(job)
-        await wary.until(lambda: wary.session.jobs.board.posted)
+        await one.job.spreader.submit(job)
+        await wary.until(lambda: wary.job.board.posted)
         await wary.until_state("failed")
         assert code in wary.progress.reason
         assert "gossipctl allow" in wary.progress.reason
@@ -531,7 +529,7 @@ async def test_a_job_with_code_is_refused_unless_the_owner_allows_it(peers, smal
         assert open_minded.saw("train.failed")[0]["reason"] == "not today"
         await one.until(lambda: one.saw("train.failed"))
         # Another job works at all peers.
-        await wary.session.jobs.submit(training(small_job, rounds=2))
+        await wary.job.spreader.submit(training(small_job, rounds=2))
         for peer in (one, wary, open_minded):
             await peer.until_state("finished")
 
@@ -540,7 +538,7 @@ async def test_a_job_with_code_is_refused_unless_the_owner_allows_it(peers, smal
 
 
 async def export_of(peer, path):
-    await peer.session.running().ask(Export(str(path)), Exported)
+    await peer.job.running().ask(Export(str(path)), Exported)
     return path
 
 
@@ -556,9 +554,9 @@ async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, sm
         await one.until(lambda: one.progress.round >= 2)
         path = await export_of(one, tmp_path / "model.safetensors")
         await one.until(lambda: one.progress.round >= 5)
-        one.session.pause(True)
+        one.job.pause(True)
         await one.until_state("paused")
-        imported = await one.session.running().import_model(str(path))
+        imported = await one.job.running().import_model(str(path))
         assert imported.round == one.progress.round
         (told,) = one.saw("model.imported")
         assert told == {
@@ -574,7 +572,7 @@ async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, sm
         await one.until(lambda: len(one.saw("learner.started")) == 2)
         again = await export_of(one, tmp_path / "again.safetensors")
         assert weights_in(again) == weights_in(path)
-        one.session.pause(False)
+        one.job.pause(False)
         await one.until_state("finished")
 
 
@@ -583,7 +581,7 @@ async def test_an_import_waits_for_the_end_of_the_round(peers, small_job, tmp_pa
         one = await start("a", job=training(small_job, rounds=8))
         await one.until(lambda: one.progress.round >= 1)
         path = await export_of(one, tmp_path / "model.safetensors")
-        await one.session.running().import_model(str(path))
+        await one.job.running().import_model(str(path))
         await one.until_state("finished")
         kinds = [type(c) for c in one.learner.commands]
         assert kinds[kinds.index(Import) - 1] is not RunLocal
@@ -598,7 +596,7 @@ async def test_a_model_of_another_layout_is_refused_and_training_continues(
         path = tmp_path / "model.safetensors"
         path.write_bytes(b"nonsense")
         with pytest.raises(LearnerFailed, match="no whole safetensors file"):
-            await one.session.running().import_model(str(path))
+            await one.job.running().import_model(str(path))
         await one.until_state("finished")
         assert not one.saw("model.imported")
 
@@ -609,7 +607,7 @@ async def test_a_joining_peer_refuses_an_import_until_it_has_its_first_model(
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=8))
         await one.until_state("finished")
-        run = one.session.running()
+        run = one.job.running()
         one.local.enter("bootstrapping")
         with pytest.raises(LearnerFailed, match="once it trains"):
             await run.import_model(str(tmp_path / "model.safetensors"))
@@ -622,7 +620,7 @@ async def test_an_import_restarts_the_sums_over_all_peers(peers, small_job, tmp_
         await two[1].until(lambda: two[1].progress.round >= 4)
         path = await export_of(two[0], tmp_path / "model.safetensors")
         seen = [len(peer.learner.commands) for peer in two]
-        await two[0].session.running().import_model(str(path))
+        await two[0].job.running().import_model(str(path))
         for peer in two:
             await peer.until_state("finished")
         for peer, before in zip(two, seen, strict=True):
@@ -637,11 +635,11 @@ async def test_allowing_code_while_running_starts_the_refused_job(peers, small_j
         one.faults[Configure] = LearnerFailed("model", "not today")
         two = await start("b")
         await linked(one, two)
-        await one.session.jobs.submit(dataclasses.replace(small_job, model=Model(code)))
+        await one.job.spreader.submit(dataclasses.replace(small_job, model=Model(code)))
         await two.until_state("failed")
         two.faults[Configure] = LearnerFailed("model", "not today")
         allowing = dataclasses.replace(two.config.learner, allow=(code,))
-        two.session.reconfigure(dataclasses.replace(two.config, learner=allowing))
+        two.job.reconfigure(dataclasses.replace(two.config, learner=allowing))
         await two.until(lambda: two.saw("train.failed"))
         assert two.progress.reason == "not today"
 
@@ -650,16 +648,16 @@ async def test_an_invalid_note_is_an_error_of_its_sender(peers):
     async with peers() as start:
         one = await start("a")
         with pytest.raises(WireError):
-            one.session.note(B, b"nonsense")
-        assert one.session.jobs.board.posted is None
+            one.catalogue.note(B, b"nonsense")
+        assert one.job.board.posted is None
 
 
 async def test_the_jobs_author_is_checked_when_a_member_is_revoked(peers, monkeypatch):
     async with peers() as start:
         one = await start("a")
         reviews = []
-        monkeypatch.setattr(one.session.jobs, "check_author", lambda: reviews.append("job"))
-        one.session.report("member.revoked", {"peer": B})
+        monkeypatch.setattr(one.job.spreader, "check_author", lambda: reviews.append("job"))
+        one.catalogue.report("member.revoked", {"peer": B})
         assert reviews == ["job"]
 
 
@@ -667,10 +665,10 @@ async def test_an_unreadable_job_is_reported_and_ignored(peers):
     async with peers() as start:
         one = await start("a")
         for text in ("{}}", '{"nam": "a key of a later version"}'):
-            one.session.note(B, NOTES.encode(JobOffer(3, text, Proof())))
+            one.catalogue.note(B, NOTES.encode(JobOffer(3, text, Proof())))
         assert [told["from"] for told in one.saw("job.unreadable")] == [B[:8], B[:8]]
         assert "did you mean 'name'" in one.saw("job.unreadable")[1]["reason"]
-        assert one.session.jobs.board.posted is None
+        assert one.job.board.posted is None
 
 
 async def test_a_submitted_job_starts_the_learner_once(peers, small_job):
@@ -685,9 +683,9 @@ async def test_a_job_with_a_lower_rank_is_not_requested(peers, small_job):
         one = await start("a", job=small_job)
         sent = []
         one.overlay.send_note = lambda peer, body: sent.append(body)
-        one.session.note(B, NOTES.encode(JobState(1, "")))
+        one.catalogue.note(B, NOTES.encode(JobState(1, "")))
         assert sent == []
-        one.session.note(B, NOTES.encode(JobState(2, "")))
+        one.catalogue.note(B, NOTES.encode(JobState(2, "")))
         assert len(sent) == 1
 
 
@@ -742,10 +740,10 @@ async def test_requests_for_other_runs_and_unknown_streams_are_refused(peers, sm
     async with peers() as start:
         one = await start("a")
         with pytest.raises(FetchFailed, match="no learner is running"):
-            await one.session.provide(B, Want(1, "x", "round", 1))
-        await one.session.jobs.submit(small_job)
+            await one.job.provide(B, Want(1, "x", "round", 1))
+        await one.job.spreader.submit(small_job)
         await one.until_state("finished")
-        run = one.session.jobs.board.posted.run
+        run = one.job.board.posted.run
         for want, reason in [
             (Want(1, "9-other", "round", 1), "another job"),
             (Want(1, run, "secrets", -1), "there is no stream"),
@@ -753,10 +751,10 @@ async def test_requests_for_other_runs_and_unknown_streams_are_refused(peers, sm
             (Want(1, run, "round", 99), "is not served"),
         ]:
             with pytest.raises(FetchFailed, match=reason):
-                await one.session.provide(B, want)
-        assert (await one.session.provide(B, Want(1, run, "round", 6))).version == 6
-        assert (await one.session.provide(B, Want(1, run, "round", -1))).version == 6
-        blob = await one.session.provide(B, Want(1, run, "model", -1))
+                await one.job.provide(B, want)
+        assert (await one.job.provide(B, Want(1, run, "round", 6))).version == 6
+        assert (await one.job.provide(B, Want(1, run, "round", -1))).version == 6
+        blob = await one.job.provide(B, Want(1, run, "model", -1))
         assert (blob.version, len(blob.data)) == (6, 4 * 650)
         assert bytes(blob.data) == one.model().numpy().tobytes()
 
@@ -765,18 +763,18 @@ async def test_clients_may_send_commands_during_a_round_and_disconnect(peers, sm
     async with peers() as start:
         one = await start("a")
         with pytest.raises(NotTraining, match="idle"):
-            one.session.running()
-        await one.session.jobs.submit(training(small_job, rounds=50))
+            one.job.running()
+        await one.job.spreader.submit(training(small_job, rounds=50))
         await one.until(lambda: one.progress.round >= 1)
         await trio.sleep(0.05)  # half a round
         with trio.move_on_after(0.01) as scope:  # the client disconnects
-            await one.session.running().ask(Evaluate(), Evaluated)
+            await one.job.running().ask(Evaluate(), Evaluated)
         assert scope.cancelled_caught
-        reply, _ = await one.session.running().ask(Evaluate(), Evaluated)
+        reply, _ = await one.job.running().ask(Evaluate(), Evaluated)
         assert reply.samples == 360
         one.faults[Snapshot] = LearnerFailed("bug", "sorry")
         with pytest.raises(LearnerFailed, match="sorry"):
-            await one.session.running().ask(Snapshot(), SnapshotTaken)
+            await one.job.running().ask(Snapshot(), SnapshotTaken)
         await one.until_state("finished")
         assert len(one.learners) == 1
 
@@ -786,7 +784,7 @@ async def test_a_daemon_without_a_learner_does_not_train(peers, small_job):
         one = await start("a", job=training(small_job, rounds=3))
         observer = await start("b", learner={"enabled": False})
         await one.until_state("finished")
-        await observer.until(lambda: observer.session.jobs.board.posted)
+        await observer.until(lambda: observer.job.board.posted)
         assert (observer.progress.state, observer.learners) == ("off", [])
 
 
@@ -801,15 +799,15 @@ async def test_after_a_lost_link_the_states_are_sent_again(peers, small_job):
 async def test_only_a_peer_without_members_and_job_may_change_its_network(peers, small_job):
     async with peers() as start:
         one = await start("a")
-        assert one.session.may_change_network()
+        assert one.catalogue.may_change_network()
         two = await start("b")
         await linked(one, two)
-        assert not two.session.may_change_network()
+        assert not two.catalogue.may_change_network()
         assert two.saw("network.joined") == [{"network": one.overlay.network_id}]
         assert two.store.get("network") == one.overlay.network_id
     async with peers() as start:
         alone = await start("c", job=small_job)
-        assert not alone.session.may_change_network()
+        assert not alone.catalogue.may_change_network()
 
 
 async def test_neighbours_without_a_ready_learner_do_not_count(peers):
@@ -825,7 +823,7 @@ async def test_a_command_at_the_end_of_a_run_is_answered(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=1000))
         await one.until(lambda: one.progress.round >= 2)
-        run, answers = one.session.running(), []
+        run, answers = one.job.running(), []
 
         async def ask():
             with pytest.raises(LearnerDied, match="training ended meanwhile"):
@@ -836,7 +834,7 @@ async def test_a_command_at_the_end_of_a_run_is_answered(peers, small_job):
         async with trio.open_nursery() as nursery, one.learner._lock:
             nursery.start_soon(ask)
             await trio.testing.wait_all_tasks_blocked()
-            one.session._supervisor.restart()
+            one.job._supervisor.restart()
             await one.until(lambda: answers)
         assert answers == ["told"]
 
@@ -845,11 +843,11 @@ async def test_a_round_beyond_the_last_one_is_invalid(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
         await one.until_state("finished")
-        run, last = one.session.jobs.board.posted.run, small_job.training.rounds
-        one.session.note(B, NOTES.encode(TrainState(run, "training", last, "l", "t", 1)))
+        run, last = one.job.board.posted.run, small_job.training.rounds
+        one.catalogue.note(B, NOTES.encode(TrainState(run, "training", last, "l", "t", 1)))
         for note in (
             TrainState(run, "training", last + 1, "l", "t", 1),
             Announce(run, last + 1, MIX, 1),
         ):
             with pytest.raises(WireError, match=f"round {last + 1} of {last}"):
-                one.session.note(B, NOTES.encode(note))
+                one.catalogue.note(B, NOTES.encode(note))

@@ -15,7 +15,7 @@ async def test_the_owner_decides_whether_neighbours_see_the_accuracy(peers, smal
     async with peers() as start:
         a = await start("a", share={"metrics": allowed})
         b = await start("b")
-        await a.session.jobs.submit(job)
+        await a.job.spreader.submit(job)
         for peer in (a, b):
             await peer.until_state("finished")
         seen = b.local.view.shared(a.id)

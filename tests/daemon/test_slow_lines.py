@@ -60,7 +60,7 @@ class Lines:
 
 
 def rows_of(peer):
-    return peer.store.rounds(peer.session.jobs.board.posted.run, since=0, limit=9999)
+    return peer.store.rounds(peer.job.board.posted.run, since=0, limit=9999)
 
 
 def share(peer):
@@ -81,7 +81,7 @@ async def test_equally_slow_connections_are_waited_for_in_every_round(peers, sma
     async with peers() as start:
         two, job = await running(start, "ab", training(small_job, rounds=5))
         Lines(dict.fromkeys(two, seconds))
-        await two[0].session.jobs.submit(job)
+        await two[0].job.spreader.submit(job)
         for peer in two:
             await peer.until_state("finished", within_s=3400)
             assert (share(peer), peer.progress.state) == (1.0, "finished")
@@ -103,7 +103,7 @@ async def test_a_lost_link_costs_no_round(peers, small_job, every_s):
     async with peers() as start, trio.open_nursery() as nursery:
         two, job = await running(start, "ab", training(small_job, rounds=5))
         Lines(dict.fromkeys(two, 20))
-        await two[0].session.jobs.submit(job)
+        await two[0].job.spreader.submit(job)
         nursery.start_soon(cut, two[0], every_s)
         for peer in two:
             await peer.until_state("finished", within_s=3400)
@@ -117,7 +117,7 @@ async def test_a_peer_waits_for_a_partner_that_still_fetches_its_message(peers, 
     async with peers() as start:
         two, job = await running(start, "ab", training(small_job, rounds=2))
         Lines({two[1]: 500})
-        await two[0].session.jobs.submit(job)
+        await two[0].job.spreader.submit(job)
         for peer in two:
             await peer.until_state("finished", within_s=3400)
             assert share(peer) == 1.0
@@ -127,7 +127,7 @@ async def test_mixing_continues_when_a_connection_becomes_slower(peers, small_jo
     async with peers() as start:
         two, job = await running(start, "ab", training(small_job, rounds=20))
         lines = Lines(dict.fromkeys(two, 5))
-        await two[0].session.jobs.submit(job)
+        await two[0].job.spreader.submit(job)
         await two[0].until(lambda: two[0].progress.round >= 10, 3400)
         lines.seconds = dict.fromkeys(lines.seconds, 20)
         for peer in two:
@@ -144,7 +144,7 @@ async def test_async_peers_complete_a_transfer_although_a_newer_model_exists(
         for peer in two:
             peer.work_s = 1.0
         Lines(dict.fromkeys(two, seconds))
-        await two[0].session.jobs.submit(job)
+        await two[0].job.spreader.submit(job)
         for peer in two:
             await peer.until_state("finished", within_s=3400)
             exchanged = share(peer) * 60
@@ -176,7 +176,7 @@ async def test_one_slow_peer_does_not_delay_the_others_and_exchanges_with_them_i
         four, job = await running(start, "abcd", job)
         last, others = four[3], four[:3]
         Lines({**dict.fromkeys(others, 3), last: 30})
-        await four[0].session.jobs.submit(job)
+        await four[0].job.spreader.submit(job)
         if breaks:
             nursery.start_soon(cut, last, 7)
         for peer in four:
@@ -203,7 +203,7 @@ async def test_async_peers_fetch_only_the_messages_that_they_mix(peers, small_jo
         one = eight[0]
         await one.until(lambda: all(len(peer.overlay.links) >= 4 for peer in eight))
         lines = Lines(dict.fromkeys(eight, 0.001))
-        await one.session.jobs.submit(training(job, min_peers=8, evaluate_every=100))
+        await one.job.spreader.submit(training(job, min_peers=8, evaluate_every=100))
         for peer in eight:
             await peer.until_state("finished")
         fetched = [other for me, other, _ in lines.fetched if me == one.id]
@@ -240,11 +240,11 @@ async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
         for peer in three:
             peer.work_s = 3.0
         lines = Lines({**dict.fromkeys(three, 0.1), slow: 30 if mode == "sync" else 15})
-        await three[0].session.jobs.submit(job)
+        await three[0].job.spreader.submit(job)
         await slow.until(lambda: any(slow.id in one and ASK in one for one in lines.fetched))
         await trio.sleep(10)
-        await slow.session.running().ask(Export(path), Exported)
-        await slow.session.running().import_model(path)
+        await slow.job.running().ask(Export(path), Exported)
+        await slow.job.running().import_model(path)
         before = len(slow.saw("train.round"))
         await trio.sleep(27)
         assert {row["mixed"] for row in slow.saw("train.round")[before:]} == {0}

@@ -77,9 +77,9 @@ class World:
                 await trio.sleep(lasts_s)
                 self._start.cut_off()
             case "pause":
-                self.peers[name].session.pause(True)
+                self.peers[name].job.pause(True)
                 await trio.sleep(lasts_s)
-                self.peers[name].session.pause(False)
+                self.peers[name].job.pause(False)
 
     async def check(self):
         """Each peer mixes with all its partners again, blames none, and no training is lost."""

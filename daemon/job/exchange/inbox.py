@@ -17,12 +17,12 @@ from typing import Any
 
 import trio
 
+from daemon.job.state.group import Group
 from daemon.job.state.trust import LAYOUT, SIZE, WRONG_ROUND
 from daemon.job.state.waiting import Transfer
 from learner.protocol.channel import Buffer
 from learner.protocol.shared_memory import Payload
 from overlay.identity.ids import short
-from overlay.runtime import Overlay
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
@@ -109,7 +109,7 @@ class Inbox:
 
     def __init__(
         self,
-        overlay: Overlay,
+        overlay: Group,
         nursery: trio.Nursery,
         *,
         run: str,

@@ -11,7 +11,7 @@ import time
 from dataclasses import dataclass
 
 from daemon.events import Event
-from daemon.node import Node
+from daemon.job.state.local_peer import LocalPeer
 
 KEY = "absent"  # in the store
 FORGET_S = 60 * 86400.0
@@ -30,38 +30,38 @@ class Absence:
     since: float
 
 
-def absences(node: Node) -> list[Absence]:
+def absences(local: LocalPeer) -> list[Absence]:
     """Members that train and are away without having left, the newest first."""
-    live, now = node.overlay.members.is_live, time.time()
+    live, now = local.overlay.members.is_live, time.time()
     found = [
         Absence(name, since)
-        for peer, (name, since) in _read(node).items()
+        for peer, (name, since) in _read(local).items()
         if not live(peer) and now - since < FORGET_S
     ]
     return sorted(found, key=lambda absence: -absence.since)
 
 
-async def watch_absences(node: Node) -> None:
+async def watch_absences(local: LocalPeer) -> None:
     """Keep the list in the store up to date. Runs for ever."""
-    with node.events.subscribe("member.") as events:
+    with local.events.subscribe("member.") as events:
         async for event in events:
-            known = _read(node)
-            if (changed := _after(known, event, node)) != known:
-                node.local.remember({KEY: json.dumps(changed)})
+            known = _read(local)
+            if (changed := _after(known, event, local)) != known:
+                local.remember({KEY: json.dumps(changed)})
 
 
-def _read(node: Node) -> dict[str, tuple[str, float]]:
-    stored = json.loads(node.store.get(KEY, "{}"))
+def _read(local: LocalPeer) -> dict[str, tuple[str, float]]:
+    stored = json.loads(local.store.get(KEY, "{}"))
     return {peer: (name, since) for peer, (name, since) in stored.items()}
 
 
 def _after(
-    known: dict[str, tuple[str, float]], event: Event, node: Node
+    known: dict[str, tuple[str, float]], event: Event, local: LocalPeer
 ) -> dict[str, tuple[str, float]]:
     """The list after an event of a member."""
     peer = event.data.get("peer", "")
     if event.kind == "member.dead":
-        record = node.overlay.members.get(peer)
+        record = local.overlay.members.get(peer)
         if record is None or not record.learner:
             return known
         newest = {**known, peer: (record.name, event.at)}

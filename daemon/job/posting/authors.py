@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import time
 
+from daemon.job.state.group import Group
 from daemon.job.state.messages import JobOffer, Proof
 from overlay.identity.certificates import ROLES, Certified, Chain, read_chain
 from overlay.identity.ids import short
 from overlay.membership.signatures import Forged
-from overlay.runtime import Overlay
 
 PURPOSE = "job"
 
@@ -28,7 +28,7 @@ class NotAnAuthor(Exception):
 class Authors:
     """Signs this peer's jobs and checks the authors of others."""
 
-    def __init__(self, least: str, overlay: Overlay, job: str = "") -> None:
+    def __init__(self, least: str, overlay: Group, job: str = "") -> None:
         """`least` is the lowest role from which jobs are accepted. `job`: the id of an added job,
         for which no other one's signature holds."""
         self._purpose = f"{PURPOSE} {job}" if job else PURPOSE

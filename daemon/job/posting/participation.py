@@ -14,6 +14,7 @@ from typing import Annotated
 import msgspec
 
 from daemon.job.posting.notices import JOBS, Notices
+from overlay.membership.revocations import Revocations
 from overlay.membership.table import Membership
 from overlay.wire.records import Member, Record
 
@@ -37,19 +38,33 @@ class Participation:
 
     def __init__(self, notices: Notices, members: Membership) -> None:
         self._notices, self._members = notices, members
-        self._known: dict[str, dict[str, Part]] = {}  # by job
-        self._known_at = (-1, -1)  # the versions of notices and members that it is from
+        # By job, from these versions of the notices and the member table.
+        self._told: dict[str, dict[str, Part]] = {}
+        self._live: dict[str, Parts] = {}
+        self._known_at = (-1, -1)
 
     def parts(self, job: str) -> Parts:
         """The live members that train a job."""
+        self._update()
+        return self._live.get(job, {})
+
+    def told(self, job: str) -> Parts:
+        """The same with those that are away."""
+        self._update()
+        return self._told.get(job, {})
+
+    def _update(self) -> None:
         now = self._notices.version, self._members.version
-        if now != self._known_at:
-            self._known_at, self._known = now, {}
-            for notice in self._notices.newest(JOBS):
-                if self._members.is_live(notice.peer):
-                    for name, part in _parts_in(notice.text).items():
-                        self._known.setdefault(name, {})[notice.peer] = part
-        return self._known.get(job, {})
+        if now == self._known_at:
+            return
+        self._known_at, self._told = now, {}
+        for notice in self._notices.newest(JOBS):
+            for name, part in _parts_in(notice.text).items():
+                self._told.setdefault(name, {})[notice.peer] = part
+        self._live = {
+            job: {peer: part for peer, part in parts.items() if self._members.is_live(peer)}
+            for job, parts in self._told.items()
+        }
 
     def tell(self, job: str, part: Part | None) -> None:
         """This peer trains a job, or (None) does not."""
@@ -74,13 +89,29 @@ def _parts_in(text: str) -> dict[str, Part]:
 
 
 class JobMembers:
-    """The member table as one job sees it: who trains it is a learner."""
+    """The member table as one job sees it: the members that train it are the learners."""
 
     def __init__(self, table: Membership, parts: Callable[[], Parts]) -> None:
         self._table, self._parts = table, parts
 
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._table, name)
+    @property
+    def version(self) -> int:
+        """Grows with every change of the table."""
+        return self._table.version
+
+    @property
+    def revocations(self) -> Revocations:
+        """The members that are revoked."""
+        return self._table.revocations
+
+    @property
+    def live_count(self) -> int:
+        """How many members are alive or suspect, this peer included."""
+        return self._table.live_count
+
+    def is_live(self, peer: str) -> bool:
+        """Whether a peer is a live member."""
+        return self._table.is_live(peer)
 
     @property
     def me(self) -> Record:

@@ -92,8 +92,8 @@ class JobSpreader:
         self.board.approval = Approval(posted.run, posted.text)
         self.board.own_run = posted.run
         self._local.report("job.submitted", {"run": posted.run, "name": posted.job.name})
+        self._on_posted()  # first, so that the record of what was sent has the new run
         self._send_on(posted, but="")
-        self._on_posted()
         return posted
 
     def _check_neighbours(self, job: Job) -> None:
@@ -253,8 +253,8 @@ class JobSpreader:
         data = {"from": short(peer), "run": posted.run, "refused": posted.refused}
         self._local.report("job.received", data)
         self._local.remember(_stored(posted, own=False))
-        self._send_on(posted, but=peer)
         self._on_posted()
+        self._send_on(posted, but=peer)
 
     def _send_on(self, posted: PostedJob, *, but: str) -> None:
         for peer in self._local.overlay.links:

@@ -22,7 +22,8 @@ from daemon.config.settings import PrivacySettings
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from daemon.storage.backup import RESTORED
-from daemon.storage.store import PrivateSteps, Store, StoreFailed
+from daemon.storage.job_store import JobStore
+from daemon.storage.store import PrivateSteps, StoreFailed
 from learner.job.settings import Job
 from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
 
@@ -155,12 +156,12 @@ class Ledger:
         return f"{text}; the job's limit is ε = {self._job.privacy.epsilon:g}"
 
 
-def uncounted(store: Store, run: str) -> list[str]:
+def uncounted(store: JobStore, run: str) -> list[str]:
     """Why the counted steps are not all that a run has told about the records: SCRIPT, IMPORT."""
     return store.get(UNCOUNTED + run).split()
 
 
-def declared(store: Store) -> dict[str, float]:
+def declared(store: JobStore) -> dict[str, float]:
     """The ε that the owner has declared, by run."""
     found: dict[str, float] = json.loads(store.get(DECLARED, "{}"))
     return found

@@ -10,6 +10,7 @@ from typing import Any
 import trio
 
 from daemon.events import EventLog
+from daemon.job.state.group import Group
 from daemon.job.state.messages import (
     NOTES,
     JobOffer,
@@ -23,12 +24,12 @@ from daemon.job.state.messages import (
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
 from daemon.job.state.trust import Trust
+from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
-from daemon.storage.store import PrivateSteps, Store, StoreFailed
+from daemon.storage.store import PrivateSteps, StoreFailed
 from learner.protocol.messages import Judged
 from overlay.identity.ids import short
-from overlay.runtime import Overlay
 from overlay.transfer.data_link import Blob
 from overlay.wire.records import State
 
@@ -55,7 +56,15 @@ class LocalPeer:
 
     told_within_s = 0.5  # how long it takes until all know which part of the data this peer has
 
-    def __init__(self, overlay: Overlay, store: Store, events: EventLog) -> None:
+    def __init__(
+        self,
+        overlay: Group,
+        store: JobStore,
+        events: EventLog,
+        sent: SentLog,
+        planned_steps: PlannedSteps,
+    ) -> None:
+        """`sent` and `planned_steps` are the owner's, and the same in all jobs of a peer."""
         self.overlay = overlay
         self.store = store
         self.events = events
@@ -63,8 +72,7 @@ class LocalPeer:
         self.view = View(self.trust.blocks, trio.current_time)
         self.progress = Progress()
         self.rounds = RoundLog(store, self.report)
-        self.sent = SentLog(store, self.report)
-        self.planned_steps = PlannedSteps()
+        self.sent, self.planned_steps = sent, planned_steps
         self.paused = False  # the owner has paused training
         # By whom the job was paused or stopped for everybody, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = self.stopped_for_all = ""

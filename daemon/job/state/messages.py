@@ -209,8 +209,8 @@ class Paired(Packed, frozen=True, tag="paired"):
 
 
 class MergeStep(Packed, frozen=True, tag="merge"):
-    """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be fetched;
-    `sketch` tells whether the receiver's differs from it. Since MERGES_SINCE."""
+    """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be
+    fetched; `sketch` tells whether the receiver's differs from it. Since MERGES_SINCE."""
 
     run: str
     step: int
@@ -248,8 +248,8 @@ class Shared(Packed, frozen=True, tag="shared"):
 
 
 class Notice(Packed, frozen=True, tag="notice"):
-    """What a member tells all others on a topic (`daemon.job.posting.notices`), passed on by neighbours.
-    `run` is the run that it concerns, '' for none. Since protocol version 13."""
+    """What a member tells all others on a topic (`daemon.job.posting.notices`), passed on by
+    neighbours. `run` is the run that it concerns, '' for none. Since protocol version 13."""
 
     peer: str
     topic: str

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+from daemon.job.state.group import Graph
 from learner.job.edges import parse_edge
 from learner.job.settings import Gossip
-from overlay.membership.neighbours import Neighbourhood
 from overlay.topology.mixing_graph import Choice, NamedEdge, Row
 from overlay.topology.mixing_matrix import metropolis_row, uniform_row
 
@@ -32,7 +32,7 @@ def topology_of(gossip: Gossip, *, may_call: bool = True) -> Choice:
     )
 
 
-def row_and_receivers(graph: Neighbourhood, number: int) -> tuple[Row, frozenset[str]]:
+def row_and_receivers(graph: Graph, number: int) -> tuple[Row, frozenset[str]]:
     """This peer's row of the mixing matrix in round `number`, and the members that mix this peer's
     message."""
     me, step = graph.me, number - 1
@@ -41,11 +41,8 @@ def row_and_receivers(graph: Neighbourhood, number: int) -> tuple[Row, frozenset
     return graph.mixing(me, step), receivers
 
 
-def rows_of(graph: Neighbourhood, which: str, number: int) -> Rows:
-    """All rows of a graph as this peer computes it: `mixing` (in round `number`, of the learners)
-    or `overlay` (the links for membership, of all live members)."""
-    if which == "overlay":
-        return {peer: dict.fromkeys(sorted(graph.observers(peer))) for peer in graph.members()}
+def rows_of(graph: Graph, number: int) -> Rows:
+    """The rows of all learners in round `number`, as this peer computes them."""
     return {peer: graph.mixing(peer, number - 1) for peer in graph.learners()}
 
 

@@ -17,6 +17,7 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from daemon.job.state.group import Group
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
@@ -29,7 +30,6 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.progress import leads
 from daemon.job.state.waiting import SILENT_S
-from overlay.runtime import Overlay
 from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
 
 KEPT_ANNOUNCEMENTS = 4
@@ -386,7 +386,7 @@ class View:
         )
 
 
-def participants(overlay: Overlay) -> int:
+def participants(overlay: Group) -> int:
     """A digest of the peers that train and their incarnations, greater than 0."""
     peers = sorted(f"{r.peer_id} {r.incarnation}" for r in overlay.members.live() if r.learner)
     digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()

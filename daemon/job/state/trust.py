@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from daemon.storage.store import Store
+from daemon.storage.job_store import JobStore
 from learner.job.liars.tolerance import advice
 
 Report = Callable[[str, dict[str, Any]], None]
@@ -40,7 +40,7 @@ BLOCKED = "blocked"
 class Trust:
     """The counts and blocks of this peer, by peer id."""
 
-    def __init__(self, store: Store, report: Report) -> None:
+    def __init__(self, store: JobStore, report: Report) -> None:
         self._store, self._report = store, report
         self._refused: dict[str, dict[str, int]] = {}
         self._dropped: dict[str, int] = {}

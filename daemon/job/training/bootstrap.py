@@ -24,6 +24,7 @@ import trio
 
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, MODEL, NEWEST, Refuse, Unfit, check_fit
 from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.state.group import Group
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import DONOR_STATES, View
@@ -37,7 +38,6 @@ from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
 from learner.protocol.tensors import MAX_BYTES, decode, differences
 from overlay.identity.ids import short
-from overlay.runtime import Overlay
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
@@ -81,7 +81,7 @@ class ModelDownloads:
 
     def __init__(
         self,
-        overlay: Overlay,
+        overlay: Group,
         donors: Sequence[str],
         *,
         run: str,
@@ -379,7 +379,7 @@ def model_parts(job: Job) -> tuple[int, ...]:
     return tuple(range(1, count + 1)) if count > 1 or job.model.personal else (0,)
 
 
-def all_states_known(overlay: Overlay, view: View, run: str) -> bool:
+def all_states_known(overlay: Group, view: View, run: str) -> bool:
     """Whether all neighbours with a learner have sent their states in this run."""
     table = overlay.members
     learners = {p for p in overlay.graph.wanted if (r := table.get(p)) is not None and r.learner}

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 import trio
 
+from daemon.job.state.group import Group
 from learner.job.settings import Partition
-from overlay.runtime import Overlay
 from overlay.wire.records import Record
 
 
@@ -52,7 +52,7 @@ def must_yield(part: int, me: str, others: Iterable[Record]) -> bool:
 
 
 async def claim_part(
-    overlay: Overlay, partition: Partition, own: int | None, remembered: int, *, within_s: float
+    overlay: Group, partition: Partition, own: int | None, remembered: int, *, within_s: float
 ) -> int:
     """Claim the configured part `own`, or a free one. Returns the part. The claim is valid if no
     peer with a lower id has claimed the same part `within_s`.
@@ -75,6 +75,6 @@ async def claim_part(
             return part
 
 
-def _claim(overlay: Overlay, part: int) -> None:
+def _claim(overlay: Group, part: int) -> None:
     if overlay.members.me.part != part:
         overlay.describe_me(part=part)

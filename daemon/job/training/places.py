@@ -11,7 +11,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 import trio
@@ -22,9 +21,16 @@ TURN_S = 600.0  # a learner takes seconds to start
 class Places:
     """The places of one peer, by job id."""
 
-    def __init__(self, count: int = 1, clock: Callable[[], float] = time.time) -> None:
-        self.order: Callable[[], list[str]] = lambda: []  # all jobs, as all peers know them
-        self.touch: Callable[[], None] = lambda: None  # wakes the tasks of all jobs
+    def __init__(
+        self,
+        count: int,
+        clock: Callable[[], float],
+        *,
+        order: Callable[[], list[str]],
+        touch: Callable[[], None],
+    ) -> None:
+        """`order` gives all jobs as all peers know them; `touch` wakes the tasks of all jobs."""
+        self._order, self._touch = order, touch
         self._count, self._clock = count, clock
         self._wanting: dict[str, int] = {}  # and the priority
 
@@ -34,7 +40,7 @@ class Places:
             self._wanting.pop(job, None)
             if priority is not None:
                 self._wanting[job] = priority
-            self.touch()
+            self._touch()
 
     def has(self, job: str) -> bool:
         """Whether a job may have a learner now."""
@@ -43,7 +49,7 @@ class Places:
 
     def _in_turn(self) -> list[str]:
         """The jobs that want a place, in the order of this turn."""
-        known, turn = self.order(), int(self._clock() // TURN_S)
+        known, turn = self._order(), int(self._clock() // TURN_S)
         places = {job: (place - turn) % len(known) for place, job in enumerate(known)}
         return sorted(self._wanting, key=lambda job: (-self._wanting[job], places.get(job, 0)))
 
@@ -52,4 +58,4 @@ class Places:
         while True:
             await trio.sleep(TURN_S - self._clock() % TURN_S)
             if len(self._wanting) > self._count:
-                self.touch()
+                self._touch()

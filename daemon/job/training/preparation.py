@@ -19,7 +19,8 @@ from daemon.job.posting.board import PostedJob
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.messages import TrainState
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
-from daemon.storage.store import Store, StoreFailed
+from daemon.storage.job_store import JobStore
+from daemon.storage.store import StoreFailed
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, UNNAMED, VERSIONS
 from learner.job import reasons
 from learner.protocol.checkpoint_facts import NoCheckpoint, read_meaning
@@ -42,7 +43,7 @@ class Choice:
     """The version for one start of a learner. Which earlier run it goes on with is known only after
     it has read the data, so `version` is a guess until `confirm`."""
 
-    def __init__(self, store: Store, posted: PostedJob, runs: Sequence[SavedRun]) -> None:
+    def __init__(self, store: JobStore, posted: PostedJob, runs: Sequence[SavedRun]) -> None:
         """`runs`: those that the job may go on with, the last saved first. Reads the disk."""
         self._store, self._posted = store, posted
         self._runs = {saved.run: saved for saved in runs if saved.facts and saved.facts.trained}
@@ -76,7 +77,7 @@ class Choice:
         return of_saved_run(self._store, self._runs[run]) if run in self._runs else UNNAMED
 
 
-def of_saved_run(store: Store, saved: SavedRun) -> int:
+def of_saved_run(store: JobStore, saved: SavedRun) -> int:
     """The version with which a run was trained here, or UNKNOWN."""
     if (job := saved.job) is not None and job.data.preparation:
         return job.data.preparation
@@ -94,17 +95,17 @@ def of_saved_run(store: Store, saved: SavedRun) -> int:
     return found.pop() if len(found) == 1 else UNKNOWN
 
 
-def remembered(store: Store, run: str) -> int:
+def remembered(store: JobStore, run: str) -> int:
     """The version that was chosen for a run here, or UNKNOWN."""
     return int(store.get(_key(run), str(UNKNOWN)))
 
 
-def remember(store: Store, run: str, version: int) -> None:
+def remember(store: JobStore, run: str, version: int) -> None:
     """Raises StoreFailed."""
     store.put({_key(run): str(version)})
 
 
-def change(store: Store, run: str, version: int) -> NoReturn:
+def change(store: JobStore, run: str, version: int) -> NoReturn:
     """End the learner, so that the next one reads the data by this version."""
     try:
         remember(store, run, version)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
+from daemon.job.state.group import Graph
 from daemon.job.state.mixing_graph import rows_of, weighted_rows
-from overlay.membership.neighbours import Neighbourhood
 from overlay.topology.contraction import estimated_contraction_gap
 
 # For more peers or matrix entries than this, the estimate would take seconds and is skipped.
@@ -20,7 +20,7 @@ class SpectralGap:
         self._key: object = None
         self._gap: float | None = None
 
-    def newest(self, graph: Neighbourhood, rule: str, key: object) -> float | None:
+    def newest(self, graph: Graph, rule: str, key: object) -> float | None:
         """The last estimate, None before the first one or for a graph that is too large. `key`
         changes with the members."""
         if key != self._key:
@@ -28,13 +28,13 @@ class SpectralGap:
             self._nursery.start_soon(self._estimate, graph, rule, key)
         return self._gap
 
-    async def _estimate(self, graph: Neighbourhood, rule: str, key: object) -> None:
+    async def _estimate(self, graph: Graph, rule: str, key: object) -> None:
         gap = None
         learners, period = graph.learners(), graph.topology.period
         if graph.choice.name == "complete":
             gap = 1.0
         elif len(learners) <= MAX_PEERS:
-            rounds = [rows_of(graph, "mixing", number) for number in range(1, period + 1)]
+            rounds = [rows_of(graph, number) for number in range(1, period + 1)]
             if sum(len(row) for rows in rounds for row in rows.values()) <= MAX_ENTRIES:
                 gap = await trio.to_thread.run_sync(
                     lambda: estimated_contraction_gap(

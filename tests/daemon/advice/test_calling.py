@@ -25,7 +25,7 @@ def calls(monkeypatch):
     """The occasions for which the command runs."""
     made = []
 
-    async def call(node, command, occasion, finding):
+    async def call(node, command, occasion, finding, job):
         made.append((occasion, finding.found))
 
     monkeypatch.setattr(calling, "_call", call)
@@ -35,9 +35,8 @@ def calls(monkeypatch):
 async def watched(nursery, peer, **settings):
     """A peer with node.notify."""
     node = dataclasses.replace(peer.config.node, notify="x", **settings)
-    peer.config, peer.signer = dataclasses.replace(peer.config, node=node), None
-    peer.is_revoked = lambda other: other in peer.overlay.members.revocations
-    nursery.start_soon(call_owner, peer)
+    peer.node.config = dataclasses.replace(peer.config, node=node)
+    nursery.start_soon(call_owner, peer.node)
 
 
 async def test_an_owner_is_called_once_for_each_thing_that_lasts(
@@ -49,11 +48,11 @@ async def test_an_owner_is_called_once_for_each_thing_that_lasts(
         other = await start("other", work_s=20)
         await watched(nursery, owner)
         await linked(founder, owner, other)
-        await founder.session.jobs.submit(training(small_job, rounds=100_000))
+        await founder.job.spreader.submit(training(small_job, rounds=100_000))
         await owner.until(lambda: calls == [("approve", "the job waits for your approval")])
         await trio.sleep(90)
         assert len(calls) == 1
-        await owner.session.jobs.approve(owner.session.jobs.board.posted)
+        await owner.job.spreader.approve(owner.job.board.posted)
         await owner.until_state("training")
         start.cut_off("owner")
         await owner.until(lambda: len(calls) == 2)
@@ -71,7 +70,7 @@ async def test_only_chosen_occasions_and_nothing_short(peers, small_job, calls):
         owner = await start("owner", work_s=20, learner={"approve": "always"})
         await watched(nursery, owner, notify_about=("left out",))
         await linked(founder, owner)
-        await founder.session.jobs.submit(training(small_job, rounds=100_000))
+        await founder.job.spreader.submit(training(small_job, rounds=100_000))
         await trio.sleep(90)
         assert calls == []
         nursery.cancel_scope.cancel()

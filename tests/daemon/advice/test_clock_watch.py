@@ -20,7 +20,7 @@ class Machine:
         begins_at = time.time() + certified_in_s
         self.signer = SimpleNamespace(certified=SimpleNamespace(begins_at=begins_at))
         self.reports = []
-        self.session = SimpleNamespace(report=lambda kind, data: self.reports.append((kind, data)))
+        self.report = lambda kind, data: self.reports.append((kind, data))
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,11 @@ def job(small_job):
 
 
 def problems(peer):
-    peer.signer = None
-    return [one for one in examine(peer) if one.state == "problem" and one.subject != "disk"]
+    return [
+        one
+        for one in examine(peer.node, peer.job)
+        if one.state == "problem" and one.subject != "disk"
+    ]
 
 
 def ends(peer):
@@ -66,13 +69,13 @@ async def test_the_owner_is_told_all_the_time_until_the_learner_has_recovered(
         one = await start("a", work_s=work_s)
         one.faults, one.configure_s = Always(one, {command: error}, since), 3
         await watched(nursery, one)
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await one.until(lambda: ends(one) == 3, 2000)
         while ends(one) < 5 or not calls:  # also while the next learner starts and trains
             (found,) = problems(one)
             assert str(error).partition(";")[0] in found.found
             assert remedy in found.remedy
-            said = headline(one)
+            said = headline(one.node, one.job)
             assert (said.tone, remedy.lower() in said.advice.lower()) == ("attention", True)
             await trio.sleep(work_s / 4)
         assert [occasion for occasion, _ in calls] == ["left out"]
@@ -97,11 +100,11 @@ async def test_neighbours_read_it_and_another_job_ends_it(peers, job):
     async with peers() as start:
         one, other = await start("a", work_s=10), await start("b", work_s=10)
         other.faults = Always(other, {Configure: KILLED})
-        await one.session.jobs.submit(job)
+        await one.job.spreader.submit(job)
         await other.until_state("failed")
-        await one.until(lambda: "fails there" in one.session.left_out.members().get(other.id, ""))
+        await one.until(lambda: "fails there" in one.job.left_out.members().get(other.id, ""))
         other.faults = {}
-        await one.session.jobs.submit(dataclasses.replace(job, seed=9))
+        await one.job.spreader.submit(dataclasses.replace(job, seed=9))
         await other.until(lambda: other.progress.run == one.progress.run)
         assert problems(other) == []
 
@@ -113,8 +116,8 @@ async def test_the_learner_of_an_added_job_is_watched_too(peers, job):
         one.faults = Always(one, {Configure: KILLED})
         await one.catalogue.add(dataclasses.replace(job, name="second"), Terms())
         await one.until(lambda: problems(one))
-        assert "in 'second', the learner has died 3 times" in headline(one).sentence
-        assert [occasion for occasion, _ in occasions(one)] == ["left out"]
+        assert "in 'second', the learner has died 3 times" in headline(one.node, one.job).sentence
+        assert [occasion for occasion, _ in occasions(one.node)] == [("left out", "second")]
 
 
 async def test_a_copied_data_directory_is_a_problem(peers, record, monkeypatch):
@@ -124,5 +127,5 @@ async def test_a_copied_data_directory_is_a_problem(peers, record, monkeypatch):
         (found,) = problems(one)
         assert found.found.endswith("identity: 'St. Mary' at ws://10.0.0.1:7400")
         assert found.remedy.startswith("Stop one of them")
-        assert headline(one).advice.startswith("Stop one of them")
-        assert list(occasions(one)) == [("left out", found)]
+        assert headline(one.node, one.job).advice.startswith("Stop one of them")
+        assert list(occasions(one.node)) == [(("left out", ""), found)]

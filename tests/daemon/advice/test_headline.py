@@ -4,13 +4,12 @@ import dataclasses
 import json
 
 import pytest
-import trio
 
 from daemon.advice import doctor
 from daemon.advice import headline as headlines
 from daemon.advice.headline import headline
 from daemon.job.monitors import absences as absence_list
-from daemon.job.monitors.absences import absences, watch_absences
+from daemon.job.monitors.absences import absences
 from daemon.job.processes.learner_process import LearnerFailed
 from learner.job.settings import Partition
 from learner.protocol.messages import Configure
@@ -25,23 +24,16 @@ def job(small_job):
     return dataclasses.replace(small_job, training=training)
 
 
-def complete(peer):
-    """What the advice asks of a whole daemon."""
-    peer.signer = None
-    return peer
-
-
 def said(peer):
-    found = headline(peer)
+    found = headline(peer.node, peer.job)
     return found.tone, found.sentence, found.advice
 
 
 async def test_it_tells_who_is_missing_and_for_how_long(peers, job, monkeypatch):
-    async with trio.open_nursery() as nursery, peers() as start:
-        a = complete(await start("a"))
+    async with peers() as start:
+        a = await start("a")
         assert said(a)[:2] == ("quiet", "There is no job yet.")
-        nursery.start_soon(watch_absences, a)
-        await a.session.jobs.submit(job)
+        await a.job.spreader.submit(job)
         await a.until_state("waiting")
         assert said(a) == (
             "attention", "Training waits for 1 more peer.", "Invite others: gossipctl invite.",
@@ -50,20 +42,19 @@ async def test_it_tells_who_is_missing_and_for_how_long(peers, job, monkeypatch)
         await a.until_state("training")
         assert said(a) == ("good", "Training goes well.", "")
         bob.vanish()
-        await a.until(lambda: absences(a))
+        await a.until(lambda: absences(a.local))
         await a.until_state("waiting")
         assert said(a)[1] == "bob is away. Training waits for 1 more peer."
         now = absence_list.time.time()
         monkeypatch.setattr(headlines.time, "time", lambda: now + 3.5 * DAY)
         assert said(a)[1].startswith("bob has been away for 3 days.")
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_peer_waits_for_members_that_speak_other_versions_only(peers, small_job):
     """Also if the job has no min_peers."""
     training = dataclasses.replace(small_job.training, rounds=100_000)
     async with peers() as start:
-        a = complete(await start("a", job=dataclasses.replace(small_job, training=training)))
+        a = await start("a", job=dataclasses.replace(small_job, training=training))
         bob = await start("bob")
         await a.until_state("training")
         await a.until(lambda: bob.id in a.overlay.links)
@@ -76,9 +67,9 @@ async def test_a_peer_waits_for_members_that_speak_other_versions_only(peers, sm
 
 async def test_a_problem_of_this_peer_comes_first(peers, job, monkeypatch):
     async with peers() as start:
-        a = complete(await start("a"))
+        a = await start("a")
         a.faults[Configure] = LearnerFailed("data", "the folder /scans does not exist")
-        await a.session.jobs.submit(job)
+        await a.job.spreader.submit(job)
         await a.until(lambda: said(a)[0] == "attention")
         tone, sentence, advice = said(a)
         assert (tone, sentence) == ("attention", "Training does not work at this peer.")
@@ -88,17 +79,15 @@ async def test_a_problem_of_this_peer_comes_first(peers, job, monkeypatch):
 
 
 async def test_absences_outlive_the_daemon_but_not_a_return(peers):
-    async with trio.open_nursery() as nursery, peers() as start:
-        a, bob = complete(await start("a")), await start("bob")
-        nursery.start_soon(watch_absences, a)
+    async with peers() as start:
+        a, bob = await start("a"), await start("bob")
         await a.until(lambda: len(a.overlay.members.live()) == 2)
         bob.vanish()
-        await a.until(lambda: absences(a))
+        await a.until(lambda: absences(a.local))
         assert [name for name, _ in json.loads(a.store.get("absent")).values()] == ["bob"]
         again = await start("bob")
         await a.until(lambda: a.overlay.members.is_live(again.id))
         await a.until(lambda: a.store.get("absent") == "{}")
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(
@@ -116,18 +105,17 @@ def test_few_of_the_missing_are_named(names, text):
 
 async def test_the_doctor_names_the_port_and_who_can_reach_it(peers):
     async with peers() as start:
-        a = complete(await start("a"))
-        (port,) = [found for found in doctor.examine(a) if found.subject == "port"]
+        a = await start("a")
+        (port,) = [found for found in doctor.examine(a.node, a.job) if found.subject == "port"]
         assert (port.state, port.found) == ("note", "only this machine can reach TCP port 7001")
         assert "gossipctl invite --remote" in port.remedy
 
 
 async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_job):
     training = dataclasses.replace(small_job.training, rounds=100_000)
-    async with trio.open_nursery() as nursery, peers() as start:
+    async with peers() as start:
         job = dataclasses.replace(small_job, training=training, partition=Partition("iid", 5))
-        a = complete(await start("a", job=job))
-        nursery.start_soon(watch_absences, a)
+        a = await start("a", job=job)
         others = [await start(name) for name in "bcde"]
         await a.until(lambda: len(a.overlay.links) == 4 and a.progress.figures.get("mixed"))
         assert said(a) == ("good", "Training goes well.", "")
@@ -143,9 +131,8 @@ async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_j
         await a.until(lambda: said(a)[1] == "Training goes well.", 30)
         for peer in others[:2]:
             peer.vanish()
-        await a.until(lambda: len(absences(a)) == 2, 30)
+        await a.until(lambda: len(absences(a.local)) == 2, 30)
         assert said(a)[1].startswith("2 of 4 other peers are away. ")
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(
@@ -163,7 +150,7 @@ def test_names_of_things_keep_their_letters(text, sentence):
 
 async def test_a_finished_peer_says_whether_its_last_model_is_the_best(peers, small_job):
     async with peers() as start:
-        a = complete(await start("a", job=small_job))
+        a = await start("a", job=small_job)
         await a.until_state("finished")
         assert said(a)[:2] == ("good", "Training is finished.")
         a.progress.worse = "the accuracy has fallen to 70 %; around round 2 it was 95 %"

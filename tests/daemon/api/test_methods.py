@@ -1,13 +1,14 @@
 """The control API's methods for blocked peers, models and topologies."""
 
 import dataclasses
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from daemon.advice.graph_report import describe
-from daemon.api.overlay import OverlayApi
-from daemon.api.training import TrustApi, submit
+from daemon.api import trust
+from daemon.api.job.posting import post
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import NotTraining
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
@@ -21,11 +22,12 @@ NAMES = {ME: "me", A: "ann", B: "bob", C: "ann"}
 
 
 class Blocks:
-    """The part of a session that blocks peers."""
+    """The part of a job that blocks peers."""
 
     def __init__(self):
         self.asked = []
         self.trust = SimpleNamespace(blocked=())
+        self.local = self
 
     async def block(self, peer, blocked):
         self.asked.append((peer, blocked))
@@ -33,33 +35,32 @@ class Blocks:
 
 
 @pytest.fixture
-def session():
+def blocks():
     return Blocks()
 
 
 @pytest.fixture
-def api(session):
-    return api_of(session, NAMES)
+def api(blocks):
+    return api_of(blocks, NAMES)
 
 
-def api_of(session, names, gone=()):
+def api_of(blocks, names, gone=()):
     records = [SimpleNamespace(peer_id=peer, name=name) for peer, name in names.items()]
     table = SimpleNamespace(records=lambda: records, is_live=lambda peer: peer not in gone)
     overlay = SimpleNamespace(my_id=ME, members=table)
-    catalogue = SimpleNamespace(sessions=lambda: [session])
-    parts = {"session": session, "local": session, "catalogue": catalogue}
-    return TrustApi(SimpleNamespace(overlay=overlay, **parts))
+    node = SimpleNamespace(overlay=overlay, catalogue=SimpleNamespace(jobs=lambda: [blocks]))
+    return SimpleNamespace(block=partial(trust.block, node), unblock=partial(trust.unblock, node))
 
 
 @pytest.mark.parametrize(
     ("word", "peer"),
     [(A, A), ("bob", B), ("ab", B), ("aa", A), ("c", C), (B[:8], B)],
 )
-async def test_a_peer_is_found_by_id_beginning_of_the_id_or_name(api, session, word, peer):
+async def test_a_peer_is_found_by_id_beginning_of_the_id_or_name(api, blocks, word, peer):
     assert await api.block(word) == {"peer": peer, "blocked": True}
     # The same name unblocks it.
     assert await api.unblock(word) == {"peer": peer, "blocked": False}
-    assert session.asked == [(peer, True), (peer, False)]
+    assert blocks.asked == [(peer, True), (peer, False)]
 
 
 @pytest.mark.parametrize(
@@ -74,33 +75,33 @@ async def test_a_peer_is_found_by_id_beginning_of_the_id_or_name(api, session, w
         ("me", "a peer cannot block itself"),
     ],
 )
-async def test_no_match_or_several_matches_are_refused(api, session, word, reason):
+async def test_no_match_or_several_matches_are_refused(api, blocks, word, reason):
     with pytest.raises(RpcError) as caught:
         await api.block(word)
     assert (caught.value.code, caught.value.data["kind"]) == (Code.UNKNOWN_PEER, "unknown_peer")
     assert reason in str(caught.value)
-    assert session.asked == []
+    assert blocks.asked == []
 
 
 @pytest.mark.parametrize("word", ["c", C[:8], C[:51]])
-async def test_a_name_equal_to_the_beginning_of_another_peers_id_is_ambiguous(session, word):
-    api = api_of(session, NAMES | {A: word})
+async def test_a_name_equal_to_the_beginning_of_another_peers_id_is_ambiguous(blocks, word):
+    api = api_of(blocks, NAMES | {A: word})
     with pytest.raises(RpcError, match="2 known peers are called") as caught:
         await api.block(word)
     assert caught.value.code == Code.UNKNOWN_PEER
-    assert session.asked == []
+    assert blocks.asked == []
 
 
-async def test_live_members_have_priority_over_those_that_left(session):
-    api = api_of(session, NAMES, gone=(A,))
+async def test_live_members_have_priority_over_those_that_left(blocks):
+    api = api_of(blocks, NAMES, gone=(A,))
     assert await api.block("ann") == {"peer": C, "blocked": True}
     assert await api.block("a") == {"peer": B, "blocked": True}
-    api = api_of(session, NAMES, gone=(A, C))
+    api = api_of(blocks, NAMES, gone=(A, C))
     with pytest.raises(RpcError, match="2 known peers are called 'ann'"):
         await api.block("ann")
 
 
-async def test_an_id_may_be_given_in_words_and_a_mistyped_one_is_refused(api, session):
+async def test_an_id_may_be_given_in_words_and_a_mistyped_one_is_refused(api, blocks):
     assert await api.block(spelled(B)) == {"peer": B, "blocked": True}
     assert await api.block(spelled(B).upper()) == {"peer": B, "blocked": True}
     last = spelled(B)[-1]
@@ -108,17 +109,17 @@ async def test_an_id_may_be_given_in_words_and_a_mistyped_one_is_refused(api, se
     with pytest.raises(RpcError, match="was mistyped: its check digits do not fit") as caught:
         await api.block(mistyped)
     assert (caught.value.code, caught.value.data["kind"]) == (Code.UNKNOWN_PEER, "unknown_peer")
-    assert session.asked == [(B, True), (B, True)]
+    assert blocks.asked == [(B, True), (B, True)]
 
 
-async def test_an_id_has_priority_over_a_name(session):
-    api = api_of(session, NAMES | {A: C})
+async def test_an_id_has_priority_over_a_name(blocks):
+    api = api_of(blocks, NAMES | {A: C})
     assert await api.block(C) == {"peer": C, "blocked": True}
-    assert session.asked == [(C, True)]
+    assert blocks.asked == [(C, True)]
 
 
-async def test_a_blocked_peer_that_left_can_be_unblocked(api, session):
-    session.trust.blocked = (GONE,)
+async def test_a_blocked_peer_that_left_can_be_unblocked(api, blocks):
+    blocks.trust.blocked = (GONE,)
     assert await api.unblock("gg") == {"peer": GONE, "blocked": False}
 
 
@@ -153,9 +154,8 @@ async def test_a_failed_import_returns_the_reason(error, code, data):
     async def fail(path, name):
         raise error
 
-    session = SimpleNamespace(running=lambda: SimpleNamespace(import_model=fail))
-    local = SimpleNamespace(progress=Progress())
-    table = method_table(session=session, local=local)
+    run, local = SimpleNamespace(import_model=fail), SimpleNamespace(progress=Progress())
+    table = method_table(job=SimpleNamespace(running=lambda: run, local=local))
     with pytest.raises(RpcError, match=str(error)) as caught:
         await table["model.import"].handler("/tmp/m.safetensors")
     assert caught.value.code == code
@@ -193,10 +193,9 @@ async def test_topology_returns_the_tolerated_number_of_byzantine_neighbours(
         all_of_them = [await start(name) for name in "abcde"[:count]]
         first = all_of_them[0]
         await first.until(lambda: len(first.overlay.links) == count - 1)
-        await first.session.jobs.submit(job)
+        await first.job.spreader.submit(job)
         await first.until(lambda: first.overlay.graph.choice.name == "complete")
-        api = OverlayApi(first)
-        answer = (await api.topology())["robust"]
+        answer = (await first.call("overlay.topology"))["robust"]
         assert answer | shown == answer
         assert bool(answer["advice"]) is (answer["liars"] > answer["tolerated"])
 
@@ -209,15 +208,14 @@ async def test_topology_without_a_job_has_no_robust_rule(peers, monkeypatch):
     monkeypatch.setattr("daemon.api.overlay.run_graph_report", at_once)
     async with peers() as start:
         one = await start("a")
-        api = OverlayApi(one)
-        assert (await api.topology())["robust"] is None
+        assert (await one.call("overlay.topology"))["robust"] is None
 
 
 async def test_a_submitted_job_says_how_messages_will_be_sent_and_why(peers, small_job):
     job = dataclasses.replace(small_job, gossip=Gossip(wire="auto"))
     async with peers() as start:
         one = await start("a")
-        answer = await submit(one, job)
+        answer = await post(one.job, job)
         assert answer["wire"].startswith("int8: it costs no accuracy, and the speed of the lines")
-        assert one.session.jobs.board.posted.job.gossip.wire == "int8"
-        assert "wire" not in await submit(one, small_job)
+        assert one.job.board.posted.job.gossip.wire == "int8"
+        assert "wire" not in await post(one.job, small_job)

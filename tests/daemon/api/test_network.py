@@ -7,9 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.api import network as network_api
-from daemon.api.network import NetworkApi
-from daemon.api.overlay import OverlayApi
-from daemon.api.tickets import TicketApi
+from daemon.api import overlay as overlay_api
+from daemon.api import tickets as ticket_api
 from daemon.config.settings import Config
 from daemon.control.errors import Code
 from daemon.control.jsonrpc import Method, answer
@@ -28,6 +27,16 @@ from overlay.wire.revocation import MAX_REASON
 from tests.daemon.method_table import method_table
 
 ADDRESS = "wss://192.0.2.7:7400"
+
+
+class Methods:
+    """The methods of a module, about one node."""
+
+    def __init__(self, module, node):
+        self._module, self._node = module, node
+
+    def __getattr__(self, name):
+        return functools.partial(getattr(self._module, name), self._node)
 
 
 class World:
@@ -90,8 +99,8 @@ class World:
         node.exclude = functools.partial(Node.exclude, node)
         node.signer = None if plain else mine.signer()
         registrar = Registrar(mine, store, node.overlay, node.exclude, lambda kind, data: None)
-        node.session = SimpleNamespace(
-            jobs=SimpleNamespace(board=SimpleNamespace(posted=None)),
+        node.catalogue = SimpleNamespace(
+            first=SimpleNamespace(posted=None),
             may_change_network=lambda: True,
         )
         node.registrar = None if plain else registrar
@@ -123,7 +132,7 @@ async def refused(call, kind="network_refused", code=Code.NETWORK_REFUSED):
 
 @pytest.mark.parametrize("name", ["f", "i"])
 async def test_an_invitation_says_what_its_ticket_says(world, name):
-    answer = await TicketApi(world.node(name)).invite(ttl_s=60.0, uses=3)
+    answer = await Methods(ticket_api, world.node(name)).invite(ttl_s=60.0, uses=3)
     ticket = read_ticket(answer["ticket"])
     assert answer == {
         "ticket": answer["ticket"], "network": world.founder.network, "addresses": [ADDRESS],
@@ -135,19 +144,19 @@ async def test_an_invitation_says_what_its_ticket_says(world, name):
 
 async def test_a_ticket_has_no_more_addresses_than_fit(world, monkeypatch):
     others = [f"wss://127.0.0.1:{port}" for port in range(1, 10)]
-    monkeypatch.setattr(TicketApi, "_others", lambda _: others)
-    answer = await TicketApi(world.node("f")).invite()
+    monkeypatch.setattr(ticket_api, "_others", lambda _: others)
+    answer = await Methods(ticket_api, world.node("f")).invite()
     assert answer["addresses"] == [ADDRESS, *others[:7]]
 
 
 async def test_what_is_no_invitation_is_refused_with_words(world):
-    founder = TicketApi(world.node("f"))
+    founder = Methods(ticket_api, world.node("f"))
     assert "'boss' is no role: member or issuer" in await refused(founder.invite(role="boss"))
     long = await refused(founder.invite(role="x" * 1000))
     assert len(long) < 100
     assert "1 second to 30 days" in await refused(founder.invite(ttl_s=0))
     assert "1 to 10,000 uses" in await refused(founder.invite(uses=0))
-    issuer, member = TicketApi(world.node("i")), TicketApi(world.node("m"))
+    issuer, member = Methods(ticket_api, world.node("i")), Methods(ticket_api, world.node("m"))
     assert "only the network's founder appoints" in await refused(issuer.invite(role="issuer"))
     assert "this peer is no issuer" in await refused(member.invite())
 
@@ -159,7 +168,9 @@ async def test_an_invitation_that_cannot_be_remembered_is_none(world):
         raise StoreFull("no space left for the database")
 
     node.store.add_invitation = full
-    assert "no space" in await refused(TicketApi(node).invite(), "disk_full", Code.STORE_FAILED)
+    assert "no space" in await refused(
+        Methods(ticket_api, node).invite(), "disk_full", Code.STORE_FAILED
+    )
 
 
 # Revoking.
@@ -169,7 +180,7 @@ async def test_an_invitation_that_cannot_be_remembered_is_none(world):
 async def test_who_may_revoke_does_by_name_or_id(world, by, whom):
     for word in (f"{whom}1", world.id(whom), spelled(world.id(whom)), world.id(whom)[:12]):
         node = world.node(by)
-        answer = await NetworkApi(node).revoke(word, "lost laptop")
+        answer = await Methods(network_api, node).revoke(word, "lost laptop")
         out = world.id(whom)
         assert answer == {
             "revoked": out, "name": f"{whom}1", "reason": "lost laptop", "submitted": "",
@@ -192,8 +203,8 @@ async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world):
 
     node = world.node("i")
     posted = SimpleNamespace(brief=lambda: {"author": world.id("m")}, job=None)
-    node.session.jobs = SimpleNamespace(board=SimpleNamespace(posted=posted), submit=submit)
-    answer = await NetworkApi(node).revoke("m1")
+    node.catalogue.first = SimpleNamespace(posted=posted, spreader=SimpleNamespace(submit=submit))
+    answer = await Methods(network_api, node).revoke("m1")
     assert answer["submitted"] == ""
     assert "only the founder submits jobs; let somebody who may" in answer["warning"]
 
@@ -212,21 +223,23 @@ async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world):
 )
 async def test_who_may_not_revoke_is_told_so(world, by, whom, words):
     node = world.node(by)
-    assert words in await refused(NetworkApi(node).revoke(f"{whom}1"))
+    assert words in await refused(Methods(network_api, node).revoke(f"{whom}1"))
     assert node.told == node.remembered == []
 
 
 @pytest.mark.parametrize("reason", ["x" * (MAX_REASON + 1), "two\nlines", "\x1b[2J"])
 async def test_a_reason_is_short_and_printable(world, reason):
     node = world.node("f")
-    assert "the reason must be printable" in await refused(NetworkApi(node).revoke("m1", reason))
+    assert "the reason must be printable" in await refused(
+        Methods(network_api, node).revoke("m1", reason)
+    )
     assert node.told == []
-    await NetworkApi(node).revoke("m1", "x" * MAX_REASON)
+    await Methods(network_api, node).revoke("m1", "x" * MAX_REASON)
 
 
 async def test_nobody_is_revoked_by_a_word_that_names_nobody(world):
     words = await refused(
-        NetworkApi(world.node("f")).revoke("zz1"), "unknown_peer", Code.UNKNOWN_PEER
+        Methods(network_api, world.node("f")).revoke("zz1"), "unknown_peer", Code.UNKNOWN_PEER
     )
     assert "no known peer is called 'zz1'" in words
 
@@ -234,7 +247,7 @@ async def test_nobody_is_revoked_by_a_word_that_names_nobody(world):
 async def test_a_revocation_that_cannot_be_remembered_is_not_told(world):
     node = world.node("f")
     node.error = StoreFull("no space left for the database")
-    await refused(NetworkApi(node).revoke("m1"), "disk_full", Code.STORE_FAILED)
+    await refused(Methods(network_api, node).revoke("m1"), "disk_full", Code.STORE_FAILED)
     assert node.told == []
 
 
@@ -255,10 +268,10 @@ def joining(world, name, *, out=False, alone=False, plain=False):
 
     node.overlay.join = join
     node.is_revoked = lambda peer: out
-    node.session = SimpleNamespace(may_change_network=lambda: alone)
+    node.catalogue = SimpleNamespace(may_change_network=lambda: alone)
     node.config = Config()
     node.restart = lambda: node.restarted.append(True)
-    return node, OverlayApi(node)
+    return node, Methods(overlay_api, node)
 
 
 @pytest.fixture
@@ -285,7 +298,7 @@ def taken(monkeypatch):
 
 
 async def test_a_ticket_of_this_network_is_an_address(world, taken):
-    ticket = (await TicketApi(world.node("f")).invite())["ticket"]
+    ticket = (await Methods(ticket_api, world.node("f")).invite())["ticket"]
     _, api = joining(world, "m")
     with pytest.raises(Joins, match=ADDRESS):
         await api.join(ticket)
@@ -338,7 +351,7 @@ async def test_a_damaged_ticket_is_not_quoted(world, elsewhere):
 
 @pytest.mark.parametrize("why", ["revoked", "expired"])
 async def test_a_ticket_brings_back_who_was_revoked_or_has_expired(world, taken, monkeypatch, why):
-    ticket = (await TicketApi(world.node("f")).invite())["ticket"]
+    ticket = (await Methods(ticket_api, world.node("f")).invite())["ticket"]
     node, api = joining(world, "m", out=why == "revoked")
     if why == "expired":
         monkeypatch.setattr("daemon.identity.joining.time", SimpleNamespace(time=lambda: 2.0**33))
@@ -357,7 +370,7 @@ async def test_a_rotation_says_the_old_id_and_the_new_one(world, monkeypatch):
         return world.id("n")
 
     monkeypatch.setattr(network_api, "rotate", rotate)
-    assert await NetworkApi(world.node("m")).rotate() == {
+    assert await Methods(network_api, world.node("m")).rotate_key() == {
         "before": world.id("m"), "peer": world.id("n"), "spelled": spelled(world.id("n")),
         "restarting": True,
     }  # fmt: skip
@@ -368,15 +381,15 @@ async def test_a_rotation_that_comes_to_nothing_says_why(world, monkeypatch):
         raise error
 
     monkeypatch.setattr(network_api, "rotate", fail)
-    api = NetworkApi(world.node("m"))
+    api = Methods(network_api, world.node("m"))
     error = NotRenewed("no issuer is a member now")
-    assert await refused(api.rotate()) == (
+    assert await refused(api.rotate_key()) == (
         "nobody certifies the new key: no issuer is a member now"
     )
     error = OSError(28, "No space left on device")
-    assert "No space left on device" in await refused(api.rotate())
+    assert "No space left on device" in await refused(api.rotate_key())
     error = StoreFull("no space left")
-    await refused(api.rotate(), "disk_full", Code.STORE_FAILED)
+    await refused(api.rotate_key(), "disk_full", Code.STORE_FAILED)
 
 
 # Plain links.
@@ -384,9 +397,9 @@ async def test_a_rotation_that_comes_to_nothing_says_why(world, monkeypatch):
 
 async def test_a_plain_network_has_no_membership(world):
     node = world.node("f", plain=True)
-    api, tickets = NetworkApi(node), TicketApi(node)
+    api, tickets = Methods(network_api, node), Methods(ticket_api, node)
     of_tickets = tickets.invite(), tickets.tickets(), tickets.cancel("x")
-    for call in (*of_tickets, api.revoke("m1"), api.rotate()):
+    for call in (*of_tickets, api.revoke("m1"), api.rotate_key()):
         assert "plain links (--insecure), which anybody on this machine can join" in await refused(
             call
         )

@@ -26,9 +26,11 @@ def node(tmp_path):
         links={"a": link(0.02, 1e6), "b": link(0.5, None), "c": link(None, 2e6)},
         traffic=lambda: Traffic(1, 2, 3, 4),
     )
+    local = LocalPeer(overlay, None, EventLog(), None, None)
     return SimpleNamespace(
         overlay=overlay,
-        local=LocalPeer(overlay, None, EventLog()),
+        local=local,
+        catalogue=SimpleNamespace(first=SimpleNamespace(local=local), trained=list),
         signer=SimpleNamespace(certified=SimpleNamespace(expires_at=2e9)),
         config=SimpleNamespace(data_dir=tmp_path),
     )

@@ -21,7 +21,7 @@ TURN_S = 20.0
 
 def of(peer, name="second"):
     """The added job with this name at a peer."""
-    found = [job for job in peer.catalogue.added.values() if job.posted.job.name == name]
+    found = [job for job in peer.catalogue.jobs() if job.name == name]
     return found[0] if found else None
 
 
@@ -34,8 +34,12 @@ async def second_job(a, b):
     """A job that `a` adds and `b` joins."""
     added = await a.catalogue.add(SECOND, Terms())
     await b.until(lambda: of(b) is not None)
-    await b.catalogue.join(added.id, Terms(joined=True))
+    await b.catalogue.join(of(b), Terms(joined=True))
     return added
+
+
+def trainers(peer):
+    return sorted(r.peer_id for r in of(peer).local.overlay.members.live() if r.learner)
 
 
 def round_of(peer):
@@ -46,12 +50,12 @@ async def test_two_jobs_train_beside_each_other(peers):
     async with peers() as start:
         a, b, c = [await begun(start, name) for name in "abc"]
         await c.until(lambda: c.progress.round > 3)
-        added = await a.catalogue.add(SECOND, Terms())
+        await a.catalogue.add(SECOND, Terms())
         await c.until(lambda: of(b) is not None and of(c) is not None)
-        assert a.catalogue.trainers(added.id) == [a.id]
-        await b.catalogue.join(added.id, Terms(joined=True))
+        assert trainers(a) == [a.id]
+        await b.catalogue.join(of(b), Terms(joined=True))
         await b.until(lambda: round_of(b) > 5 and of(b).local.progress.figures.get("mixed"))
-        assert b.catalogue.trainers(added.id) == sorted([a.id, b.id])
+        assert trainers(b) == sorted([a.id, b.id])
         assert {of(a).local.progress.part, of(b).local.progress.part} == {0, 1}
         # Who does not take part has neither a learner for it nor messages about its rounds.
         assert of(c).local.progress.state == "off"
@@ -64,7 +68,7 @@ async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypa
     monkeypatch.setattr("daemon.job.training.places.TURN_S", TURN_S)
     async with peers() as start:
         a, b = [await start(n, job=FIRST if n == "a" else None, work_s=1.0) for n in "ab"]
-        added = await second_job(a, b)
+        await second_job(a, b)
 
         def training(peer):
             return [peer.progress.state == "training", of(peer).local.progress.state == "training"]
@@ -77,7 +81,7 @@ async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypa
         assert a.progress.round > 10
         assert round_of(b) > 10
         # One that is more important does not wait for its turn.
-        await b.catalogue.join(added.id, Terms(joined=True, priority=1))
+        await b.catalogue.join(of(b), Terms(joined=True, priority=1))
         await trio.sleep(3 * TURN_S)
         assert training(b) == [False, True]
 
@@ -97,12 +101,12 @@ async def test_a_crash_in_one_job_costs_the_other_no_round(peers):
 async def test_who_leaves_a_job_keeps_its_model_and_can_return(peers):
     async with peers() as start:
         a, b = [await begun(start, name) for name in "ab"]
-        added = await second_job(a, b)
+        await second_job(a, b)
         await b.until(lambda: round_of(b) > 12)
         left_at = round_of(b)
-        await b.catalogue.join(added.id, Terms())
-        await a.until(lambda: a.catalogue.trainers(added.id) == [a.id])
-        await b.catalogue.join(added.id, Terms(joined=True))
+        await b.catalogue.join(of(b), Terms())
+        await a.until(lambda: trainers(a) == [a.id])
+        await b.catalogue.join(of(b), Terms(joined=True))
         await b.until(lambda: round_of(b) > left_at)
         assert of(b).local.events.since(0, prefix="train.resumed")
 
@@ -112,12 +116,10 @@ async def test_a_newcomer_hears_of_all_jobs_and_of_removed_ones_too(peers):
         a = await start("a", job=FIRST)
         await a.catalogue.add(SECOND, Terms())
         third = await a.catalogue.add(dataclasses.replace(SECOND, name="third"), Terms())
-        third.session.orders.give(REMOVE)
+        third.orders.give(REMOVE)
         b = await start("b")
         await b.until(lambda: of(b) is not None and of(b, "third") is not None)
-        await b.until(
-            lambda: [added.posted.job.name for added in b.catalogue.shown()] == ["second"]
-        )
+        await b.until(lambda: [job.name for job in b.catalogue.shown() if job.id] == ["second"])
 
 
 async def test_two_jobs_have_different_names(peers):
@@ -126,4 +128,4 @@ async def test_two_jobs_have_different_names(peers):
         await a.catalogue.add(SECOND, Terms())
         with pytest.raises(JobRejected, match="give this one another name"):
             await a.catalogue.add(SECOND, Terms())
-        assert len(a.catalogue.added) == 1
+        assert len(a.catalogue.jobs()) == 2

@@ -33,7 +33,7 @@ async def test_an_idle_peer_sends_nothing_about_twenty_jobs(peers, seldom_heartb
         before = sent(idle)
         for number in range(JOBS):
             await first.catalogue.add(dataclasses.replace(Job(), name=f"job {number}"), Terms())
-        await idle.until(lambda: len(idle.catalogue.added) == JOBS)
+        await idle.until(lambda: len(idle.catalogue.jobs()) == 1 + JOBS)
         await trio.sleep(IDLE_S)
         once = sent(idle) - before - without
         found = await idle_bytes()

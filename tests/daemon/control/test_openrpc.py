@@ -3,7 +3,6 @@ import json
 import pytest
 
 from daemon.control.jsonrpc import document
-from daemon.events import EventLog
 from tests.daemon.method_table import method_table
 
 TYPES = {"string", "integer", "number", "boolean", "object", "array", "null"}
@@ -11,7 +10,7 @@ TYPES = {"string", "integer", "number", "boolean", "object", "array", "null"}
 
 @pytest.fixture
 def table():
-    return method_table(events=EventLog())
+    return method_table()
 
 
 def test_every_method_is_documented(table):

@@ -1,13 +1,11 @@
 """Owners show each other what joining has brought."""
 
 import dataclasses
-from types import SimpleNamespace
 
 import pytest
 
 from daemon.control.errors import RpcError
 from daemon.job.posting.notices import RESULTS
-from daemon.results.sites import SitesApi
 from learner.job.settings import Privacy
 
 RESULT = {
@@ -16,20 +14,12 @@ RESULT = {
 }  # fmt: skip
 
 
-def api_of(peer):
-    return SitesApi(
-        SimpleNamespace(
-            session=peer.session, store=peer.store, overlay=peer.overlay, local=peer.session.local
-        )
-    )
-
-
 def told(peer):
-    return "".join(n.text for n in peer.session.notices.about(RESULTS, peer.progress.run))
+    return "".join(n.text for n in peer.job.notices.about(RESULTS, peer.progress.run))
 
 
 async def names(peer):
-    return [site["name"] for site in (await api_of(peer).sites())["sites"]]
+    return [site["name"] for site in (await peer.call("model.sites"))["sites"]]
 
 
 async def test_others_see_figures_from_when_they_are_shown_until_they_are_taken_back(
@@ -39,17 +29,19 @@ async def test_others_see_figures_from_when_they_are_shown_until_they_are_taken_
         a, bob = await start("a", job=small_job), await start("bob")
         await bob.until_state("finished")
         with pytest.raises(RpcError, match="gossipctl compare"):
-            await api_of(bob).show()
-        await api_of(bob).keep(RESULT)
+            await bob.call("model.show")
+        await bob.call("model.compared", result=RESULT)
         assert (await names(bob), await names(a)) == (["bob"], [])
-        await api_of(bob).show()
+        await bob.call("model.show")
         await a.until(lambda: told(a))
-        (site,) = (await api_of(a).sites())["sites"]
+        (site,) = (await a.call("model.sites"))["sites"]
         expected = {"peer": bob.id, "name": "bob", "self": False, "shown": True, **RESULT}
         assert site == expected
-        await api_of(bob).keep(RESULT | {"round": 7})  # the next comparison replaces it
+        await bob.call(
+            "model.compared", result=RESULT | {"round": 7}
+        )  # the next comparison replaces it
         await a.until(lambda: '"round":7' in told(a))
-        await api_of(bob).show(False)
+        await bob.call("model.show", shown=False)
         await a.until(lambda: not told(a))
         assert await names(a) == []
 
@@ -60,8 +52,8 @@ async def test_made_up_figures_are_refused_here_and_ignored_from_others(peers, s
         await bob.until_state("finished")
         for wrong in ({"records": -1}, {"alone": {"mean": "x"}}, {"figure": "<b>"}):
             with pytest.raises(RpcError, match="no figures of a comparison"):
-                await api_of(bob).keep(RESULT | wrong)
-        bob.session.notices.post(RESULTS, '{"figure": 7}', run=bob.progress.run)
+                await bob.call("model.compared", result=RESULT | wrong)
+        bob.job.notices.post(RESULTS, '{"figure": 7}', run=bob.progress.run)
         await a.until(lambda: told(a))
         assert await names(a) == []
 
@@ -71,7 +63,7 @@ async def test_figures_of_a_private_job_stay_at_home(peers, small_job):
     async with peers() as start:
         a = await start("a", job=small_job)
         await a.until_state("finished")
-        await api_of(a).keep(RESULT)
-        a.session.jobs.board.posted = dataclasses.replace(a.session.jobs.board.posted, job=job)
+        await a.call("model.compared", result=RESULT)
+        a.job.board.posted = dataclasses.replace(a.job.board.posted, job=job)
         with pytest.raises(RpcError, match="stay"):
-            await api_of(a).show()
+            await a.call("model.show")

@@ -45,13 +45,11 @@ def two_jobs(peers, small_job):
             await a.until_state("finished")
             run, model = a.progress.run, a.model()
             long = Training(rounds=100_000, local_steps=1)
-            await a.session.submit(
+            await a.job.submit(
                 dataclasses.replace(small_job, name="later", model=Model("mlp"), training=long)
             )
             await a.until(lambda: a.progress.round > 3)
-            table = method_table(
-                config=a.config, store=a.store, overlay=a.overlay, local=a.local, session=a.session
-            )
+            table = method_table(a.node, a.job)
 
             async def call(method, **parameters):
                 return await table[method].handler(**parameters)
@@ -92,7 +90,7 @@ async def test_an_earlier_runs_job_is_shown(two_jobs, small_job):
 
 async def test_the_current_model_is_there_while_training_is_stopped(two_jobs, tmp_path):
     async with two_jobs() as (a, call, _, _model):
-        await a.session.stop(True)
+        await a.job.stop(True)
         await a.until(lambda: a.progress.state == "stopped")
         path = tmp_path / "m.safetensors"
         await call("model.export", path=str(path))
@@ -121,15 +119,13 @@ async def test_code_that_the_owner_has_taken_back_does_not_run_for_an_evaluation
         a = await begin("a", job=dataclasses.replace(small_job, model=Model(own)))
         await a.until_state("finished")
         run = a.progress.run
-        table = method_table(
-            config=a.config, store=a.store, overlay=a.overlay, local=a.local, session=a.session
-        )
+        table = method_table(a.node, a.job)
         assert (await table["model.evaluate"].handler(run=run))["round"] == 6
-        await a.session.submit(small_job)
+        await a.job.submit(small_job)
         await a.until_state("finished")
         with pytest.raises(RpcError, match=f"gossipctl allow {own}"):
             await table["model.evaluate"].handler(run=run)
-        await a.session.jobs.permit([own], allowed=True)
+        await a.job.spreader.permit([own], allowed=True)
         assert (await table["model.evaluate"].handler(run=run))["round"] == 6
 
 
@@ -139,6 +135,6 @@ async def test_code_of_an_earlier_run_is_not_evaluated_once_the_owner_refuses_co
     brought = dataclasses.replace(small_job, model=Model("net.py:build", code="build = None"))
     monkeypatch.setattr("daemon.results.stored_runs._job", lambda saved: brought)
     async with two_jobs() as (peer, call, run, _):
-        peer.session.jobs.board.code = "refuse"
+        peer.job.board.code = "refuse"
         with pytest.raises(RpcError, match="brings code, which this peer's owner refuses"):
             await call("model.evaluate", run=run)

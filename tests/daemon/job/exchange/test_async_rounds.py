@@ -48,19 +48,19 @@ async def all_of(start, job, prepare=None):
     running = [await start(peer[0], peer_id=peer, prepare=prepare) for peer in IDS]
     for peer in running:
         await peer.until(lambda peer=peer: len(peer.overlay.links) == 3)
-    await running[0].session.jobs.submit(job)
+    await running[0].job.spreader.submit(job)
     return running
 
 
 async def pause_all(running):
     for peer in running:
-        peer.session.pause(True)
+        peer.job.pause(True)
     for peer in running:
         await peer.until_state("paused")
 
 
 def exchange_of(peer):
-    return peer.session.running().exchange
+    return peer.job.running().exchange
 
 
 def values(data):
@@ -104,7 +104,7 @@ async def test_quick_peers_are_not_alone_beside_a_slow_one_which_learns_from_the
         quick, slow = [await start(name, peer_id=name * 52) for name in "ab"]
         await quick.until(lambda: quick.overlay.links)
         slow.work_s = 2.0
-        await quick.session.jobs.submit(job)
+        await quick.job.spreader.submit(job)
         await quick.until_state("finished")
         assert quick.progress.state == "finished"
         assert not quick.saw("train.warning")
@@ -133,7 +133,7 @@ async def test_a_model_is_given_once_between_two_mixings(peers, job):
         running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))
         await running[0].until(lambda: running[0].progress.round >= 3)
         await pause_all(running)
-        exchange, run = exchange_of(running[0]), running[0].session.running().run
+        exchange, run = exchange_of(running[0]), running[0].job.running().run
         want = Want(1, run, MODEL_TO_AVERAGE, -1)
         blob = await exchange.provide("peer", want)
         assert torch.equal(values(blob.data), running[0].model())

@@ -40,7 +40,7 @@ async def test_all_peers_end_in_the_same_round_when_nobody_gets_better(peers, jo
         await again.until_state("finished")
         assert again.progress.round == rounds
         a.signer = None
-        found = headline(a)
+        found = headline(a.node, a.job)
         assert found.tone == "good"
         assert f"It is of round {a.progress.best['round']}." in found.advice
 

@@ -3,7 +3,6 @@
 import dataclasses
 
 from daemon.advice.headline import headline
-from daemon.api.training import TrainApi
 from daemon.job.monitors.evaluator import harmful
 from learner.protocol.messages import HARMS, HELPS, Judged
 
@@ -19,14 +18,14 @@ async def test_a_neighbour_with_wrong_labels_is_named_to_each_owner_and_to_nobod
         for peer in (a, bob):
             await peer.until(lambda peer=peer: harmful(peer.local.influence) == [carol.id])
             peer.signer = None
-            found = headline(peer)
+            found = headline(peer.node, peer.job)
             assert found.tone == "attention"
             assert found.sentence.startswith("The model of carol makes this peer's model worse")
             assert "gossipctl block carol" in found.advice
-            states = (await TrainApi(peer).status())["neighbour_states"]
+            states = (await peer.call("train.status"))["neighbour_states"]
             assert states[carol.id]["influence"]["gain"] < 0
-            await peer.session.block(carol.id, True)  # as advised
-            assert "carol" not in headline(peer).sentence
+            await peer.job.block(carol.id, True)  # as advised
+            assert "carol" not in headline(peer.node, peer.job).sentence
 
 
 def test_who_is_alone_with_its_data_blames_nobody():

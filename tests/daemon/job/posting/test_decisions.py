@@ -20,18 +20,18 @@ async def test_later_versions_are_approved_as_long_as_model_data_and_privacy_sta
         founder = await start("founder")
         owner = await start("owner", learner={"approve": "always"})
         await linked(founder, owner)
-        first = await founder.session.jobs.submit(training(small_job, rounds=10_000))
+        first = await founder.job.spreader.submit(training(small_job, rounds=10_000))
         await waits_for(owner, first.run)
-        board = owner.session.jobs.board
+        board = owner.job.board
         assert board.changes is None
-        await owner.session.jobs.approve(board.posted, later=True)
+        await owner.job.spreader.approve(board.posted, later=True)
         await owner.until_state("training")
-        second = await founder.session.jobs.submit(training(small_job, rounds=9_999))
+        second = await founder.job.spreader.submit(training(small_job, rounds=9_999))
         await owner.until(lambda: board.posted.run == second.run)
         assert board.changes == ["training.rounds: 10000 → 9999"]
         await owner.until_state("training")
         other_model = dataclasses.replace(small_job, model=Model("mlp"))
-        third = await founder.session.jobs.submit(training(other_model, rounds=9_999))
+        third = await founder.job.spreader.submit(training(other_model, rounds=9_999))
         await waits_for(owner, third.run)
         assert board.changes == [
             'model.name: "linear" → "mlp"', "training.rounds: 10000 → 9999",
@@ -43,18 +43,18 @@ async def test_allowed_code_is_used_at_once_and_after_a_restart(peers, small_job
     async with peers() as start:
         founder, owner = await start("founder"), await start("owner")
         await linked(founder, owner)
-        await founder.session.jobs.submit(job)
+        await founder.job.spreader.submit(job)
         await owner.until(lambda: f"gossipctl allow {RING}" in owner.progress.reason)
-        allowed = await owner.session.jobs.permit([RING], allowed=True)
+        allowed = await owner.job.spreader.permit([RING], allowed=True)
         assert allowed == [RING]
         await owner.until(lambda: "gossipctl allow" not in owner.progress.reason)
         owner.vanish()
         await founder.until(lambda: not founder.overlay.links)
         owner = await start("owner")
         await linked(founder, owner)
-        assert owner.session.jobs.board.posted.refused == ""
-        assert await owner.session.jobs.permit([RING], allowed=False) == []
-        assert "gossipctl allow" in owner.session.jobs.board.posted.refused
+        assert owner.job.board.posted.refused == ""
+        assert await owner.job.spreader.permit([RING], allowed=False) == []
+        assert "gossipctl allow" in owner.job.board.posted.refused
 
 
 async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, small_job):
@@ -63,7 +63,7 @@ async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, smal
         other = await start("other", job=training(small_job, rounds=10_000), work_s=9)
         peer = await start("peer", data={"source": "folder:/no/such/folder"})
         await linked(peer, other)
-        await peer.session.jobs.approve(peer.session.jobs.board.posted)
+        await peer.job.spreader.approve(peer.job.board.posted)
         await peer.until_state("failed")
         for _ in range(30):
             await trio.sleep(0.5)
@@ -71,4 +71,4 @@ async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, smal
                 "failed",
                 True,
             )
-        assert other.session.left_out.members() == {peer.id: "its data cannot be read"}
+        assert other.job.left_out.members() == {peer.id: "its data cannot be read"}

@@ -25,11 +25,11 @@ JOB = job_from_table(
 
 
 async def pauses(peer):
-    peer.session.pause(True)
+    peer.job.pause(True)
 
 
 async def stops(peer):
-    await peer.session.stop(True)
+    await peer.job.stop(True)
 
 
 # What differs at the peer, in its table, and what its owner and the others read.
@@ -56,16 +56,16 @@ async def test_a_reason_is_read_at_the_peer_and_at_another_one(peers, tmp_path, 
         given = {"learner": usual, "data": {"source": f"csv:{paths[1]}"}, **settings}
         peer = await start("peer", **given)
         await linked(first, peer)
-        await first.session.jobs.submit(JOB)
+        await first.job.spreader.submit(JOB)
         if act is not None:
             await peer.until_state("training")
             await act(peer)
-        await first.until(lambda: left_out(first))
-        (told,) = left_out(first)
-        expected = reasons.text_of(first.session.notices._known[peer.id, "reason"].text, COLUMNS)
+        await first.until(lambda: left_out(first.job))
+        (told,) = left_out(first.job)
+        expected = reasons.text_of(first.job.notices._known[peer.id, "reason"].text, COLUMNS)
         assert told.found == f"peer does not train: {expected}"
         assert reasons.TEXTS[code].partition("{")[0] in told.found
-        assert own in training(peer).found
+        assert own in training(peer.job).found
         assert "60" not in told.found
 
 
@@ -85,12 +85,14 @@ async def test_reasons_of_shared_data(peers, small_job, changes, code):
     async with peers() as start:
         first, peer = await start("first"), await start("peer")
         await linked(first, peer)
-        await first.session.jobs.submit(job)
-        await first.until(lambda: left_out(first) or left_out(peer))  # who takes the part is open
-        one, other = (first, peer) if left_out(first) else (peer, first)
+        await first.job.spreader.submit(job)
+        await first.until(
+            lambda: left_out(first.job) or left_out(peer.job)
+        )  # who takes the part is open
+        one, other = (first, peer) if left_out(first.job) else (peer, first)
         name = other.config.node.name
-        assert left_out(one)[0].found == f"{name} does not train: {reasons.TEXTS[code]}"
-        assert training(other).state == "problem"
+        assert left_out(one.job)[0].found == f"{name} does not train: {reasons.TEXTS[code]}"
+        assert training(other.job).state == "problem"
 
 
 async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
@@ -98,15 +100,15 @@ async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
         # Long rounds, because the end of a round replaces the reason that is set here.
         author, slow, other = [await start(name, work_s=20) for name in ("author", "slow", "other")]
         await linked(author, slow, other)
-        await author.session.jobs.submit(trained(small_job, rounds=100_000))
+        await author.job.spreader.submit(trained(small_job, rounds=100_000))
         await slow.until_state("training")
         slow.local.progress.slow = reasons.SLOW_WORK
         slow.local.touch()
-        await author.until(lambda: left_out(author))
-        assert left_out(author)[0].found.startswith("slow is slow: it computes longer")
+        await author.until(lambda: left_out(author.job))
+        assert left_out(author.job)[0].found.startswith("slow is slow: it computes longer")
         # In a network with certificates, a job has an author, and the others are not.
         other.local.progress.author = "author"
-        assert left_out(other) == []
+        assert left_out(other.job) == []
 
 
 async def test_members_with_one_name_are_told_apart_by_their_ids(peers):

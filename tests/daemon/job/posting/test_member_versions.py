@@ -9,7 +9,7 @@ from tests.daemon.test_session import linked
 
 
 def known(peer):
-    return peer.session.versions.known()
+    return peer.catalogue.versions.known()
 
 
 async def test_members_learn_the_new_version_of_a_peer_that_was_upgraded(peers, monkeypatch):
@@ -33,11 +33,11 @@ async def test_versions_are_passed_on_only_in_a_network_that_is_not_huge(
     async with peers() as start:
         a, b = await start("a"), await start("b")
         await linked(a, b)
-        await a.until(lambda: len(known(a)) == 2 and a.session.notices.own(PROGRAM))
+        await a.until(lambda: len(known(a)) == 2 and a.job.notices.own(PROGRAM))
         monkeypatch.setattr(notices, "MAX_PROGRAMS", most)
         sent = []
-        monkeypatch.setattr(a.session.local, "send", lambda peer, note: sent.append(note.peer))
-        a.session.notices.on_linked(b.id)
+        monkeypatch.setattr(a.job.local, "send", lambda peer, note: sent.append(note.peer))
+        a.job.notices.on_linked(b.id)
         assert set(sent) == ({a.id, b.id} if is_passed_on else {a.id})
 
 
@@ -51,8 +51,8 @@ async def test_what_is_no_version_of_this_incarnation_is_not_shown(peers, monkey
         a, b = await start("a"), await start("b")
         await linked(a, b)
         now = a.overlay.members.get(b.id).incarnation
-        b.session.notices.post(PROGRAM, text.format(now=now, before=now - 1))
-        await a.until(lambda: list(a.session.notices.newest(PROGRAM)))
+        b.job.notices.post(PROGRAM, text.format(now=now, before=now - 1))
+        await a.until(lambda: list(a.job.notices.newest(PROGRAM)))
         assert known(a) == {a.id: VERSION}
 
 

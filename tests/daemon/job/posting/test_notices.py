@@ -16,14 +16,14 @@ from tests.daemon.test_session import linked, training
 
 
 def texts(peer, topic, run):
-    return {notice.peer: notice.text for notice in peer.session.notices.about(topic, run)}
+    return {notice.peer: notice.text for notice in peer.job.notices.about(topic, run)}
 
 
 async def a_line(start, names, job):
     """Peers that train, each linked to all others."""
     found = [await start(name) for name in names]
     await linked(*found)
-    await found[0].session.jobs.submit(training(job, rounds=10_000))
+    await found[0].job.spreader.submit(training(job, rounds=10_000))
     for peer in found:
         await peer.until_state("training")
     return found
@@ -32,7 +32,7 @@ async def a_line(start, names, job):
 async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_job):
     async with peers() as start:
         a, b, c = await a_line(start, "abc", small_job)
-        a.session.orders.give(PAUSE)
+        a.job.orders.give(PAUSE)
         for peer in (a, b, c):
             await peer.until(lambda peer=peer: peer.progress.state == "paused")
             assert peer.progress.reason == "for everybody, by a"
@@ -40,7 +40,7 @@ async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_jo
         await a.until(lambda: b.id not in a.overlay.links)
         b = await start("b")
         await b.until(lambda: b.progress.state == "paused")
-        b.session.orders.give(GO_ON)  # in a plain network, everybody may submit jobs
+        b.job.orders.give(GO_ON)  # in a plain network, everybody may submit jobs
         for peer in (a, b, c):
             await peer.until_state("training")
 
@@ -48,13 +48,13 @@ async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_jo
 async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
-        a.session.orders.give(STOP)
+        a.job.orders.give(STOP)
         for peer in (a, b):
             await peer.until(lambda peer=peer: peer.progress.state == "stopped")
             assert peer.progress.reason == "for everybody, by a"
             assert peer.progress.checkpoint_round == peer.progress.round > 0
-        assert a.session.left_out.members() == {}
-        a.session.orders.give(GO_ON)
+        assert a.job.left_out.members() == {}
+        a.job.orders.give(GO_ON)
         for peer in (a, b):
             await peer.until_state("training")
 
@@ -62,39 +62,37 @@ async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(pee
 async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
-        b.session.pause(True)
-        a.session.orders.give(PAUSE)
+        b.job.pause(True)
+        a.job.orders.give(PAUSE)
         await a.until(lambda: a.progress.state == "paused")
-        a.session.orders.give(GO_ON)
-        await a.until(
-            lambda: a.session.left_out.members() == {b.id: "its owner has paused training"}
-        )
+        a.job.orders.give(GO_ON)
+        await a.until(lambda: a.job.left_out.members() == {b.id: "its owner has paused training"})
         assert b.progress.reason == "by this peer's owner"
-        b.session.pause(False)
+        b.job.pause(False)
         await b.until_state("training")
-        await a.until(lambda: a.session.left_out.members() == {})
+        await a.until(lambda: a.job.left_out.members() == {})
 
 
 async def test_a_reason_reaches_later_members_too_and_is_withdrawn(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
-        await b.session.stop(True)
+        await b.job.stop(True)
         why = {b.id: "its owner has stopped training"}
-        await a.until(lambda: a.session.left_out.members() == why)
+        await a.until(lambda: a.job.left_out.members() == why)
         c = await start("c")
-        await c.until(lambda: c.session.left_out.members() == why)
-        await b.session.stop(False)
+        await c.until(lambda: c.job.left_out.members() == why)
+        await b.job.stop(False)
         for peer in (a, c):
-            await peer.until(lambda peer=peer: peer.session.left_out.members() == {})
+            await peer.until(lambda peer=peer: peer.job.left_out.members() == {})
 
 
 async def test_another_job_forgets_what_was_said_of_the_last_one(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
         run = a.progress.run
-        b.session.notices.post(FIGURES, "{}", run=run)
+        b.job.notices.post(FIGURES, "{}", run=run)
         await a.until(lambda: texts(a, FIGURES, run) == {b.id: "{}"})
-        await a.session.jobs.submit(dataclasses.replace(small_job, name="another"))
+        await a.job.spreader.submit(dataclasses.replace(small_job, name="another"))
         await b.until(lambda: b.progress.run != run)
         for peer in (a, b):
             assert texts(peer, FIGURES, run) == {}

@@ -64,9 +64,9 @@ async def test_a_job_that_a_neighbour_cannot_read_is_not_submitted(peers, small_
         a, bob = await start("a"), await start("bob")
         await a.until(lambda: bob.id in a.overlay.links)
         with pytest.raises(JobRejected, match=r"upgrade gossipd at bob first") as refused:
-            await a.session.jobs.submit(small_job)
+            await a.job.spreader.submit(small_job)
         assert "does not have training.rounds" in str(refused.value)
-        assert a.session.jobs.board.posted is None
+        assert a.job.board.posted is None
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ class SpreadingPeer:
             version_of=lambda peer: PROTOCOL_VERSION,
             send_note=lambda peer, body: self.said.append((peer, NOTES.decode(body))),
         )
-        local = LocalPeer(self.overlay, self.store, self.events)
+        local = LocalPeer(self.overlay, self.store, self.events, None, None)
         self.jobs = JobSpreader(
             local,
             JobBoard(()),

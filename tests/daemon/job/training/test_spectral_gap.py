@@ -20,7 +20,7 @@ async def test_training_reports_the_spectral_gap_of_its_graph(peers, small_job, 
     )
     async with peers() as start:
         running = [await start(peer[0], peer_id=peer) for peer in IDS]
-        await running[0].session.jobs.submit(job)
+        await running[0].job.spreader.submit(job)
         for peer in running:
             await peer.until(
                 lambda peer=peer: (

@@ -1,0 +1,51 @@
+"""How a function becomes a method of the control API.
+
+Rules kept here:
+- a method is an async function with `@method` in a module of `daemon.api`; nothing else lists it;
+- its positional-only parameters say what it is about: the `Node`, the `LocalJob` that the client
+  means, or both. The others are the client's, and are typed;
+- its docstring's first line is its summary;
+- errors are RpcErrors with the kinds of `control.errors`; the codes keep their meaning;
+- a method lets StoreFailed pass: `control.jsonrpc` tells the client;
+- no method returns a secret, except those that are made for one use.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import TypeVar
+
+from daemon.control.jsonrpc import Handler, Method
+
+H = TypeVar("H", bound=Handler)
+
+DECLARED: dict[str, Method] = {}  # by name, once their modules are imported
+
+
+def method(name: str, *, read_only: bool = False) -> Callable[[H], H]:
+    """Declare a method. The read-only token may call those that are `read_only`."""
+
+    def declare(handler: H) -> H:
+        assert name not in DECLARED, name
+        summary = (handler.__doc__ or "").strip().splitlines()[0]
+        DECLARED[name] = Method(name, summary, handler, read_only)
+        return handler
+
+    return declare
+
+
+@functools.cache
+def subjects_of(handler: Handler) -> tuple[type, ...]:
+    """The types of what a method is about."""
+    parameters = inspect.signature(handler, eval_str=True).parameters.values()
+    return tuple(one.annotation for one in parameters if one.kind is one.POSITIONAL_ONLY)
+
+
+def about(declared: Method, subjects: Mapping[type, object]) -> Method:
+    """A method that needs only the client's arguments. `subjects` are by their types."""
+    given = (subjects[kind] for kind in subjects_of(declared.handler))
+    handler = functools.partial(declared.handler, *given)
+    return replace(declared, handler=functools.update_wrapper(handler, declared.handler))

@@ -1,0 +1,130 @@
+"""The control API's methods for the data of all owners: one scale for their numbers."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import sys
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from daemon.api.declaring import method
+from daemon.api.job.posting import post
+from daemon.control.errors import RpcError, job_invalid
+from daemon.job.local_job import LocalJob
+from daemon.job.posting.board import PostedJob
+from daemon.job.posting.notices import FIGURES
+from daemon.job.state.messages import MAX_NOTICE
+from learner.job.settings import Job
+from learner.job.tables import columns
+from learner.job.tables.columns import Column
+from learner.job.tables.scales import Figures, agreed, as_table, read
+from learner.schema import SchemaError
+
+NO_COLUMNS = "the network's job does not say what columns mean (data.columns)"
+PRIVATE = "the job is private: nothing is sent that was computed from records"
+
+
+@method("data.figures")
+async def figures(job: LocalJob, /) -> dict[str, Any]:
+    """This owner's rounded means and spreads, beside the job's scale; nothing is sent."""
+    posted = _agreeing(job)
+    whole = await _whole(job, posted)
+    asked = {
+        "do": "figures", "job": whole.to_json(), "own": job.config.own_table,
+        "source": job.config.data.source or whole.data.source,
+    }  # fmt: skip
+    done = await trio.run_process(
+        [sys.executable, "-P", "-m", "learner.data"],
+        stdin=json.dumps(asked).encode(),
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+    )
+    if done.returncode:
+        raise job_invalid(done.stderr.decode(errors="replace").strip()[-1000:])
+    wanted = await _columns_of(whole)
+    found: Figures = json.loads(done.stdout)
+    jobs = {name: [wanted[name].typical, wanted[name].spread] for name in found}
+    return {"run": posted.run, "figures": found, "in_job": jobs}
+
+
+@method("data.share")
+async def share(job: LocalJob, /, run: str, figures: dict[str, Any]) -> dict[str, Any]:
+    """Send figures that this owner has seen (`data.figures`) to the other members."""
+    if _agreeing(job).run != run:
+        raise job_invalid("the network has another job now; look at the figures again")
+    try:
+        read(text := json.dumps(figures))
+        if len(text) > MAX_NOTICE:
+            raise ValueError(f"{len(figures)} columns are too many for this message")
+        job.notices.post(FIGURES, text, run=run)
+    except ValueError as error:
+        raise job_invalid(str(error)) from None
+    return {"run": run, "columns": len(figures)}
+
+
+@method("data.scales", read_only=True)
+async def scales(job: LocalJob, /) -> dict[str, Any]:
+    """The scale that the owners' figures give, beside the job's."""
+    try:
+        posted = _agreeing(job)
+    except RpcError:  # nothing to agree on
+        return {"run": job.local.progress.run, "owners": [], "changed": {}}
+    whole = await _whole(job, posted)
+    owners = _owners(job, run := posted.run)
+    before = await _columns_of(whole)
+    after = agreed(before, owners.values())
+    changed = {
+        name: {"job": [before[name].typical, before[name].spread],
+               "agreed": [column.typical, column.spread]}
+        for name, column in after.items() if column != before[name]
+    }  # fmt: skip
+    return {"run": run, "owners": sorted(owners), "changed": changed}
+
+
+@method("data.agree")
+async def agree(job: LocalJob, /, run: str) -> dict[str, Any]:
+    """Submit the job again with the scale of `data.scales`. Training begins anew."""
+    posted = _agreeing(job)
+    if posted.run != run:
+        raise job_invalid("the network has another job now; look at the scale again")
+    whole = await _whole(job, posted)
+    owners = _owners(job, run)
+    table = as_table(agreed(await _columns_of(whole), owners.values()))
+    new = dataclasses.replace(whole, data=dataclasses.replace(whole.data, columns=table))
+    return await post(job, new)
+
+
+async def _whole(job: LocalJob, posted: PostedJob) -> Job:
+    """The job with its columns. Raises RpcError."""
+    try:
+        return await job.attachments.whole(posted.job, lambda reason: None)
+    except SchemaError as error:
+        raise job_invalid(str(error)) from None
+
+
+def _owners(job: LocalJob, run: str) -> dict[str, Figures]:
+    """What the owners have sent, without what is malformed."""
+    found = {}
+    for notice in job.notices.about(FIGURES, run):
+        with suppress(ValueError):
+            found[notice.peer] = read(notice.text)
+    return found
+
+
+def _agreeing(job: LocalJob) -> PostedJob:
+    """The current job. Raises RpcError if it has no scale to agree on."""
+    posted = job.posted
+    if posted is None or not (posted.job.data.columns or posted.job.data.attached):
+        raise job_invalid(NO_COLUMNS)
+    if posted.job.privacy.active:
+        raise job_invalid(PRIVATE)
+    return posted
+
+
+async def _columns_of(job: Job) -> dict[str, Column]:
+    """In a thread: with thousands of columns it takes a second."""
+    return await trio.to_thread.run_sync(columns.read, job.data.columns)

@@ -1,0 +1,268 @@
+"""The control API's methods for models: the one in training, and those of runs with checkpoints."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from daemon.api.declaring import method
+from daemon.control.errors import Code, RpcError
+from daemon.job.local_job import LocalJob, NotTraining
+from daemon.job.monitors.best_model import FILE
+from daemon.job.posting.board import is_run_name
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.processes.reach import reach_of
+from daemon.job.training.checkpoint_folders import (
+    SavedRun,
+    checkpoint_dir,
+    delete_runs,
+)
+from daemon.job.training.run import Run
+from daemon.results.stored_runs import StoredRuns
+from learner.protocol.confinement import not_prevented
+from learner.protocol.messages import (
+    Evaluate,
+    Evaluated,
+    Snapshot,
+    SnapshotTaken,
+)  # fmt: skip
+from overlay.identity.ids import short
+
+LEARNER_START_S = 20.0  # less than a client waits for an answer
+NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
+
+
+@method("model.evaluate", read_only=True)
+async def evaluate(job: LocalJob, /, run: str = "") -> dict[str, Any]:
+    """Evaluate the current model, or that of a run, on this peer's held-out data.
+
+    `run` is one from model.list. While no learner runs, the newest checkpoint is evaluated."""
+    if (saved := await _without_learner(job, run)) is not None:
+        return await StoredRuns(job).evaluate(saved)
+    reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
+    return asdict(reply)
+
+
+@method("model.export")
+async def export(job: LocalJob, /, path: str, best: bool = False, run: str = "") -> dict[str, Any]:
+    """Write a model as safetensors to an absolute path on the daemon's machine.
+
+    The current one, or that of a `run` from model.list. With `best`, the one with the lowest
+    loss on this peer's held-out data (train.status)."""
+    target = _absolute(path)
+    if not await trio.Path(target.parent).is_dir():
+        message = f"{path!r} must be an absolute path in a folder that exists"
+        raise RpcError(Code.BAD_PATH, message)
+    if best:
+        return await _export_best(job, target, run)
+    if (saved := await _without_learner(job, run)) is not None:
+        with _file_errors():
+            return await StoredRuns(job).export(saved, target)
+    with _learner_errors(), _file_errors():
+        return asdict(await (await _run(job)).export_model(target))
+
+
+async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
+    """The run whose checkpoint is to be read, None for a model that only a learner has. Raises
+    RpcError (unknown_run)."""
+    if run and run != job.run:
+        return await StoredRuns(job).named(run)
+    try:
+        await _run(job)
+    except NotTraining:
+        if job.local.progress.state != "starting":
+            found = [saved for saved in await StoredRuns(job).all() if saved.run == job.run]
+            return next((saved for saved in found if saved.newest is not None), None)
+    return None
+
+
+async def _export_best(job: LocalJob, target: Path, run: str) -> dict[str, Any]:
+    if run and run != job.run:
+        await StoredRuns(job).named(run)
+    kept = checkpoint_dir(job.config.data_dir, run or job.run) / FILE
+    if not await trio.Path(kept).is_file():
+        message = "no model was evaluated yet on held-out data; leave out --best"
+        raise RpcError(Code.NOT_TRAINING, message)
+    with _file_errors():
+        await trio.to_thread.run_sync(shutil.copyfile, kept, target)
+    return {"path": str(target), "size_bytes": (await trio.Path(target).stat()).st_size}
+
+
+@method("model.gather")
+async def gather(
+    job: LocalJob, /, folder: str, moments: int = 4, neighbours: bool = True
+) -> dict[str, Any]:
+    """Write this peer's next models, and its neighbours' newest ones, into a folder.
+
+    `folder` is an absolute path. `fetched_bytes` and `seconds` are the cost. Without
+    `neighbours`, only this peer's."""
+    target = _absolute(folder)
+    if not await trio.Path(target).is_dir() or not 1 <= moments <= 100:
+        message = f"{folder!r} must be a folder that exists, and moments 1 to 100"
+        raise RpcError(Code.BAD_PATH, message)
+    with _learner_errors(), _file_errors():
+        run = await _run(job, NEXT_ROUND_S)
+        return await _gather(job, run, target, moments, neighbours=neighbours)
+
+
+async def _gather(
+    job: LocalJob, run: Run, folder: Path, moments: int, *, neighbours: bool
+) -> dict[str, Any]:
+    """Write this peer's models after the next `moments` rounds (fewer if it does not train),
+    and its neighbours' newest ones. Each is a file of raw float32 values, so that another
+    process can evaluate them beside the training."""
+    local, posted = job.local, job.posted
+    assert posted is not None
+    if posted.run != run.run:  # its code may not be approved yet
+        message = "the network has another job now; try again when it trains"
+        raise RpcError(Code.NOT_TRAINING, message)
+    began = time.monotonic()
+    own: list[int] = []  # the rounds
+    for number in range(moments):
+        taken, model = await run.ask(Snapshot(), SnapshotTaken)
+        if taken.round in own:
+            break
+        own.append(taken.round)
+        await _write(folder / f"own.{number:03}", model)
+        with trio.move_on_after(NEXT_ROUND_S if number + 1 < moments else 0):
+            while local.progress.round <= taken.round and local.progress.state == "training":
+                await local.changed()
+    found = await run.fetch_models() if neighbours else {}
+    names: dict[str, str] = {}
+    for peer, donation in found.items():
+        name = local.name_of(peer)
+        names[peer] = name if name not in names.values() else f"{name} {short(peer)}"
+        await _write(folder / f"peer.{peer}", donation.model)
+    whole = await job.attachments.whole(posted.job, lambda reason: None)
+    whole = whole.prepared_by(local.progress.preparation)
+    reach = reach_of(job.config, whole, folder)
+    about = {
+        "job": await trio.to_thread.run_sync(whole.to_json),
+        "source": job.config.data.source,
+        "data_dir": str(job.config.datasets),
+        "names": names,
+        "part": local.progress.part,
+        "round": local.progress.round + local.progress.earlier,
+        "own": job.config.own_table,
+        "reach": None if reach is None else asdict(reach),
+        "not_prevented": list(not_prevented()),
+    }
+    await _write(folder / "about.json", json.dumps(about).encode())
+    return {
+        "own": own,
+        "neighbours": sorted(names.values()),
+        "fetched_bytes": sum(len(donation.model) for donation in found.values()),
+        "seconds": time.monotonic() - began,
+    }
+
+
+@method("model.import")
+async def import_file(job: LocalJob, /, path: str, name: str = "") -> dict[str, Any]:
+    """Continue from the model of a safetensors file or of a run.
+
+    `path` is an absolute path on the daemon's machine, or a run from model.list. If the file
+    is a copy, `name` says what the result, events and errors call it.
+    """
+    target = await StoredRuns(job).newest(path) if is_run_name(path) else _absolute(path)
+    try:
+        with _learner_errors(), _file_errors():
+            return asdict(await (await _run(job)).import_model(str(target), name))
+    except RpcError as error:
+        if name:  # confined code reads another copy, whose name ends like this one's
+            data_dir = re.escape(str(job.config.data_dir))
+            copies = rf"{re.escape(str(target))}|{data_dir}/\S*{re.escape(target.name)}"
+            error.args = (re.sub(copies, lambda _: name, str(error)),)
+        raise
+
+
+@method("model.list", read_only=True)
+async def runs(job: LocalJob, /) -> dict[str, Any]:
+    """The runs with checkpoints at this peer, newest first, and their size on disk."""
+    runs = await StoredRuns(job).all()
+    shown = [
+        {
+            "run": saved.run,
+            "name": saved.job_name,
+            "round": saved.facts.round if saved.facts else None,
+            "saved_at": saved.saved_at or None,
+            "size_bytes": saved.size_bytes,
+            "in_force": saved.run == job.run,
+        }
+        for saved in runs
+    ]
+    return {"runs": shown, "size_bytes": sum(saved.size_bytes for saved in runs)}
+
+
+@method("model.delete")
+async def delete(job: LocalJob, /, runs: list[str]) -> dict[str, Any]:
+    """Permanently delete the checkpoints of runs; if one of them is refused, delete none."""
+    found = [await StoredRuns(job).named(run) for run in dict.fromkeys(runs)]
+    if job.run in runs:
+        message = f"{job.run} is the current run; submit another job first"
+        raise RpcError(Code.RUN_IN_FORCE, message)
+    try:
+        await job.local.store.in_thread(delete_runs, found)
+    except OSError as error:
+        message = f"some checkpoints were not deleted: {error.strerror or error}"
+        raise RpcError(Code.STORE_FAILED, message) from None
+    size = sum(saved.size_bytes for saved in found)
+    return {"deleted": [saved.run for saved in found], "size_bytes": size}
+
+
+async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:
+    with _learner_errors():
+        reply, _ = await (await _run(job)).ask(command, answer)
+    return reply
+
+
+async def _run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
+    """The current run, also soon after the daemon's start. Raises NotTraining."""
+    progress = job.local.progress
+    with trio.move_on_after(patience_s):
+        while progress.state == "starting" and not progress.is_ready:
+            await job.local.changed()
+    return job.running()
+
+
+@contextlib.contextmanager
+def _learner_errors() -> Iterator[None]:
+    """Convert the learner's errors to RpcErrors."""
+    try:
+        yield
+    except NotTraining as error:
+        raise RpcError(Code.NOT_TRAINING, str(error)) from None
+    except (LearnerFailed, LearnerDied) as error:
+        kind = error.kind if isinstance(error, LearnerFailed) else "died"
+        raise RpcError(Code.LEARNER_FAILED, str(error), cause=kind) from None
+
+
+@contextlib.contextmanager
+def _file_errors() -> Iterator[None]:
+    """Convert what goes wrong with the owner's file to an RpcError."""
+    try:
+        yield
+    except OSError as error:
+        message = f"the model's file cannot be copied: {error.strerror or error}"
+        raise RpcError(Code.STORE_FAILED, message) from None
+
+
+async def _write(path: Path, data: Any) -> None:
+    await trio.to_thread.run_sync(path.write_bytes, data)
+
+
+def _absolute(path: str) -> Path:
+    """An absolute path on this machine. Raises RpcError (bad_path)."""
+    target = Path(path)
+    if not target.is_absolute() or not path.isprintable():
+        message = f"{path!r} must be an absolute path in a folder that exists"
+        raise RpcError(Code.BAD_PATH, message)
+    return target

@@ -1,0 +1,243 @@
+"""The control API's methods for the job itself: show, approve and submit it, and orders for all
+peers."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import trio
+
+from daemon.api.declaring import method
+from daemon.config.settings import Config
+from daemon.control.errors import job_invalid, refused
+from daemon.job.local_job import LocalJob
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobRejected
+from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.processes.reach import reach_of, reach_to_read
+from daemon.node import Node
+from daemon.results.stored_runs import StoredRuns
+from learner.job.combinations import weakness
+from learner.job.files.brought_code import code_hash
+from learner.job.reading import job_from_table, job_from_toml
+from learner.job.references import is_code_reference
+from learner.job.settings import Job
+from learner.protocol.confinement import environment, not_prevented, program, readable_places
+from learner.schema import SchemaError, as_table
+
+NO_ORDERS = (
+    "only those who may submit jobs can do this for everybody, such as the founder; for this peer"
+    " alone: gossipctl train pause, resume or stop"
+)
+READ_FIRST = (
+    "the job brings code, {file}. Read it with: gossipctl job code; if you trust it: gossipctl job"
+    " approve --code {start}"
+)
+MIN_HASH = 16  # digits
+CHECK_S = 20.0  # less than gossipctl waits
+
+
+@method("job.show", read_only=True)
+async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
+    """The network's job, or that of a `run` from model.list.
+
+    `unapproved` says why it waits for this peer's owner, '' if it does not; `private_data` is
+    the source of the owner's data on which it trains, or ''. `changes`: what differs from the
+    job that the owner approved last, null if there was none.
+
+    `code`: the text that the job brings along (null until a neighbour has given it), its
+    `hash`, the text `before`, of the job that the owner approved last, the files and folders
+    that it `reads` besides installed software, and what this machine cannot keep it from
+    (`not_prevented`)."""
+    job = _with_run(node, run) or job
+    board = job.board
+    if run and (board.posted is None or run != board.posted.run):
+        return await _earlier(job, run)
+    if (posted := board.posted) is None:
+        return {"version": 0, "job": None}
+    author = posted.brief()["author"]
+    return {
+        **posted.brief(),
+        "unapproved": board.unapproved,
+        "private_data": board.private_data(posted.job),
+        "author_name": author and job.local.name_of(author),
+        "changes": board.changes,
+        "code": await _code(job, posted.job, board.approved_job),
+        "job": as_table(posted.job),
+    }
+
+
+def _with_run(node: Node, run: str) -> LocalJob | None:
+    """The job with this current run: its name says which job a client means."""
+    return next((job for job in node.catalogue.shown() if job.run == run), None)
+
+
+async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
+    stored = await StoredRuns(job).job(run)
+    version, _, digest = run.partition("-")
+    return {
+        "name": stored.name,
+        "version": int(version),
+        "digest": digest,
+        "run": run,
+        "refused": "",
+        "author": None,
+        "unapproved": "",
+        "private_data": "",
+        "author_name": None,
+        "changes": None,
+        "code": await _code(job, stored, None),
+        "job": as_table(stored),
+    }
+
+
+async def _code(job: LocalJob, settings: Job, before: Job | None) -> dict[str, Any] | None:
+    """What `show` says of the code that a job brings; None if it brings none."""
+    if not settings.brings_code:
+        return None
+    attachments = job.attachments
+    text = await attachments.code(settings)
+    had_code = before is not None and before.brings_code
+    return {
+        "file": settings.model.name.partition(":")[0],
+        "text": text,
+        "hash": code_hash(text) if text is not None else "",
+        "before": await attachments.code(before) if before is not None and had_code else None,
+        "not_prevented": list(not_prevented()),
+        "reads": readable_places(reach_to_read(job.config, settings)),
+    }
+
+
+@method("job.approve")
+async def approve(
+    node: Node, job: LocalJob, /, run: str, later: bool = False, code: str = ""
+) -> dict[str, Any]:
+    """Let another member's job train on this peer's data. `run` is its name in job.show.
+
+    With `later`, also later jobs with the same model, data and privacy. A job that brings code
+    needs the `hash` of the code that its owner has read, or its first 16 digits."""
+    job = _with_run(node, run) or job
+    if (posted := job.posted) is None or posted.run != run:
+        message = f"{run!r} is not the network's job any more: look at gossipctl job show"
+        raise job_invalid(message)
+    if (brought := await _code(job, posted.job, None)) is not None:
+        if brought["text"] is None:
+            raise refused("no neighbour has given the job's code yet; try again in a minute")
+        if len(code) < MIN_HASH or not brought["hash"].startswith(code):
+            raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
+    await job.spreader.approve(posted, later=later)
+    return {"run": run, "approved": True}
+
+
+@method("job.submit")
+async def submit(
+    current: LocalJob,
+    /,
+    job: dict[str, Any] | None = None,
+    toml: str | None = None,
+    fresh: bool = False,
+) -> dict[str, Any]:
+    """Make a job (as an object, or as TOML text) the network's job.
+
+    `fresh` means training.start = "fresh".
+    """
+    parsed = await checked_job(current.config, job, toml)
+    if fresh:
+        training = dataclasses.replace(parsed.training, start="fresh")
+        parsed = dataclasses.replace(parsed, training=training)
+    return await post(current, parsed)
+
+
+async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
+    """Make a job the network's job. Raises RpcError."""
+    wire = job.spreader.wire_for(settings)
+    try:
+        posted = await job.submit(settings)
+    except (NotAnAuthor, JobRejected) as error:
+        raise refused(str(error)) from None
+    answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
+    if wire.reason:
+        answer["wire"] = f"{wire.wire}: {wire.reason}"
+    return answer | ({"warning": warning} if (warning := weakness(posted.job)) else {})
+
+
+async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
+    """The job that a client gives as an object or as TOML text. Raises RpcError."""
+    # With thousands of columns it takes seconds, in which heartbeats must go on.
+    parsed = await trio.to_thread.run_sync(_parse_job, job, toml)
+    if config.learner.enabled:
+        await _check_code(config, parsed)
+    return parsed
+
+
+def _parse_job(table: dict[str, Any] | None, toml: str | None) -> Job:
+    try:
+        if toml is not None and table is None:
+            return job_from_toml(toml, source="job")
+        if table is not None and toml is None:
+            return job_from_table(table, source="job")
+    except SchemaError as error:
+        raise job_invalid(str(error), *map(str, error.problems)) from None
+    message = "give either job (an object) or toml (a string)"
+    raise job_invalid(message)
+
+
+async def _check_code(config: Config, job: Job) -> None:
+    """Raises RpcError if the code that the job names or brings does not work: it would stop all
+    peers."""
+    names = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
+    if names:
+        await _try([*program("learner.job.references"), *names], environment())
+    if job.brings_code:
+        with TemporaryDirectory(prefix="gossipd-") as folder:
+            reach = reach_of(config, job, Path(folder))
+            await _try(
+                [*program("learner.job.references", reach), job.model.name],
+                environment(reach),
+                job.model.code,
+            )
+
+
+async def _try(command: list[str], variables: Mapping[str, str], given: str = "") -> None:
+    """Raises RpcError if a program finds something wrong, which it then prints."""
+    with trio.move_on_after(CHECK_S):
+        done = await trio.run_process(
+            command, env=variables, stdin=given.encode(), capture_stdout=True, capture_stderr=True,
+            check=False,
+        )  # fmt: skip
+        if done.returncode:
+            message = done.stdout.decode(errors="replace").strip() or "its code cannot be imported"
+            raise job_invalid(f"{message}; the job was not submitted", message)
+
+
+@method("job.pause")
+async def pause(job: LocalJob, /) -> dict[str, Any]:
+    """Pause the job at all peers, until job.resume. Needs the right to submit jobs."""
+    return _order(job, PAUSE)
+
+
+@method("job.stop")
+async def stop(job: LocalJob, /) -> dict[str, Any]:
+    """Let all peers save a checkpoint and end their learners, until job.resume."""
+    return _order(job, STOP)
+
+
+@method("job.resume")
+async def resume(job: LocalJob, /) -> dict[str, Any]:
+    """Continue at all peers after job.pause or job.stop, except where the owner has paused."""
+    return _order(job, GO_ON)
+
+
+def _order(job: LocalJob, order: str) -> dict[str, Any]:
+    if job.posted is None:
+        message = "there is no job yet"
+        raise job_invalid(message)
+    try:
+        job.orders.give(order)
+    except NotAnAuthor:
+        raise refused(NO_ORDERS) from None
+    return {"run": job.posted.run, "order": order}

@@ -1,0 +1,115 @@
+"""The control API's methods for privacy: what left this machine, what it tells, and the limits."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from dataclasses import asdict
+from typing import Any
+
+from daemon.api.declaring import method
+from daemon.control.errors import job_invalid, refused
+from daemon.job.local_job import LocalJob
+from daemon.job.privacy.leak_meter import RESULT
+from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
+from daemon.node import Node
+from daemon.storage.backup import RESTORED
+from daemon.storage.sent import HOUR_S
+
+MAX_ENTRIES = 10_000
+
+
+@method("privacy.show", read_only=True)
+async def show(job: LocalJob, /) -> dict[str, Any]:
+    """What neighbours can learn about this peer's records, and the limits to it.
+
+    - `meter`: how well this peer's own messages tell its training records from others: the
+      share of pairs guessed `right` (0.5 is blind guessing) and its standard `error`; null
+      before the first result
+    - `job`: the job's [privacy], `owner`: that of gossipd.toml
+    - `taken`: the private steps on these data so far, by run
+    - `declared`: an ε that the owner said was spent besides, `restored`: whether private
+      training waits for the owner because the data directory is from a backup
+    - `declared_by_script`: whether only the owner's training script knows of the limit
+    - `uncounted`: what else has got into the job's model without a count: `script` (its
+      steps), `import` (a file's weights)
+    - `samples`, `batch_size`, `steps`, `rounds` of the job
+    """
+    posted = job.posted
+    store = job.local.store
+    meter, restored = await store.in_thread(lambda: [store.get(key) for key in (RESULT, RESTORED)])
+    by_run = await store.in_thread(declared, store)
+    settings = None if posted is None else posted.job
+    causes = [] if posted is None else await store.in_thread(uncounted, store, posted.run)
+    return {
+        "meter": json.loads(meter) if meter else None,
+        "run": None if posted is None else posted.run,
+        "job": None if settings is None else asdict(settings.privacy),
+        "owner": asdict(job.config.privacy),
+        "taken": [asdict(one) for one in await store.in_thread(store.private_steps)],
+        "declared": sum(by_run.values()),
+        "declared_by_run": by_run,
+        "restored": bool(restored),
+        "declared_by_script": job.is_declared_by_script or SCRIPT in causes,
+        "uncounted": causes,
+        "samples": job.local.progress.samples,
+        "batch_size": None if settings is None else settings.training.batch_size,
+        "steps": None if settings is None else settings.training.local_steps,
+        "rounds": None if settings is None else settings.training.rounds,
+    }
+
+
+@method("privacy.sent", read_only=True)
+async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str, Any]:
+    """What other peers were given in the last `days`, by hour, oldest first."""
+    store, bounded = node.store, max(0, min(limit, MAX_ENTRIES))
+    now = time.time()
+    since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
+    await node.catalogue.sent.write()
+    entries = await store.in_thread(store.sent, since, bounded)
+    members = node.overlay.members
+    rows = []
+    for entry in entries:
+        record = members.get(entry.peer)
+        rows.append({**asdict(entry), "name": record.name if record is not None else ""})
+    return {"sent": rows}
+
+
+@method("privacy.confirm")
+async def confirm(node: Node, job: LocalJob, /, epsilon: float) -> dict[str, Any]:
+    """Say what was spent besides the counted steps, as ε, after a restore from a backup."""
+    if not 0 <= epsilon < math.inf:
+        message = f"epsilon must be 0 or more, not {epsilon}"
+        raise job_invalid(message)
+    store = node.store
+    overlay, posted = node.overlay, job.posted
+    if not overlay.links and len(overlay.members.live()) > 1:
+        message = (
+            "this peer has no connection yet, so it may not know the network's newest job, to"
+            " which this belongs; try again when gossipctl status shows links"
+        )
+        raise refused(message)
+    run = "" if posted is None else posted.run
+    by_run = await store.in_thread(declared, store)
+    by_run[run] = by_run.get(run, 0.0) + epsilon
+    await store.in_thread(store.put, {DECLARED: json.dumps(by_run), RESTORED: ""})
+    for one in node.catalogue.jobs():
+        one.replan()
+    node.report("privacy.confirmed", {"epsilon": epsilon, "run": run})
+    return {"declared": sum(by_run.values())}
+
+
+@method("privacy.reset")
+async def reset(node: Node, /) -> dict[str, Any]:
+    """Count from 0 again. Only right if this peer has new data with other records."""
+    store = node.store
+    if any(job.local.progress.learner_pid is not None for job in node.catalogue.jobs()):
+        message = (
+            "the learner still has the old data; first gossipctl train stop, then replace the"
+            " data, reset, and gossipctl train start"
+        )
+        raise refused(message)
+    await store.in_thread(store.forget_private_steps, {DECLARED: "{}", RESTORED: ""})
+    node.report("privacy.reset", {})
+    return {"taken": []}

@@ -1,0 +1,59 @@
+"""The control API's method for the record of a run, from which a report is made."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from typing import Any
+
+from daemon.api.declaring import method
+from daemon.control.errors import Code, RpcError
+from daemon.job.local_job import LocalJob
+from daemon.job.privacy.leak_meter import RESULT
+from daemon.job.privacy.ledger import declared, uncounted
+from daemon.results.run_record import read_record
+from daemon.results.stored_runs import StoredRuns
+
+
+@method("job.record", read_only=True)
+async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
+    """Who trained the current run, or another one, with which versions, and what happened.
+
+    - `members`: other members by id, with their rough number of `records` and why they were
+      `left_out`; `records`: the exact number of this peer
+    - `versions`: of gossipd, its protocol, and what computes; several after an upgrade
+    - `sites`: as in model.sites
+    - `events`: equal ones once, with their `count`, the first (`at`) and the last time
+    - `best`: the round and the figures of the best model on this peer's held-out data
+    - `sent`: what other peers were given, by peer and kind
+    - `meter`, `taken`, `declared` and `uncounted`: as in privacy.show, of this run
+
+    What an earlier version of gossipd did not record is missing."""
+    store = job.local.store
+    run = run or job.local.progress.run
+    if not run:
+        raise RpcError(Code.UNKNOWN_RUN, "there is no job yet, so there is nothing to report")
+    if run != job.local.progress.run:
+        await StoredRuns(job).check(run)
+    await job.local.sent.write()
+
+    def read() -> dict[str, Any]:
+        meter = json.loads(store.get(RESULT, "{}"))
+        return {
+            **read_record(store, run),
+            "run": run,
+            "sent": [asdict(entry) for entry in store.sent_in_run(run)],
+            "meter": meter if meter.get("run") == run else None,
+            "taken": [asdict(steps) for steps in store.private_steps() if steps.run == run],
+            "declared": declared(store).get(run, 0.0),
+            "uncounted": uncounted(store, run),
+        }
+
+    answer = await store.in_thread(read)
+    me = job.local.overlay.members.me
+    names = {peer: member["name"] for peer, member in answer["members"].items()}
+    for event in answer["events"]:
+        del event["mark"]
+    for entry in answer["sent"]:
+        entry["name"] = names.get(entry["peer"]) or job.local.name_of(entry["peer"])
+    return {**answer, "peer": me.peer_id, "name": me.name}

@@ -1,0 +1,57 @@
+"""The store as one job uses it.
+
+The network's first job uses the `Store` itself. An added job has a prefix before its keys. Rounds,
+private steps and what was sent are stored by the name of their run, so they need none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Any, Protocol, TypeVar
+
+from daemon.storage.store import PrivateSteps, Sent, Store
+
+T = TypeVar("T")
+
+
+class JobStore(Protocol):
+    """See `Store`."""
+
+    async def in_thread(self, call: Callable[..., T], *args: Any) -> T: ...
+    def get(self, key: str, default: str = "") -> str: ...
+    def put(self, values: dict[str, str]) -> None: ...
+    def runs(self) -> list[str]: ...
+    def add_round(self, job: str, number: int, data: dict[str, Any]) -> None: ...
+    def rounds(
+        self, job: str, *, since: int, limit: int, before: int = ...
+    ) -> list[dict[str, Any]]: ...
+    def overview(self, job: str, points: int) -> list[dict[str, Any]]: ...
+    def sent_in_run(self, run: str) -> list[Sent]: ...
+    def first_and_last_round(self, job: str) -> list[dict[str, Any]]: ...
+    def add_private_steps(self, taken: PrivateSteps) -> None: ...
+    def private_steps(self) -> list[PrivateSteps]: ...
+
+
+class PrefixedStore:
+    """The JobStore of an added job."""
+
+    def __init__(self, store: Store, job: str, common: Container[str]) -> None:
+        """`common`: the keys whose values are the owner's, whatever is trained."""
+        self._store, self._prefix, self._common = store, f"job {job} ", common
+        self.in_thread, self.runs = store.in_thread, store.runs
+        self.add_round, self.rounds = store.add_round, store.rounds
+        self.overview, self.sent_in_run = store.overview, store.sent_in_run
+        self.first_and_last_round = store.first_and_last_round
+        self.add_private_steps, self.private_steps = store.add_private_steps, store.private_steps
+
+    def _named(self, key: str) -> str:
+        is_common = key in self._common or key.startswith("record ")  # which are by run
+        return key if is_common else self._prefix + key
+
+    def get(self, key: str, default: str = "") -> str:
+        """The value of a key."""
+        return self._store.get(self._named(key), default)
+
+    def put(self, values: dict[str, str]) -> None:
+        """Store the values of several keys, atomically."""
+        self._store.put({self._named(key): value for key, value in values.items()})
