@@ -1,23 +1,28 @@
 """The failure detector: SWIM with Lifeguard, on signed accusations.
 
 Theory of operation. The observers of a member are its neighbours on the membership rings. An
-observer that finds the member silent, or its port refusing, floods a signed accusation. It asks the
-other observers to look too, and the member to answer (SWIM's indirect probe). Every peer keeps the
-accusations against each member as a set. The state of the member follows from this set and the
-clock, so peers with equal sets agree without sending verdicts. A newer record of the member clears
-the set.
+observer floods a signed accusation if the member is silent or its port refuses connections. The
+accusation asks the other observers to check the member too, and asks the member to respond (SWIM's
+indirect probe). Every peer keeps the accusations against each member as a set. The state of the
+member follows from this set and the clock, so peers with equal sets agree without sending their
+conclusions. A record of the member with a higher incarnation (a refutation) clears the set.
 
 Rules kept here:
-- an accusation counts if no live member stands between its author and its subject on some ring.
-  Tables differ for a moment, so those of authors within REACH places are kept and passed on, too;
-- a single accusation changes nothing and is forgotten after a while; only its subject keeps it;
-- two make the member suspect. It is dead after Lifeguard's time, which is shorter the more
-  observers agree, and longer if this peer itself runs late (`local_health`);
-- refused dials of a majority of the observers are a death at once. Observers that are accused
-  themselves and say nothing do not raise the majority;
-- a live link contradicts a death: the member is dead only when the link has ended;
-- accusations in another peer's table may be old: a refusal counts as silence there;
-- time in which this peer was not run, or heard no neighbour, does not count.
+- an accusation counts if its author and the accused member (its subject) are next to each other
+  among the live members of some ring. Member tables can differ for a moment, so an accusation is
+  also kept and forwarded if its author is at most REACH positions away;
+- a single accusation changes nothing, unless no other observer is left. It is forgotten after a
+  while, except by the accused member;
+- two accusations make the member suspect. It is dead after Lifeguard's suspicion timeout, which is
+  shorter if more observers agree, and longer if this peer itself is slow (`local_health`);
+- the member is dead at once if its port refuses the dials of a majority of its observers. The
+  majority is computed without observers that are accused themselves and have not accused the
+  member;
+- this peer does not declare a member dead while it has a live link to that member;
+- accusations from another peer's table may be old, so a refused dial among them counts only as
+  silence;
+- timeouts do not count the time in which this process was stalled or received nothing from any
+  neighbour.
 
 Sources: SWIM (Das et al., DSN 2002), Lifeguard (Dadgar et al., DSN-W 2018); observers by their
 position in the graph as in Rapid (Suresh et al., USENIX ATC 2018, section 4).
@@ -39,13 +44,13 @@ from overlay.wire.messages import Accusation
 from overlay.wire.records import MAX_VOTES, Fate, State, Vote
 
 REACH = 3
-# Observers that must agree before a member is suspected: one that found nothing, and one that was
-# asked to look (SWIM's direct and indirect probe).
+# Observers that must agree before a member is suspected: one that got no answer, and one that was
+# asked to check (SWIM's direct and indirect probe).
 AGREEING = 2
 
 
 class Detector:
-    """The accusations that one peer knows, and its own part in them."""
+    """The accusations that one peer knows, including those that it makes itself."""
 
     def __init__(
         self,
@@ -63,25 +68,26 @@ class Detector:
         self._profile = profile
         self._is_linked = is_linked
         self._against: dict[str, dict[str, Accusation]] = {}  # by subject and author
-        self._old: dict[str, set[str]] = {}  # authors of those that were read in tables only
-        self._since: dict[str, float] = {}  # since when enough observers agree about a member
-        self._due: dict[str, float] = {}  # when a member is to be judged again
+        # By subject: the authors of accusations known only from other peers' tables
+        self._old: dict[str, set[str]] = {}
+        self._since: dict[str, float] = {}  # since when enough observers have accused a member
+        self._due: dict[str, float] = {}  # when to compute a member's state again
         self._accused_at: dict[str, float] = {}  # when a member was accused last
         self._changed: set[str] = set()  # accused members whose observers changed
-        self._heard_at = now  # when any neighbour said anything
-        # Deaths in others' tables of members that are alive here, and since when.
+        self._heard_at = now  # when the last message of any neighbour arrived
+        # Members that are live in this table but dead in another peer's, and since when.
         self._deaths_elsewhere: dict[str, tuple[Fate, float]] = {}
         self._looks: list[str] = []
-        self._unheard: list[str] = []  # linked members that do not answer what is held against them
-        self._answer_at = now  # this peer answers accusations no sooner
+        self._unheard: list[str] = []  # linked members that have not refuted their suspicion
+        self._answer_at = now  # the earliest time for this peer's next refutation
         self.health = LocalHealth(profile.heartbeat_s, profile.silence_longest_s)
         known.listen(self._follow)
 
-    # What is said.
+    # Making and receiving accusations.
 
     def accuse(self, peer: str, *, refused: bool, now: float) -> None:
-        """Say that a member is silent or its port refuses, if this peer is one of its observers."""
-        if self._table.has_expired(self._table.me):  # then all others refuse this peer
+        """Accuse a member of silence or of a refused dial, if this peer is one of its observers."""
+        if self._table.has_expired(self._table.me):  # all peers refuse an expired certificate
             return
         record = self._table.live_record(peer)
         if record is not None and peer in self._known.graph.watched:
@@ -102,15 +108,15 @@ class Detector:
         return bool(self._against.get(peer))
 
     def is_refusing(self, peer: str) -> bool:
-        """Whether an observer that has reached a member's address before found its port refusing.
-        Then a refusal counts from observers that never reached it, too."""
+        """Whether an observer has accused a member of a refused dial. That observer had reached the
+        address before, so refused dials now also count for observers that never reached it."""
         return any(map(self._is_refusal, self._against.get(peer, {}).values()))
 
     def hear(self, accusations: Iterable[Accusation], source: str, now: float) -> list[str]:
-        """Take in what observers found just now. Returns the members that this peer shall look for,
-        itself among them."""
+        """Process fresh accusations. Returns the members to probe: the newly accused ones that this
+        peer observes, and this peer itself if it is accused."""
         me, said = self._table.my_id, list(accusations)
-        # The others may have forgotten an accusation that this peer remembers: it answers each.
+        # Respond even to a known accusation: the others may have forgotten it and see it as new.
         asked = [me] if any(accusation.subject == me for accusation in said) else []
         news = self._keep(said, now, old=False)
         if not news:
@@ -122,7 +128,8 @@ class Detector:
         return asked + [subject for subject in subjects if subject in self._known.graph.watched]
 
     def read(self, fates: Iterable[Fate], source: str, now: float) -> None:
-        """Take in goodbyes, and deaths with their accusations, of another peer's table."""
+        """Process fates from another peer's table: members that left, and members that are suspect
+        or dead, with the accusations against them."""
         me = self._table.my_id
         for fate in fates:
             peer, state, votes = fate.peer_id, fate.state, fate.votes
@@ -139,8 +146,8 @@ class Detector:
                 self._compare(fate, now)
 
     def _compare(self, fate: Fate, now: float) -> None:
-        """The member may have had other observers when it died, whose accusations do not count
-        here. If others still hold it for dead after the longest time to refute, dial it."""
+        """Dial a member that others still report as dead after the longest suspicion timeout. It
+        may have had other observers when it died, and their accusations do not count here."""
         peer, record = fate.peer_id, self._table.live_record(fate.peer_id)
         is_older = record is None or fate.incarnation < record.incarnation
         if fate.state is not State.DEAD or is_older:
@@ -156,20 +163,21 @@ class Detector:
         return looks
 
     def take_unheard(self) -> list[Fate]:
-        """What linked members have to hear again, because they have not answered it."""
+        """The suspicions to send again to linked members that have not refuted them."""
         fates = [self._table.fate(peer) for peer in self._unheard]
         self._unheard = []
         return [fate for fate in fates if fate is not None and fate.can_be_told]
 
     def not_found(self, peer: str, now: float) -> None:
-        """A dial of a member failed: believe the others who hold it for dead."""
+        """A dial of a member failed: if other peers report it as dead, accept their report."""
         fate, _ = self._deaths_elsewhere.pop(peer, (None, now))
         if fate is not None:
             self._known.judge([fate], "", now, tell=False)
 
     def meet(self, peer: str, now: float) -> tuple[tuple[Fate, ...], tuple[Accusation, ...]]:
-        """A link to a member is up: withdraw this peer's accusation. Returns what the member shall
-        hear: what is held against it, and this peer's accusations against others."""
+        """A link to a member is up: withdraw this peer's accusation. Returns what to send to the
+        member: its own fate, so that it can refute it, and this peer's accusations against
+        others."""
         elsewhere, _ = self._deaths_elsewhere.pop(peer, (None, now))
         me, fate = self._table.my_id, self._table.fate(peer) or elsewhere
         self._against.get(peer, {}).pop(me, None)
@@ -179,7 +187,7 @@ class Detector:
         return told, tuple(by[me] for by in self._against.values() if me in by)
 
     def _keep(self, said: Iterable[Accusation], now: float, *, old: bool) -> list[Accusation]:
-        """Keep accusations that are news. Returns them."""
+        """Store the accusations that are new, and return them."""
         nearby, news = self._known.graph.nearby, []
         for accusation in said:
             subject, observer = accusation.subject, accusation.observer
@@ -194,15 +202,16 @@ class Detector:
                 self._mark_around(subject)
         return news
 
-    # What follows.
+    # Deriving the state of members.
 
     def lost(self, peer: str, now: float) -> None:
-        """The link to a member is over: it no longer contradicts the accusations."""
+        """The link to a member has ended, so the accusations can now make the member dead."""
         if peer in self._against:
             self._judge(peer, now)
 
     def listen(self, now: float) -> None:
-        """A neighbour said something. Time in which none did does not count."""
+        """A message arrived from a neighbour. Extend the suspicion timeouts by the preceding pause
+        if it was long: this peer may have been cut off."""
         if now - self._heard_at > self._hush_s:
             self._wait(now - self._heard_at)
         self._heard_at = now
@@ -212,12 +221,13 @@ class Detector:
         return self._profile.heartbeat_s + 2 * self._profile.trip_s
 
     def _mark_around(self, peer: str) -> None:
-        """A member is accused, dead or back: those that it observes are to be judged again."""
+        """A member was accused, died or returned: mark the accused members that it observes, so
+        that `run` computes their state again."""
         if len(self._against) > (peer in self._against):
             self._changed |= self._known.graph.nearby(peer) & self._against.keys()
 
     def run(self, now: float) -> None:
-        """Judge the members that are due, and those whose observers changed."""
+        """Compute the state of the members whose timeout has passed or whose observers changed."""
         while self._changed:
             changed, self._changed = sorted(self._changed), set()
             for subject in changed:
@@ -227,11 +237,11 @@ class Detector:
                 self._judge(subject, now)
 
     def wake_at(self) -> float:
-        """When a member is to be judged next; infinity without a suspect."""
+        """When the next timeout ends; infinity if no member is suspected."""
         return min(self._due.values(), default=math.inf)
 
     def beat(self, now: float) -> None:
-        """A heartbeat interval has passed: forget accusations that no second observer shared."""
+        """A heartbeat interval has passed: forget accusations that no second observer confirmed."""
         memory_s = self._profile.suspicion_longest_s
         for peer in [p for p, at in self._accused_at.items() if now - at > memory_s]:
             if peer not in self._since and peer != self._table.my_id:
@@ -241,12 +251,14 @@ class Detector:
             self.health.doubted()
 
     def excuse(self, stalled_s: float) -> None:
-        """This peer was not run for so long: it could not hear refutations."""
+        """This process was stalled for `stalled_s` and could not receive refutations: extend the
+        suspicion timeouts by that time."""
         self.health.lagged(stalled_s)
         self._wait(stalled_s)
 
     def reconnected(self, now: float) -> None:
-        """This peer was cut off: what it missed, refutations among it, comes now."""
+        """This peer was cut off and has a link again. Restart the suspicion timeouts, because the
+        refutations that it missed arrive only now."""
         self._since = dict.fromkeys(self._since, now)
 
     def _wait(self, more_s: float) -> None:
@@ -254,8 +266,8 @@ class Detector:
         self._due = {peer: due + more_s for peer, due in self._due.items()}
 
     def _follow(self, changes: list[Change], now: float) -> None:
-        """The table changed: accusations against earlier incarnations, and against members that are
-        gone, are void."""
+        """The table changed: drop the accusations against earlier incarnations, and against members
+        that are no longer live."""
         for record, state, before in changes if self._against else ():
             peer = record.peer_id
             if State.SUSPECT not in (state, before):
@@ -278,9 +290,10 @@ class Detector:
         table, me, against = self._table, self._table.my_id, self._against
         observers = self._known.graph.observers(subject)
         accusers = against.get(subject, {})
-        # The subject answers all of them: for others another table may decide who counts.
+        # Against this peer itself, every accusation counts: other peers may have a different table,
+        # in which its author is an observer.
         counted = {o: a for o, a in accusers.items() if subject == me or o in observers}
-        # One is enough if this peer finds neither the member nor any other observer of it.
+        # This peer's own accusation is enough if it also accuses all other observers of the member.
         is_alone = me in counted and all(me in against.get(o, {}) for o in observers - {me})
         least = 1 if is_alone else min(AGREEING, max(1, len(observers)))
         if len(counted) < least:
@@ -318,8 +331,8 @@ class Detector:
             self._declare(subject, counted, State.DEAD, now)
 
     def _answer(self, accusers: dict[str, Accusation], now: float) -> None:
-        """This peer is accused: it answers by a new incarnation. Each answer floods the network, so
-        there is at most one in half of the time that it has for it."""
+        """Refute the accusations against this peer with a new incarnation. Each refutation floods
+        the network, so at most one is sent per half of the shortest suspicion timeout."""
         if now < self._answer_at:
             self._due[self._table.my_id] = self._answer_at
             return
@@ -331,7 +344,7 @@ class Detector:
     ) -> None:
         """Enter a member's state into the table."""
         if state is State.DEAD and self._is_linked(subject):
-            # It is there, so it has not heard of the accusations: they may have been lost.
+            # The member is alive but has not refuted: the accusations may not have reached it.
             self._due[subject] = now + self._profile.suspicion_longest_s
             self._unheard.append(subject)
             return
@@ -353,12 +366,13 @@ def _accusation(subject: str, vote: Vote) -> Accusation:
 
 
 def quorum(observers: int) -> int:
-    """How many observers must find a member's port refusing for an immediate death: a majority."""
+    """How many observers must report a refused dial to make a member dead at once: a majority."""
     return observers // 2 + 1
 
 
 def timeout_s(confirmations: int, *, wanted: int, shortest_s: float, longest_s: float) -> float:
-    """How long a suspected member may refute after `confirmations` further observers agreed.
+    """The suspicion timeout: how long a member has to refute after `confirmations` further
+    observers agreed.
 
     longest − (longest − shortest) · log(c + 1) / log(k + 1), as in Lifeguard (Dadgar, Phillips &
     Currey, DSN-W 2018, section IV-B). Without a further observer to ask (k = 0) it is the shortest.

@@ -1,13 +1,14 @@
-"""How far this peer should trust its own clockwork: Lifeguard's local health, with event-loop lag.
+"""How much this peer can trust its own timeouts: Lifeguard's local health, with event-loop lag.
 
-An observer that is starved of CPU, or cut off, hears its neighbours late and would accuse them. It
-notices its own state first: it was run later than it had asked for, most of its neighbours fell
-silent at once, or others doubted it without cause. Each such sign makes it more patient; each calm
-heartbeat less.
+An observer that is short of CPU, or cut off, receives messages late and would accuse healthy
+neighbours. So it watches for three signs of its own trouble: its event loop ran later than planned,
+others suspected it although it is alive, or most of its neighbours fell silent at once. The first
+two multiply its timeouts by a growing factor, which falls with each heartbeat interval without
+trouble. The third pauses its accusations of silence.
 
 Source: Dadgar, Phillips & Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 Detection", DSN-W 2018, section IV-A (the multiplier; S = 8 there and in memberlist). That paper
-counts missed probe answers; the lag of the event loop is the same news without a detour.
+counts missed probe answers; the lag of the event loop measures the same problem directly.
 
 Pure: time is an argument.
 """
@@ -18,43 +19,45 @@ import math
 from dataclasses import dataclass, field
 
 WORST = 8
-# Run this share of a heartbeat too late: a sign of overload, and time that nobody was silent in.
+# An event-loop lag of at least this fraction of a heartbeat interval is a sign of overload. That
+# time does not count as silence of a neighbour.
 LAG_SHARE = 0.5
 
 
 @dataclass(slots=True)
 class LocalHealth:
-    """`score` 0 is healthy, WORST is barely running."""
+    """The local health of this peer: a `score` of 0 is healthy, WORST means that it barely runs."""
 
     heartbeat_s: float
-    memory_s: float  # silences within this time count as one event, which is waited out as long
+    memory_s: float  # silences within this time count as one event; also the length of the pause
     score: int = 0
-    hold_until: float = -math.inf  # nobody is held to be silent before
+    hold_until: float = -math.inf  # no neighbour counts as silent before this time
     _troubled: bool = False
     _silences: list[float] = field(default_factory=list)
     _has_held: bool = False
 
     @property
     def patience(self) -> int:
-        """What timeouts about others are multiplied by: 1 to WORST + 1."""
+        """The factor for the silence and suspicion timeouts: 1 to WORST + 1."""
         return 1 + self.score
 
     def is_lag(self, late_s: float) -> bool:
-        """Whether being run so late is a stall of our own rather than jitter."""
+        """Whether this lag of the event loop is a stall of this process rather than jitter."""
         return late_s >= LAG_SHARE * self.heartbeat_s
 
     def lagged(self, late_s: float) -> None:
-        """This peer was run `late_s` late: a point for each heartbeat it stood still, at least."""
+        """The event loop ran `late_s` late: add one point, and one for each missed heartbeat."""
         self._worsen(1 + int(late_s / self.heartbeat_s))
 
     def doubted(self) -> None:
-        """Others suspected this peer, and it lives."""
+        """Others suspected this peer, and it had to refute the suspicion."""
         self._worsen(1)
 
     def is_it_me(self, links: int, now: float) -> bool:
-        """One of `links` neighbours fell silent: whether that is rather this peer's own trouble,
-        because most of them did (two at least). Then nobody is blamed for a while, once: if it goes
-        on, they are gone indeed."""
+        """One of `links` neighbours fell silent. Returns whether the fault is probably at this
+        peer, because most neighbours (at least two) fell silent. Then no neighbour counts as silent
+        for `memory_s`. This pause happens only once: if the silence lasts, they have really
+        failed."""
         self._silences = [at for at in self._silences if now - at < self.memory_s]
         silent, known = len(self._silences) + 1, links + len(self._silences)
         if silent == 1:
@@ -67,7 +70,7 @@ class LocalHealth:
         return False
 
     def beat(self) -> None:
-        """A heartbeat interval passed: a calm one heals a point."""
+        """A heartbeat interval passed: lower the score by one if there was no trouble."""
         if not self._troubled:
             self.score = max(0, self.score - 1)
         self._troubled = False

@@ -3,15 +3,16 @@ failure must be verified.
 
 Rules kept here:
 - one dial per target at a time; the wait after a failure grows exponentially, with jitter;
-- of two neighbours, one dials at once, the other one after `courtesy_s`: first who cannot be
-  dialled itself, then the lower id. This avoids double links, and works if only one can dial;
-- a lost link is re-dialled at once, but a link that ended right after it was opened after a wait;
+- of two neighbours, one dials at once, the other one after `courtesy_s`. A peer that others cannot
+  reach dials first; if that does not decide, the lower id does. This avoids double links, and works
+  if only one can dial;
+- a lost link is re-dialled at once. If the link ended right after it was opened, the dial waits;
 - the first dial after a lost link has a short timeout and is repeated at once, because a dying
   process may still accept a connection;
 - seeds are dialled while this peer has no link at all, and once for each `ask`;
 - one dead member is dialled every `heal_s`: without this, a partition would never heal;
-- members that others call dead are verified one after the other: a malicious peer that calls all
-  members dead causes only a few dials per second.
+- members that others report as dead are verified one after the other, so a malicious peer that
+  reports all members as dead causes only a few dials per second.
 
 Pure: time is an argument, randomness is injected.
 """
@@ -29,11 +30,12 @@ from overlay.membership.table import Membership
 from overlay.timing import Profile
 from overlay.wire.records import State
 
-# Several at once, because a dial of a dead member may take its whole timeout.
+# How many members are verified at once. More than one, because a dial of a dead member may take its
+# whole timeout.
 MAX_CHECKS = 8
 
-# A dead member that this peer never reached may have named a stranger's address. Each failed dial
-# halves the probability of the next one, this many times.
+# A dead member that this peer never reached may have announced the address of an unrelated host.
+# Each failed dial halves the probability of the next one, at most this many times.
 MAX_HALVINGS = 6
 
 
@@ -110,8 +112,8 @@ class Dialler:
         self._checks.setdefault(peer)
 
     def linked(self, peer: str, target: str, *, is_direct: bool = True) -> None:
-        """A link to `peer` is up; `target` is that of this peer's dial, '' if `peer` dialled. Only
-        if it `is_direct`, the peer's addresses are right."""
+        """A link to `peer` is up; `target` is the target of this peer's dial, '' if `peer` dialled.
+        Only a direct link (`is_direct`) proves that the peer's addresses work."""
         self._attempts.pop(peer, None)
         self._checks.pop(peer, None)
         self._end_dial(target)
@@ -121,8 +123,8 @@ class Dialler:
 
     def failed(self, target: str, now: float, *, crossed: bool = False) -> bool:
         """A dial failed: plan the next one, soon if the target dials this peer itself (`crossed`).
-        Returns whether it was the first dial after a lost link; its short timeout proves nothing,
-        only a refusal does."""
+        Returns whether it was the first dial after a lost link; that dial has a short timeout, so
+        only a refusal is evidence of a failure."""
         self._end_dial(target)
         if target not in self._reached and self._table.state(target) is State.DEAD:
             self._missed[target] = self._missed.get(target, 0) + 1
@@ -172,7 +174,8 @@ class Dialler:
         return [dial for peer in ready if (dial := self._dial_member(peer, now)) is not None]
 
     def _dials_before(self, peer: str) -> bool:
-        """Who cannot be dialled dials first, then the lower id."""
+        """Whether this peer dials first. A peer that others cannot reach opens the link itself; if
+        that does not decide, the lower id does."""
         me, record = self._table.me, self._table.get(peer)
         is_hidden = record is not None and bool(record.relays)
         return (not me.relays, me.peer_id) < (not is_hidden, peer)

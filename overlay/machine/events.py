@@ -18,8 +18,9 @@ DialOutcome = Literal["refused", "unreachable", "declined"]
 @dataclass(frozen=True, slots=True)
 class LinkUp:
     """A control link to the member with this `record` is ready. `digest` is the digest of its
-    member table, `target` that of the Dial ('' if the other peer dialled), `instance` identifies
-    the run of its process, `relays`: whether it passes on connections between other members."""
+    member table. `target` is the target of the Dial ('' if the other peer dialled). `instance`
+    identifies the run of its process. `relays` says whether it relays connections between other
+    members."""
 
     record: Record
     digest: int
@@ -30,7 +31,7 @@ class LinkUp:
 
 
 def link_up(greeting: Hello | Welcome, target: str, way: Way) -> LinkUp:
-    """The link to the author of a greeting is ready."""
+    """The event for a completed handshake, made from the other peer's Hello or Welcome."""
     return LinkUp(greeting.record, greeting.digest, target, greeting.instance, way, greeting.relays)
 
 
@@ -52,7 +53,8 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """A Dial of `target` gave no link. `crossed`: because the target dials this peer itself."""
+    """A Dial of `target` gave no link. `crossed`: the reason is that the target is dialling this
+    peer at the same time."""
 
     target: str
     outcome: DialOutcome
@@ -62,7 +64,7 @@ class DialFailed:
 
 @dataclass(frozen=True, slots=True)
 class Reached:
-    """A DialBack came through: the member listens at its address."""
+    """A DialBack succeeded: the member listens at its address."""
 
     peer: str
 
@@ -134,8 +136,8 @@ class Dial:
 
 @dataclass(frozen=True, slots=True)
 class DialBack:
-    """Connect to a linked member's addresses and hang up, to learn whether it can be dialled; tell
-    the machine by Reached if so."""
+    """Connect to a linked member's addresses and disconnect, to learn whether it can be dialled. On
+    success, the driver sends `Reached`."""
 
     peer: str
     addresses: tuple[str, ...]

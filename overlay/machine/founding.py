@@ -6,12 +6,13 @@ that are still joining. The one with the lowest id founds the network.
 Rules kept here:
 - a peer founds a network only if it has heard of no lower id for a while and still has contact with
   others: a peer that reaches no other peer continues to dial its seeds;
-- a lower id is forgotten if its owner has sent nothing for a while. A candidacy contains the age of
-  this information, which grows with every hop, so peers cannot refresh it for each other;
-- while any of them has a seed that does not answer, no peer founds a network: an existing network
-  may be behind that seed, and two networks can never be merged. A peer with an unreachable seed
-  tells the others to wait. They forward the remaining time, reduced at every hop, so the waiting
-  ends soon after the seed answers.
+- a lower id is forgotten if its owner has sent nothing for a while. Peers exchange the lowest id
+  that they know (a candidacy) with the age of this information. The age grows with every hop, so
+  peers cannot refresh it for each other;
+- while any of these peers has a seed that does not answer, no peer founds a network: an existing
+  network may be behind that seed, and two networks can never be merged. A peer with an unreachable
+  seed tells the others to wait. They forward the remaining time, reduced at every hop, so the
+  waiting ends soon after the seed answers.
 
 Pure: time is an argument.
 """
@@ -25,7 +26,7 @@ from overlay.wire.messages import MAX_SAID_S, Candidacy
 # By how much a candidacy ages per hop, as a fraction of `wait_s`. This must be more than the
 # transmission takes, or two peers would refresh the information for each other forever.
 HOP_SHARE = 1 / 10
-# A lower id is forgotten after so many `wait_s` without a message of its owner.
+# A lower id is forgotten after this multiple of `wait_s` without a message from its owner.
 GONE_AFTER = 2.0
 
 

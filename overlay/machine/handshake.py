@@ -1,8 +1,8 @@
-"""The handshake of a control link: who gets a link, and which network both peers belong to then.
+"""The handshake of a control link: decides whether two peers link, and which network they share.
 
-The overlay and the simulator both decide by these functions. Two peers greet each other with a
-Hello and a Welcome, or a Refuse. A peer without a network takes over that of the peer it links to;
-peers of different networks never link.
+The overlay and the simulator both decide by these functions. The dialling peer sends a Hello; the
+other one answers with a Welcome or a Refuse. A peer without a network joins the network of the peer
+that it links to. Peers of different networks never link.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from overlay.wire.revocation import Revocation
 def make_hello(
     machine: OverlayMachine, *, instance: bytes, link_id: bytes, adopting: bool, now: float
 ) -> Hello:
-    """The dialling peer's first message; `adopting`: it would take over the other's network."""
+    """The dialling peer's first message; `adopting`: it would join the other's network."""
     table = machine.table
     return Hello(
         PROTOCOL_VERSION,
@@ -44,8 +44,9 @@ def make_welcome(machine: OverlayMachine, instance: bytes) -> Welcome:
 
 
 def version_refusal(hello: Hello, me: Record) -> Refuse | None:
-    """A Refuse if both peers have no protocol version in common, which is checked first: what else
-    another version says may have another meaning. It names both, because each owner reads it."""
+    """A Refuse if the two peers have no protocol version in common. This is checked first, because
+    the other fields may mean something else in another version. The reason names both peers,
+    because both owners read it."""
     oldest = hello.oldest or hello.version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
@@ -63,8 +64,8 @@ def refusal(
 ) -> Refuse | None:
     """Why the author of `hello` gets no link to this peer now, or None.
 
-    `is_adopting`: this peer has dialled a peer whose network it would join. After None, a
-    peer without a network takes over that of the author (`OverlayMachine.follows` allowed it).
+    `is_adopting`: this peer has dialled a peer whose network it would join. After a result of None,
+    a peer without a network joins the author's network, as `OverlayMachine.follows` allowed.
     """
     table, author = machine.table, hello.record.peer_id
     if author == table.my_id:
@@ -79,7 +80,7 @@ def refusal(
     if hello.network not in ("", network):
         return Refuse("network", _other_network(network, hello.network))
     if not hello.network and is_adopting and table.my_id < author:
-        # Each would take over the other's network: the lower id keeps its own.
+        # Each peer would join the other's network: the lower id keeps its own.
         return Refuse("busy", "this peer is joining another itself; try again")
     if not machine.admits(author):
         return Refuse("busy", "this peer has as many newcomers as it takes at a time; try again")
@@ -91,8 +92,8 @@ def refusal(
 def objection(
     welcome: Welcome, machine: OverlayMachine, *, adopting: bool, now: float
 ) -> Refuse | None:
-    """Why the dialling peer wants no link to the author of `welcome`, or None. `adopting`: it takes
-    over the author's network then."""
+    """Why the dialling peer wants no link to the author of `welcome`, or None. `adopting`: without
+    an objection, it joins the author's network."""
     if revocation_of(welcome.record, machine.table) is not None:
         return Refuse("revoked", "the peer that answers there was revoked")
     if not adopting and welcome.network != machine.network_id:
@@ -103,9 +104,10 @@ def objection(
 
 
 def check_author(record: Record, proven: str, signer: Signer) -> Refuse | None:
-    """Check who wrote a greeting. A Refuse if its certificate is not valid now.
+    """Verify the record in a Hello or Welcome. Returns a Refuse if its certificate is not valid
+    now.
 
-    `proven` is the id that the connection proved, '' in a network of plain links. Raises WireError
+    `proven` is the id that TLS authenticated, '' in a network without encryption. Raises WireError
     for another peer's record, Forged for one that its subject did not sign.
     """
     if proven and record.peer_id != proven:
@@ -127,7 +129,7 @@ def revocation_of(record: Record, table: Membership) -> Revocation | None:
 
 
 def _other_network(theirs: str, mine: str) -> str:
-    """Two peers of different networks, as `mine` hears it."""
+    """The reason for refusing a link between two networks, worded for the peer in `mine`."""
     return (
         f"that peer belongs to network {short(theirs)}, this one to {short(mine)}; to change"
         " networks start with another --data-dir"

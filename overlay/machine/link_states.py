@@ -8,8 +8,8 @@ Rules kept here:
 - heartbeats contain a digest of the sender's member table. Two tables need a repair if neither
   changed between two heartbeats, or if they have differed for long; otherwise news is still on its
   way;
-- a link that is not in the graph is closed by the peer that dialled it, once all its links of the
-  graph are up; by the other one after a while. A new peer may have no other link yet.
+- the peer that dialled a link outside the graph closes it as soon as all its links in the graph are
+  up. The other peer waits longer, because a new peer may have no other link yet.
 
 Pure: time is an argument.
 """
@@ -24,8 +24,9 @@ from overlay.addresses import Way
 from overlay.detection.local_health import LocalHealth
 from overlay.timing import Profile
 
+# For how many heartbeats at most an unwanted link stays open while the tables differ.
+GUEST_BEATS = 20
 # For how many heartbeats two changing tables may differ before they are repaired.
-GUEST_BEATS = 20  # an unwanted link is kept so long at most while the tables differ
 DIFFERENT_BEATS = 5
 
 
@@ -37,11 +38,11 @@ class LinkState:
     up_since: float
     dialled: bool = False  # by this peer
     instance: bytes = b""  # identifies the run of the peer's process
-    way: Way = "direct"  # a relayed one also ends if the member in between fails
-    relays: bool = False  # whether the peer passes on connections
+    way: Way = "direct"  # a relayed link also ends if its relay fails
+    relays: bool = False  # whether the peer relays connections for others
     unwanted_since: float = math.inf
     asked_at: float = math.inf  # when others first suspected the peer, since its last message
-    # The last compared digests (mine, theirs), and since when they have differed.
+    # The last compared digests (this peer's, the other's), and since when they have differed.
     compared: tuple[int, int] = (0, 0)
     compared_at: float = -math.inf
     differs_since: float = math.inf
@@ -81,7 +82,7 @@ class Links:
         relays: bool = False,
     ) -> None:
         """A link is ready; it may replace an older one."""
-        interval_s = self._profile.heartbeat_s  # assumed, with half of it as deviation
+        interval_s = self._profile.heartbeat_s  # first estimate, with half of it as deviation
         pulse = Pulse(now, interval_s, interval_s / 2)
         link = LinkState(pulse, now, dialled, instance, way, relays)
         self._links[peer] = link
@@ -177,7 +178,7 @@ class Links:
         """The peers whose links have been unwanted for long enough to be closed."""
         settled = wanted <= self._links.keys()
         wait_s = self._profile.settled_s if settled else self._profile.drain_s
-        # A guest whose table never agrees would keep the place of a new member for ever.
+        # Without this limit, a peer whose table never matches would block a new member for ever.
         longest_s = GUEST_BEATS * self._profile.heartbeat_s
         drained = []
         self._drain_at = math.inf

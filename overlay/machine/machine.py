@@ -1,15 +1,15 @@
 """The overlay's decisions: events in, effects out. No sockets, clocks or tasks.
 
-Theory of operation. The machine holds what this peer knows (`view`: member table, graphs,
-outbox), the live links, and its part in finding the dead (`detector`). It passes news on
-once, to every link but the one that it came from: news floods the overlay in as many hops as the
-graph's diameter. From the table follow the links it wants; `_reconcile` compares them with those it
-has and asks the driver to dial or to close.
+Theory of operation. The machine holds what this peer knows (`view`: member table, graphs, outbox),
+the live links, and the failure detector (`detector`). It forwards news once, on every link except
+the one that it came from. So news floods the overlay in as many hops as the graph's diameter. The
+table determines which links this peer needs; `_reconcile` compares them with the existing links and
+asks the driver to dial or to close.
 
-A lost link is re-dialled at once; if that fails, the member is accused (`reach` says when).
-Tables that stay different are
-compared part by part (`anti_entropy`). A peer without a network asks its seeds until one has a
-network, or until those without agree who founds one (`founding`).
+A lost link is re-dialled at once; if that fails, the member is accused (`reach` says when). Tables
+that stay different are compared part by part (`anti_entropy`). A peer without a network asks its
+seeds until one has a network, or until the peers without a network agree which of them founds one
+(`founding`).
 
 Rules kept here:
 - `handle(event, now)` never blocks, never fails on what a peer sent, and returns every effect;
@@ -69,10 +69,12 @@ from overlay.wire.messages import (
 from overlay.wire.records import Member, Record
 from overlay.wire.revocation import Revocation
 
-# Links that the graph does not want, at a time: joiners that still learn who their neighbours are,
-# for half a second each; a hundred that come at once are let in within a few.
+# The limit for simultaneous links that are not in the graph ("guests"). New peers use them for
+# about half a second each, to learn their neighbours. So a hundred peers that join at once are
+# admitted within a few seconds.
 MAX_GUESTS = 32
-# Two links of one pair that begin within this time are a race, not a repair.
+# If two peers get a second link within this time, both dialled at once. After this time, a new link
+# replaces a broken one.
 RACE_S = 2.0
 
 
@@ -91,8 +93,8 @@ class OverlayMachine:
         table: Membership | None = None,
         rings: Rings | None = None,
     ) -> None:
-        """`signer` signs what this peer says (default: it is not signed). A peer that starts in the
-        midst of a simulation knows `table` and `rings`."""
+        """`signer` signs this peer's statements (default: no signatures). A simulation passes
+        `table` and `rings` for a peer that starts in an existing network."""
         self.table = table or Membership(me, signer=signer)
         self.graph = Neighbourhood(network_id, self.table, rings=rings)
         self.network_id = network_id
@@ -110,7 +112,7 @@ class OverlayMachine:
         )
         self._heartbeat_at = now
         self._beaten_at = -math.inf
-        self._reconciled: frozenset[str] | None = None  # the neighbours when links last fitted
+        self._reconciled: frozenset[str] | None = None  # the neighbours at the last `_reconcile`
         self._wake_at = now
         self._effects: list[Effect] = []
 
@@ -121,12 +123,13 @@ class OverlayMachine:
 
     @property
     def health(self) -> int:
-        """How late this peer runs: 0 is healthy (`health`)."""
+        """Lifeguard's local health score of this peer: 0 is healthy (see `local_health`)."""
         return self._detector.health.score
 
     def prefers_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
-        """Whether an incoming link from `peer` loses against one that this peer dialled: when both
-        dial at once, the lower id's dial counts. `instance` names the caller's process."""
+        """Whether to refuse an incoming link from `peer` in favour of this peer's own dial. If both
+        dial at once, the dial of the lower id wins. `instance` identifies the run of the other
+        peer's process."""
         if self.table.my_id > peer:
             return False
         link = self._links.get(peer)
@@ -135,8 +138,9 @@ class OverlayMachine:
         return link.dialled and link.instance == instance and now - link.up_since < RACE_S
 
     def yields_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
-        """Whether a dial that `peer` has welcomed loses against one of `peer`. On a slow line both
-        dials can be welcomed; if each peer then kept its own, each would close the other's."""
+        """Whether to give up this peer's dial, which `peer` has accepted, in favour of the link
+        that `peer` dialled. On a slow connection both dials can be accepted; if each peer then kept
+        its own, each would close the other's."""
         link = self._links.get(peer)
         if link is None or link.dialled or link.way == "relayed" or self.table.my_id < peer:
             return False
@@ -147,7 +151,8 @@ class OverlayMachine:
         return accusation.subject == self.table.my_id or self._detector.is_news(accusation)
 
     def admits(self, peer: str) -> bool:
-        """Whether a link to `peer` is welcome: a neighbour's always, a few others' at a time."""
+        """Whether to accept a link from `peer`: always from a neighbour, and from at most
+        MAX_GUESTS other peers at a time."""
         wanted = self.graph.wanted
         if peer in wanted or peer in self._links:
             return True
@@ -155,19 +160,20 @@ class OverlayMachine:
 
     @property
     def follows(self) -> bool:
-        """Whether this peer without a network takes over that of whoever dials it."""
+        """Whether this peer has no network yet and would join the network of a peer that dials
+        it."""
         return not self.network_id and self._founding.follows
 
     def candidacy(self, now: float) -> Candidacy:
-        """What this peer says to others while it has no network."""
+        """What this peer sends to others while it has no network, to agree on a founder."""
         return self._founding.says(now)
 
     def wake_at(self) -> float:
-        """When the machine wants to be woken at the latest."""
+        """The latest time at which the driver must send the next `Wake`."""
         return self._wake_at
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Take in one event; the effects are to be performed in order."""
+        """Process one event. The driver must perform the returned effects in order."""
         if now > self._wake_at:
             self._excuse_stall(now - self._wake_at)
         if not isinstance(event, Received):
@@ -200,13 +206,13 @@ class OverlayMachine:
         return self._finish(now)
 
     def remember(self, members: Iterable[Member], now: float) -> None:
-        """Take in the member table of an earlier life, without telling anybody."""
+        """Load the member table that was stored before a restart, without forwarding it."""
         self._known.remember(members, now)
         self._wake_at = now
 
     def revoke(self, revocation: Revocation, now: float, *, source: str = "") -> None:
-        """Exclude a member, as the neighbour `source` ('': this peer) says. The effects come with
-        the next `handle`."""
+        """Exclude a member. `source` is the neighbour that sent the revocation ('' for this peer).
+        The next `handle` returns the effects."""
         out = self._known.revoke(revocation, source, now) or []
         if self.table.my_id in out:
             out = list(self._links)
@@ -215,17 +221,17 @@ class OverlayMachine:
                 self._turn_away(peer, revocation, now)
 
     def end_revocations(self, unix_s: float) -> None:
-        """Forget the revocations that are over."""
+        """Forget the revocations that have expired."""
         self.table.end_revocations(unix_s)
 
     def adopt_network(self, network_id: str) -> None:
-        """Belong to a network from now on; only a peer that knows nobody else may."""
+        """Join a network. This is allowed only while this peer knows no other member."""
         self.network_id = network_id
         self.graph.rebuild(network_id, self.graph.choice)
         self._dialler.tell_seeds()
 
     def set_topology(self, choice: Choice, now: float) -> list[Effect]:
-        """Use another mixing graph (the job's)."""
+        """Set the topology of the first job's mixing graph."""
         if choice != self.graph.choice:
             self.graph.rebuild(self.network_id, choice)
         return self.handle(Wake(), now)
@@ -233,20 +239,20 @@ class OverlayMachine:
     def set_job(
         self, job: str, choice: Choice, members: frozenset[str], now: float
     ) -> list[Effect]:
-        """Use another mixing graph for another job (`Neighbourhood.set_job`)."""
+        """Set the topology and the members of an added job (`Neighbourhood.set_job`)."""
         self.graph.set_job(job, choice, members)
         return self.handle(Wake(), now)
 
     def average_exactly(
         self, but: frozenset[str] | None, now: float, job: str = ""
     ) -> list[Effect]:
-        """Want links for the graph that averages all learners of a job `but` these exactly
-        (`graph.exact`); None: not any more."""
+        """Also keep the links of the graph that averages a job's learners exactly (`graph.exact`),
+        without those in `but`. None removes that graph."""
         self.graph.average_exactly(but, job)
         return self.handle(Wake(), now)
 
     def describe_me(self, now: float, **changes: Any) -> list[Effect]:
-        """Change one's own record (name, own addresses, part) and tell everybody."""
+        """Change this peer's own record (name, own addresses, data part), and broadcast it."""
         if "addresses" in changes:
             changes["addresses"] = self.reach.addresses(changes["addresses"])
         self._known.describe_me(now, **changes)
@@ -289,7 +295,7 @@ class OverlayMachine:
                 if self.reach.others.is_refusing(subject) and self._detector.is_refusing(subject):
                     self._detector.accuse(subject, refused=True, now=now)
             elif now - self._beaten_at >= self._profile.trip_s:
-                self._heartbeat_at = now  # an observer accuses this peer: let all others hear it
+                self._heartbeat_at = now  # this peer is accused: send a heartbeat on all links now
 
     def _on_link_up(self, event: LinkUp, now: float) -> None:
         peer = event.record.peer_id
@@ -316,14 +322,15 @@ class OverlayMachine:
             self._turn_away(peer, revocation, now)
             return
         held = self.table.get(peer)
-        # An earlier run, or another daemon with the same key, may have said more.
+        # The table may hold a newer record of the peer, from before its restart or from another
+        # daemon with the same key. Send it, so that the peer can refute it.
         records = (held,) if held is not None and held != event.record else ()
-        # What is held against it, so that it answers by a new incarnation.
+        # Also send a suspicion or death of the peer, so that it refutes with a new incarnation.
         fates, accusations = self._detector.meet(peer, now)
         if records or fates or accusations:
             self._send(peer, *pages(records, fates, accusations))
         if is_stranger and event.digest != self.table.digest:
-            self._ask_for_table(peer, now)  # others' tables are compared when things are quiet
+            self._ask_for_table(peer, now)  # for known members, heartbeats trigger the repair
 
     def _on_link_down(self, event: LinkDown, now: float) -> None:
         link = self._lose(event.peer, lost=not event.orderly, now=now)
@@ -341,7 +348,7 @@ class OverlayMachine:
         if not is_id(event.target):
             heard = event.outcome == "declined"
             (self._founding.reached if heard else self._founding.missed)(event.target)
-            if not event.crossed:  # else the link comes from the other side
+            if not event.crossed:  # if the dials crossed, the other peer's dial makes the link
                 self._known.report("dial.failed", "", address=event.target, reason=event.reason)
         elif event.target not in self._links and event.outcome != "declined" and not mere_look:
             self._detector.not_found(event.target, now)
@@ -374,7 +381,7 @@ class OverlayMachine:
             self._detector.accuse(peer, refused=False, now=now)
 
     def _accuse_absent(self, now: float) -> None:
-        """Accuse observed members that stay away."""
+        """Accuse the observed members that have had no link to this peer for too long."""
         missing = self.graph.watched - self.links
         records = {p: r.incarnation for p in missing if (r := self.table.live_record(p))}
         for peer in self.reach.others.absent(records, now):
@@ -383,7 +390,7 @@ class OverlayMachine:
     # Time.
 
     def _finish(self, now: float) -> list[Effect]:
-        """What follows from any event."""
+        """The steps after every event: timers, sending news, dials. Returns all effects."""
         self._detector.run(now)
         if now >= min(self._wake_at, self._heartbeat_at, self._links.look_at):
             self._run_timers(now)
@@ -409,12 +416,12 @@ class OverlayMachine:
             self._effects += self.reach.beat(now)
             if not self.graph.watched.isdisjoint(self._links):  # otherwise this peer is cut off
                 self._accuse_absent(now)
-            self._links.look_again()  # a calmer peer is less patient
+            self._links.look_again()  # better local health shortens the timeouts
             beat = Heartbeat(self.table.digest)
             for peer in self._links:
                 self._send(peer, beat)
         for peer in self._links.silent(now):
-            if now >= self._detector.health.hold_until:  # the one before may have set it
+            if now >= self._detector.health.hold_until:  # the previous peer may have begun a pause
                 self._on_silence(peer, now)
 
     def _flush(self, now: float) -> None:
@@ -424,14 +431,15 @@ class OverlayMachine:
     def _next_wake(self, now: float) -> float:
         at = min(self._heartbeat_at, self._links.wake_at(now), self._known.outbox.due_at())
         at = min(at, self._detector.wake_at())
-        if not self.table.has_left:  # a leaver neither dials nor drains
+        if not self.table.has_left:  # a peer that has left neither dials nor closes unwanted links
             at = min(at, self._dialler.wake_at())
         if not self.network_id:
             at = min(at, self._founding.due_at())
         return at
 
     def _excuse_stall(self, late_s: float) -> None:
-        """Time in which this machine was not run counts neither as silence nor as suspicion."""
+        """Do not count the time in which this process was stalled towards the silence and suspicion
+        timeouts."""
         if not self._detector.health.is_lag(late_s):
             return
         self._detector.excuse(late_s)
@@ -445,12 +453,13 @@ class OverlayMachine:
             self._reconciled = None
 
     def _reconcile(self, now: float) -> None:
-        """Dial what is wanted and missing; close what is unwanted for long enough."""
+        """Dial the neighbours that have no link; close links that have been unwanted long
+        enough."""
         if self.table.has_left:
             return
         wanted = self.graph.wanted
         if wanted is self._reconciled and now < self._wake_at:
-            return  # a message came in that moved nobody
+            return  # a message arrived that did not change the neighbours
         for peer in self._links.drained(wanted, now):
             self._close(peer, "not a neighbour", lost=False, now=now)
         missing = [peer for peer in wanted if peer not in self._links]
@@ -461,7 +470,7 @@ class OverlayMachine:
         self._reconciled = wanted
 
     def _turn_away(self, peer: str, revocation: Revocation, now: float) -> None:
-        self._send(peer, Revoked((revocation,)))  # it shall know why
+        self._send(peer, Revoked((revocation,)))  # tell the peer why the link closes
         self._close(peer, "revoked", lost=False, now=now)
 
     def _close(self, peer: str, reason: str, *, lost: bool, now: float) -> None:
@@ -469,7 +478,7 @@ class OverlayMachine:
         self._lose(peer, lost=lost, now=now)
 
     def _lose(self, peer: str, *, lost: bool, now: float) -> LinkState | None:
-        """A link is over."""
+        """Remove a link that has ended. Returns its last state, or None if there was no link."""
         link = self._links.drop(peer)
         if link is not None:
             self._known.report("link.down", peer, lost=lost)

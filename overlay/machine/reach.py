@@ -1,10 +1,10 @@
 """How this peer reaches other members, and how they reach it.
 
 Theory of operation. Members that observe each other dial each other back once (`reachability`). So
-a peer notices if others cannot dial it: most of its observers never arrive at its own addresses. It
-then announces two members that it has dialled itself and that pass on connections (relays), and
-keeps links to them; others reach it there. While a link leads through another member, direct ways
-are tried now and then.
+a peer notices if others cannot dial it: at least half of its observers never connect to its own
+addresses. It then announces two relays: members that it has dialled itself and that forward
+connections. It keeps links to them, and others reach it through them. While a link is relayed, the
+peer tries a direct connection from time to time.
 
 Pure: time is an argument, randomness is injected.
 """
@@ -30,14 +30,15 @@ from overlay.machine.reachability import Reachability
 from overlay.membership.view import Knowledge
 from overlay.timing import Profile
 
-RELAYS = 2  # that a peer announces if others cannot dial it: one may crash, more cost links
-MAX_CALLS = 3  # members that are asked in one dial to pass it on
+# How many relays a peer announces if others cannot dial it. One may crash; more would cost links.
+RELAYS = 2
+MAX_CALLS = 3  # how many relays one dial tries at most
 LONGEST_UPGRADE_S, LONGEST_LOOK_S = 3600.0, 600.0
 
 
 @dataclass(slots=True)
 class _Upgrade:
-    """The search for a direct way to a member that listens at these addresses."""
+    """The attempts to replace a relayed link by a direct one; the member has these addresses."""
 
     addresses: tuple[str, ...]
     at: float
@@ -45,7 +46,7 @@ class _Upgrade:
 
 
 class Reach:
-    """The ways between this peer and all others."""
+    """Chooses between direct and relayed connections, to other members and to this peer."""
 
     def __init__(
         self,
@@ -57,33 +58,34 @@ class Reach:
         *,
         is_active: bool,
     ) -> None:
-        """Only members with certificates pass on connections: a network of plain links is not
-        `is_active`."""
+        """Only members with certificates relay connections, so `is_active` is False in a network
+        without encryption."""
         self.others = Reachability(
             absent_s=profile.silence_longest_s, refused_s=profile.hard_wait_s
         )
         self.passes_on = is_active
-        # Whether most observers cannot dial this peer; None while too few have tried.
+        # Whether at least half of the observers cannot dial this peer; None until one has tried.
         self.is_hidden: bool | None = None
         self._known, self._table, self._graph = known, known.table, known.graph
         self._links, self._dialler, self._profile, self._rng = links, dialler, profile, rng
         self._is_active = is_active
         self._arrived: set[str] = set()  # members that have dialled this peer
-        self._observed_since: dict[str, float] = {}  # by whom, and since when
+        self._observed_since: dict[str, float] = {}  # by observer
         self._upgrades: dict[str, _Upgrade] = {}
         # The search for relays.
         self._look_at, self._look_wait_s = 0.0, profile.heartbeat_s
         self._looked_at: set[str] = set()
 
-    # To others.
+    # Reaching other members.
 
     def is_reached(self, peer: str) -> bool:
-        """Whether this peer has reached a member at its present addresses itself."""
+        """Whether this peer has dialled a member directly, with success, at its current
+        addresses."""
         record = self._table.get(peer)
         return record is not None and self.others.is_reached(peer, record.own_addresses)
 
     def routes(self, dial: Dial) -> Iterator[str]:
-        """The addresses to dial, in order; each is computed when the last one has failed."""
+        """The addresses to dial, in order; each is computed when the previous one has failed."""
         target = dial.target
         if not self._is_active or not is_id(target) or target in self._links:
             return iter(dial.addresses)
@@ -93,7 +95,7 @@ class Reach:
     def ways_to(
         self, target: str, addresses: tuple[str, ...], *, with_relays: bool = True
     ) -> Iterator[str]:
-        """The same for a member that announces these addresses."""
+        """The addresses to dial, in order, for a member that announces `addresses`."""
         own = [address for address in addresses if not is_relayed(address)]
         if len(own) == len(addresses):
             yield from own
@@ -103,9 +105,9 @@ class Reach:
         yield from own
 
     def _relays_to(self, target: str) -> list[str]:
-        """Members that may pass on a connection: first those that the target announces, then
-        those that this peer has reached and that should have a link to the target. None for a
-        member that this peer has reached itself: if it does not answer, that is news."""
+        """The members to try as relays to `target`. First come those that the target announces,
+        then linked members that this peer has reached, with the target's observers first. Empty if
+        this peer has reached the target directly: then a failed dial is evidence of a failure."""
         record = self._table.get(target)
         if record is None or self.is_reached(target):
             return []
@@ -117,7 +119,7 @@ class Reach:
         relays.pop(self._table.my_id, None)
         return list(relays)[:MAX_CALLS]
 
-    # To this peer.
+    # Being reached by other members.
 
     def arrived(self, peer: str) -> None:
         """A member has dialled this peer directly."""
@@ -130,7 +132,7 @@ class Reach:
         self.others.linked(peer, event.instance, record.own_addresses, dialled=is_dialled)
         if event.way == "direct" and not event.target:
             self._arrived.add(peer)
-        elif peer in self._arrived:  # perhaps it could not dial: let it try again
+        elif peer in self._arrived:  # it may be unable to dial this peer now: test that again
             self._arrived.discard(peer)
             self._observed_since.pop(peer, None)
         if self.is_hidden and len(self._table.me.relays) < RELAYS:
@@ -138,7 +140,7 @@ class Reach:
 
     def addresses(self, own: tuple[str, ...]) -> tuple[str, ...]:
         """What to announce if this peer listens at its `own` addresses."""
-        if own != self._table.me.own_addresses:  # let the others try again
+        if own != self._table.me.own_addresses:  # test again whether others can dial this peer
             self._arrived.clear()
             self._observed_since.clear()
         return self._with_relays(own, self._table.me.relays)
@@ -152,9 +154,10 @@ class Reach:
         return [*self._dial_backs(), *self._direct_ways(now)]
 
     def _judge_own_reach(self, now: float) -> None:
-        """Observers that have a link to this peer, but have not arrived after a while, could not
-        dial it. A new peer may have links to none, because they cannot be dialled either."""
-        observers = self._graph.watched if self._links else frozenset()  # or this peer is cut off
+        """Decide whether others can dial this peer. A linked observer that has not connected to
+        this peer's address after a while could not dial it. If no observer is linked, all of them
+        count: a new peer has no link to observers that cannot be dialled either."""
+        observers = self._graph.watched if self._links else frozenset()  # no link: it is cut off
         self._observed_since = {p: self._observed_since.get(p, now) for p in observers}
         self._arrived = {peer for peer in self._arrived if self._table.is_live(peer)}
         wait_s = self._profile.dial_timeout_s
@@ -176,7 +179,7 @@ class Reach:
             self._known.describe_me(now, addresses=addresses)
 
     def _choose_relays(self, now: float) -> tuple[str, ...]:
-        """Keep those that still have a link; find others."""
+        """Keep the relays that still have a link, and look for more if there are too few."""
         usable = [peer for peer in self._links if self._can_relay(peer)]
         before = self._table.me.relays
         held = [peer for peer in before if peer in usable]
@@ -204,7 +207,8 @@ class Reach:
         return record is not None and bool(record.relays)
 
     def _look_for_relays(self) -> None:
-        """Dial strangers that seem to be reachable; `linked` announces them."""
+        """Dial unlinked members that seem to be reachable; `linked` then announces them as
+        relays."""
         strangers = [
             peer
             for peer in sorted(self._table.live_ids())
@@ -220,7 +224,7 @@ class Reach:
     def _with_relays(self, own: tuple[str, ...], relays: tuple[str, ...]) -> tuple[str, ...]:
         return (*own[: MAX_ADDRESSES - len(relays)], *(RELAYED + relay for relay in relays))
 
-    # Better ways.
+    # Dialling back, and replacing relayed links.
 
     def _dial_backs(self) -> list[DialBack]:
         """Observed members that are linked, and that this peer has not reached yet."""
@@ -236,7 +240,7 @@ class Reach:
         return [DialBack(peer, places[peer][1], timeout_s) for peer in found]
 
     def _direct_ways(self, now: float) -> list[Dial]:
-        """Direct ways to members whose links lead through others: less and less often."""
+        """Dials that try to replace relayed links by direct ones, at growing intervals."""
         dials = []
         for peer in [peer for peer in self._upgrades if not self._table.is_live(peer)]:
             del self._upgrades[peer]
@@ -247,7 +251,7 @@ class Reach:
             upgrade, own = self._upgrades.get(peer), record.own_addresses
             if link.way != "relayed":
                 if upgrade is not None and now - link.up_since > upgrade.wait_s:
-                    del self._upgrades[peer]  # the better way has lasted
+                    del self._upgrades[peer]  # the direct link has proved stable
                 continue
             if upgrade is None or upgrade.addresses != own:
                 upgrade = _Upgrade(own, now, 4 * self._profile.heartbeat_s)

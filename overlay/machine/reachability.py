@@ -1,17 +1,17 @@
-"""Which observed members this peer can dial, and what it proves when a dial fails.
+"""Tracks which observed members this peer can dial, and whether a failed dial is evidence.
 
 A router refuses connections for the peers behind it, and a firewall drops them, while those peers
-are alive. So a failed dial proves something only if this peer has reached the member's
-address before, in the same run of its process.
+are alive. So a failed dial proves something only if this peer has reached the member's address
+before, and the member has not restarted since.
 
 Rules kept here:
-- a link that the other side dialled proves nothing about its address: it is dialled back once, and
-  again when its addresses change;
-- a member whose addresses have changed since then counts as never reached, and so does one that
-  cannot be dialled any more and answers the accusation;
-- a member that this peer never reached is accused of silence only when it has had no link to this
-  peer for a while (it could dial this peer), a shorter one if its port refuses;
-- if it answers that accusation, it is alive and out of reach: it is not accused again.
+- an incoming link does not prove that the member's address works. So this peer dials the member
+  back once, and again when its addresses change;
+- a member counts as never reached if its addresses have changed since the last successful dial, or
+  if dials fail although it refutes the accusation;
+- a member that this peer never reached is accused of silence only after some time without a link,
+  in which it could have dialled this peer. That time is shorter if its port refuses connections;
+- if the member refutes that accusation, it is alive but unreachable, and is not accused again.
 
 Pure: time is an argument.
 """
@@ -23,13 +23,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 Place = tuple[bytes, tuple[str, ...]]
-"""The run of a member's process, and its own addresses."""
+"""The `instance` that identifies the run of a member's process, and the member's own addresses."""
 
 
 @dataclass(slots=True)
 class _Absence:
-    """An observed member without a link: when to accuse it, and of which incarnation it was accused
-    last (−1: of none)."""
+    """An observed member without a link, and when to accuse it. `accused` is its incarnation at the
+    last accusation (−1: not accused yet)."""
 
     since: float
     accuse_at: float
@@ -46,15 +46,15 @@ class Reachability:
         self._absent_s, self._refused_s = absent_s, refused_s
         self._reached: dict[str, Place] = {}
         self._probed: dict[str, Place] = {}
-        self._missed: dict[str, int] = {}  # the incarnation at the first failed dial since then
+        self._missed: dict[str, int] = {}  # incarnation at the first failed dial after a link
         self._absent: dict[str, _Absence] = {}
         self._refusing: set[str] = set()  # members whose ports refused the last dial
 
     def linked(
         self, peer: str, instance: bytes, addresses: tuple[str, ...], *, dialled: bool
     ) -> None:
-        """A link is up, `dialled` by this peer directly; `instance` names the run of the other
-        process, `addresses` are those that it announces."""
+        """A link is up. `dialled`: this peer dialled it directly. `instance` identifies the run of
+        the other process, and `addresses` are the addresses that the member announces."""
         self._refusing.discard(peer)
         self._missed.pop(peer, None)
         place = instance, addresses
@@ -66,12 +66,13 @@ class Reachability:
             self._reached.pop(peer, None)
 
     def reached(self, peer: str) -> None:
-        """The dial back came through."""
+        """Dialling the member back succeeded."""
         if peer in self._probed:
             self._reached[peer] = self._probed[peer]
 
     def missed(self, peer: str, incarnation: int) -> None:
-        """A dial of a member failed, whose last known incarnation is this."""
+        """A dial of a member failed. If its `incarnation` has risen since the first failure, it is
+        alive but unreachable, and counts as never reached."""
         if self._missed.setdefault(peer, incarnation) < incarnation:
             self._reached.pop(peer, None)
 
@@ -84,14 +85,14 @@ class Reachability:
         return peer in self._reached and self._reached[peer][1] == addresses
 
     def refused(self, peer: str) -> None:
-        """The port of a member that this peer never reached refuses."""
+        """A member's port refused a dial: its first accusation of silence is due sooner."""
         self._refusing.add(peer)
         absence = self._absent.get(peer)
         if absence is not None and absence.accused < 0:
             absence.accuse_at = min(absence.accuse_at, absence.since + self._refused_s)
 
     def to_dial_back(self, linked: Mapping[str, Place]) -> list[str]:
-        """The members, of those observed and linked, to be dialled back."""
+        """Which of these observed and linked members to dial back now."""
         unknown = [peer for peer, place in linked.items() if self._probed.get(peer) != place]
         for peer in unknown:
             self._probed[peer] = linked[peer]
@@ -109,7 +110,7 @@ class Reachability:
                 self._absent[peer] = _Absence(now, now + self._absent_s, self._absent_s)
             elif now >= absence.accuse_at:
                 if 0 <= absence.accused < incarnation:
-                    absence.accuse_at = math.inf  # it answered: alive, and out of reach
+                    absence.accuse_at = math.inf  # it refuted: alive, but unreachable
                     continue
                 absence.accused, absence.wait_s = incarnation, 2 * absence.wait_s
                 absence.accuse_at = now + absence.wait_s
@@ -117,7 +118,7 @@ class Reachability:
         return due
 
     def forget(self, kept: Iterable[str]) -> None:
-        """Keep what is known of these members only."""
+        """Forget the results of dials for all members except those in `kept`."""
         wanted = set(kept)
         self._refusing &= wanted
         for held in (self._reached, self._probed, self._missed):

@@ -1,9 +1,10 @@
 """Which protocol version a link speaks, and the peers that have none in common with this one.
 
 Rules kept here:
-- an entry ends with a link to the peer, or FORGET_S after its last greeting;
-- any peer can greet, so only the newest MAX_CONFLICTS entries are kept;
-- a refusal is read by older and by newer versions, so its text keeps the form of `speaks`.
+- a version conflict is forgotten when a link to the peer opens, or FORGET_S after the peer's last
+  handshake;
+- any peer can start a handshake, so only the newest MAX_CONFLICTS entries are kept;
+- a refusal is read by older and by newer versions, so the wording of `speaks` must not change.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ SPOKEN = re.compile(r"speaks (?:the )?protocol versions? ([0-9]{1,9})(?: to ([0-
 
 
 def common_version(theirs: int) -> int:
-    """What a link speaks with a peer whose greeting says this version."""
+    """The protocol version of a link to a peer that announces the version `theirs`."""
     return max(OLDEST_VERSION, min(theirs, PROTOCOL_VERSION))
 
 
@@ -43,25 +44,25 @@ class VersionConflict:
 
     @property
     def found(self) -> str:
-        """What is wrong, for both owners."""
+        """A description of the conflict that the owners of both peers can understand."""
         mine = speaks("this peer", OLDEST_VERSION, PROTOCOL_VERSION)
         return f"{speaks(self.name, self.oldest, self.newest)}, {mine}"
 
     @property
     def remedy(self) -> str:
-        """Which peer is too old."""
+        """The advice for the owner: which peer to upgrade."""
         is_older = self.newest < OLDEST_VERSION
         return f"upgrade gossipd at {self.name if is_older else 'this peer'}"
 
 
 class VersionConflicts:
-    """The entries, the oldest first."""
+    """The known version conflicts, the oldest first."""
 
     def __init__(self) -> None:
         self._by_peer: dict[str, VersionConflict] = {}
 
     def add(self, conflict: VersionConflict) -> bool:
-        """Add or renew an entry. Returns whether it is news."""
+        """Add or renew an entry. Returns whether the peer or its versions are new."""
         known = self._by_peer.pop(conflict.peer, None)
         self._by_peer[conflict.peer] = conflict
         if len(self._by_peer) > MAX_CONFLICTS:

@@ -9,11 +9,11 @@ Rules kept here:
   too;
 - a new peer, which knows few members, gets the whole table, including the addresses of dead
   members, because it must be able to re-dial them. Other peers know these addresses already;
-- a fate without a proof is not sent (for example after a restart, which does not keep the signature
-  of a member that left);
+- a fate is not sent without its proof (for example, the signature of a member that left is lost in
+  a restart);
 - a dead member that was unknown here is only stored: it is not forwarded as news.
 
-Pure: time is an argument. `detection.claims` decides which fates in a page to believe.
+Pure: time is an argument. `detection.detector` decides which fates in a page to accept.
 
 Source: anti-entropy as in Demers et al., PODC 1987, section 1.3.
 """
@@ -54,8 +54,8 @@ class AntiEntropy:
         return [*_revocations(table, parts), *_rows(table, parts, with_gone=is_newcomer)]
 
     def learn(self, page: SyncPage, source: str, now: float) -> None:
-        """Store the records of a neighbour's table. A record whose fate in the page is not live is
-        stored as that of a dead member."""
+        """Store the records of a neighbour's table. An unknown member that the page lists as dead
+        or left is stored in that state."""
         fates = {fate.peer_id: fate for fate in page.fates}
         for record in page.records:
             fate = fates.get(record.peer_id)

@@ -7,7 +7,7 @@ Rules kept here:
   more is about to come;
 - an item is not sent back to the neighbour that it came from;
 - newer news about a member replaces older news that is still waiting: a refutation replaces the
-  suspicion, a verdict replaces its accusations.
+  suspicion, and a death or a leave replaces the accusations against the member.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ T = TypeVar("T")
 # The limits of one message: the numbers of fates, accusations and records, and KIND_BYTES for all
 # fates, KIND_BYTES for all accusations and 2 * KIND_BYTES for all records. The sum is
 # MAX_CONTROL_BYTES; the size estimates are a few bytes too high, which leaves room for the header.
-# A signed record has about 700 bytes, a accusation 180.
+# A signed record has about 700 bytes, an accusation 180.
 ITEMS_PER_PAGE = 128
 RECORDS_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
 
 MAX_DELAY = 4
-# Changes of one member's record: so many are passed on at once, and one per interval after that. A
-# newer record replaces one that waits, so nothing is lost.
+# Rate limit for the changes of one member's record: RECORD_BURST are forwarded at once, then one
+# per RECORD_INTERVAL_S. A newer record replaces one that waits, so nothing is lost.
 RECORD_BURST, RECORD_INTERVAL_S = 10, 1.0
-# Estimated sizes. A accusation also contains the id of its subject.
+# Estimated sizes. An accusation also contains the id of its subject.
 VOTE_BYTES, ACCUSATION_BYTES = 136, 190
 
 
@@ -48,10 +48,11 @@ class Outbox:
         self._flush_at = -math.inf
         self._records: dict[str, Record] = {}
         self._fates: dict[str, Fate] = {}
-        self._rates: dict[str, float] = {}  # by subject: until when its records used up their rate
+        # By member: until when its forwarded records count against the rate limit
+        self._rates: dict[str, float] = {}
         # The neighbour that sent the waiting record or fate, by subject; '' if both wait.
         self._sources: dict[str, str] = {}
-        # With the neighbour that sent them.
+        # Both lists also name the neighbour that sent each entry.
         self._accusations: list[tuple[list[Accusation], str]] = []
         self._revocations: list[tuple[Revocation, str]] = []
 
@@ -91,7 +92,8 @@ class Outbox:
 
     def flush(self, links: Iterable[str], now: float) -> list[tuple[str, News | Revoked]]:
         """The news that is due, as (neighbour, message) pairs."""
-        # A record goes before the verdict about it.
+        # The rate limit does not delay a record if a fate of that member waits: the record must
+        # arrive first.
         delayed = {
             peer: record
             for peer, record in self._records.items()
@@ -119,11 +121,11 @@ class Outbox:
         return messages
 
     def _record_at(self, peer: str) -> float:
-        """From when on another change of a member's record may be passed on."""
+        """The earliest time to forward another change of a member's record."""
         return self._rates.get(peer, 0.0) - RECORD_BURST * RECORD_INTERVAL_S
 
     def _still_relevant(self, accusations: list[Accusation]) -> list[Accusation]:
-        """The accusations about members without a waiting verdict."""
+        """The accusations, except those against members whose death or leave waits to be sent."""
         fates = self._fates
         return [e for e in accusations if e.subject not in fates or fates[e.subject].is_live]
 

@@ -53,7 +53,8 @@ class Digests:
 
 
 def part_of(peer: str) -> int:
-    """The part of the table that contains this peer: the first six bits of its id."""
+    """The part of the table that contains this peer: six bits from the first two letters of its
+    id."""
     return 2 * _BASE32_VALUES[peer[0]] + _BASE32_VALUES[peer[1]] % 2
 
 

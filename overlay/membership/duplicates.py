@@ -1,14 +1,15 @@
-"""Whether another daemon uses this peer's key: its data directory was copied, and both run.
+"""Detects a second daemon with this peer's key, which happens if a data directory was copied.
 
-A record of this peer that it did not write can be from an earlier life, of which the others know
-more than its disk does. It answers with a record that is LEAP above. Nobody gets there by counting
-lives, so one above that is by a daemon that runs now, has the same key and has heard the answer.
-Records are signed: no stranger and no other member can make such a one.
+This peer may receive a record of itself that it did not write. The record can date from before a
+restart, if other peers remember a higher incarnation than this peer's disk does. This peer refutes
+it with an incarnation that is LEAP higher. Normal increments never get that far. So a further
+record at or above the new incarnation comes from a daemon that runs now, has the same key and has
+received the refutation. No other peer can forge such a record, because records are signed.
 
 Rules kept here:
-- one record that this peer did not write proves nothing; one above its answer does;
-- from then on it answers once in ANSWER_S: two that refute each other at once would go on for ever,
-  as fast as news travels, and everybody would hear it.
+- the first such record proves nothing; one at or above the refutation proves a duplicate;
+- from then on, this peer refutes at most once in ANSWER_S. Otherwise the two daemons would refute
+  each other without end and without pause, and every refutation floods the network.
 
 Pure: time is an argument.
 """
@@ -21,7 +22,7 @@ from overlay.wire.records import Record
 
 LEAP = 1_000_000
 ANSWER_S = 60.0
-# Each holds back its answers, so one may be heard every two minutes only.
+# Both daemons delay their refutations, so two minutes may pass between records of the other one.
 KEPT_S = 3 * ANSWER_S
 
 
@@ -34,8 +35,8 @@ class Duplicate:
         self._answered_at = -math.inf
 
     def hear(self, record: Record, now: float) -> bool:
-        """There is a record of this peer that it did not write, and not below its own. Whether to
-        answer it now."""
+        """A record of this peer arrived that it did not write, with at least its own incarnation.
+        Returns whether to refute it now."""
         is_known = self._record is not None
         if self._answered_at > -math.inf:
             self._record, self._heard_at = record, now
@@ -45,5 +46,5 @@ class Duplicate:
         return True
 
     def at(self, now: float) -> Record | None:
-        """What the other daemon says of itself; None if there was none of late."""
+        """The other daemon's record; None if none arrived within KEPT_S."""
         return self._record if now - self._heard_at < KEPT_S else None

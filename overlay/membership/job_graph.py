@@ -8,17 +8,18 @@ from overlay.topology.rings import IsMember, Rings
 
 
 class JobGraph:
-    """It follows the member table; `invalidate` says that members came or went."""
+    """The graph is computed from the member table. Call `invalidate` when the members change."""
 
     def __init__(
         self, table: Membership, rings: Rings, choice: Choice, takes_part: IsMember, *, seed: str
     ) -> None:
-        """`rings` have all known peers, and `takes_part` tells those of this job. `seed` is the
-        network id."""
+        """`rings` contain all known peers, and `takes_part` selects those of this job. `seed` is
+        the network id."""
         self._table, self._rings, self._takes_part = table, rings, takes_part
         self.choice = choice
         self.topology: Topology = make(choice, rings, takes_part, table.get, seed=seed)
-        # The graph with one partner in a round that averages exactly, while this peer needs it.
+        # A second graph that computes the exact average, with one partner per round. None while
+        # this peer does not need it.
         self.exact: Topology | None = None
         self.but: frozenset[str] | None = None  # the learners that `exact` leaves out
 
@@ -34,8 +35,8 @@ class JobGraph:
         return links if self.exact is None else links | self.exact.links(self.me)
 
     def average_exactly(self, but: frozenset[str] | None) -> None:
-        """Want links for `exact` as well, the graph of all learners `but` these; None: not any
-        more."""
+        """Build `exact` from all learners except those in `but`, and add its links to `wanted`.
+        None removes that graph."""
         self.but = but
         if but is None:
             self.exact = None
@@ -54,5 +55,5 @@ class JobGraph:
         return self.topology.row(peer, number)
 
     def learners(self) -> list[str]:
-        """Those who take part, in the order of the first ring."""
+        """The members that take part, in the order of the first ring."""
         return self._rings.order(self._takes_part)

@@ -21,20 +21,20 @@ from overlay.topology.rings import IsMember, Rings
 from overlay.wire.records import State
 
 MAIN = ""
-# Degree 6: spectral gap 0.22 at 1,000 peers, and twice the quorum of three observers.
+# Degree 6: spectral gap 0.22 at 1,000 peers, and six observers for each member.
 MEMBERSHIP_RINGS = 3
 
 
 class Neighbourhood:
-    """The membership rings and the mixing graphs of one member table; `follow` updates them. In the
-    first job of a network, `main`, every member with a learner takes part."""
+    """The membership rings and the mixing graphs of one member table; `follow` updates them. Every
+    member that has a learner takes part in the network's first job, `main`."""
 
     def __init__(self, network_id: str, table: Membership, *, rings: Rings | None = None) -> None:
         """`rings`: existing rings with the table's peers."""
         self._table = table
         self._network_id = network_id
         self._choice = Choice()
-        # The choices and the learners of other jobs.
+        # The topology and the learners of each added job.
         self._added: dict[str, tuple[Choice, frozenset[str]]] = {}
         self._rings = rings or self._order(network_id)
         self.clients = table.clients()
@@ -52,8 +52,8 @@ class Neighbourhood:
         self._wanted = self._watched = None
 
     def set_job(self, job: str, choice: Choice, members: frozenset[str]) -> None:
-        """Want links for another job as well, which these members train; without members, not any
-        more."""
+        """Set the topology and the members of an added job, so that its links are wanted too. An
+        empty `members` removes the job."""
         if self._added.get(job) == (choice, members):
             return
         self._added[job] = choice, members
@@ -115,7 +115,7 @@ class Neighbourhood:
         return self._watched
 
     def observers(self, peer: str) -> frozenset[str]:
-        """The members whose accusations about `peer` counts: its neighbours on the rings."""
+        """The members whose accusations against `peer` count: its neighbours on the rings."""
         if not self._table.is_live(peer):
             return frozenset()
         return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_live)
@@ -125,7 +125,8 @@ class Neighbourhood:
         return self.observers(peer) | self.topology.links(peer)
 
     def nearby(self, peer: str, places: int = 1) -> frozenset[str]:
-        """The live members within so many live places of a peer (dead or alive) on some ring."""
+        """The live members at most `places` positions from a peer on some ring. Only live members
+        count as positions; the peer itself may be dead."""
         return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_live, places)
 
     def mixing(self, peer: str, number: int) -> Row:
@@ -189,9 +190,9 @@ class Neighbourhood:
         return JobGraph(self._table, self._rings, choice, takes_part, seed=self._network_id)
 
     def _is_unaffected_by(self, changes: Sequence[Change]) -> bool:
-        """Whether these changes cannot affect this peer's links: only other members vanished that
-        are not its neighbours. This never holds for very small networks, which are full meshes, or
-        for topologies that number their members."""
+        """Whether these changes cannot affect this peer's links: every change removes a member to
+        which this peer needs no link. This never holds for very small networks, which are full
+        meshes, or for topologies that number their members."""
         wanted = self._wanted
         return (
             wanted is not None

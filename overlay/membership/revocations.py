@@ -1,10 +1,12 @@
 """The revocations that one peer knows, and which peers they exclude.
 
 Rules kept here:
-- a key has one successor. If a member names two, both are excluded: otherwise it could become many;
-- if an issuer is revoked, members that it certified and that were unknown before are not accepted:
-  their certificates may have been made after the revocation. Known members stay;
-- of equal revocations the one that ends last is kept, so all peers come to hold the same ones.
+- a member that changes its key names one successor (its new id). If it names two, both are
+  excluded: otherwise one member could turn into many;
+- if an issuer is revoked, new members with a certificate from that issuer are rejected, because it
+  may have been made after the revocation. Known members stay;
+- of two revocations with the same member and successor, the one that expires last is kept, so all
+  peers end up with the same set.
 """
 
 from __future__ import annotations
@@ -14,9 +16,9 @@ from collections.abc import Iterable
 from overlay.identity.certificates import Certified
 from overlay.wire.revocation import Revocation
 
-# Ten thousand take 10 MB. Revocations by the authority are always accepted.
+# Ten thousand revocations take 10 MB. Revocations by the authority are always accepted.
 MAX_REVOCATIONS = 10_000
-# A member that changes its key at many issuers at once gets so many successors at most.
+# Limits the successors stored for one key: a member may change its key at many issuers at once.
 MAX_SUCCESSORS = 32
 
 
@@ -25,8 +27,8 @@ class Revocations:
 
     def __init__(self, known: Iterable[Revocation] = ()) -> None:
         self._held: dict[tuple[str, str], Revocation] = {}
-        self._successors: dict[str, set[str]] = {}  # of each revoked id; '' without a new key
-        self._rivals: dict[str, str] = {}  # successors of a key that has several, and that key
+        self._successors: dict[str, set[str]] = {}  # by revoked id; '' means no new key
+        self._rivals: dict[str, str] = {}  # successor -> old key, if that key has several
         for revocation in known:
             self.add(revocation)
 
@@ -40,20 +42,20 @@ class Revocations:
         return bool(self._held)
 
     def all(self) -> list[Revocation]:
-        """All of them, in the order in which they were learnt."""
+        """All revocations, in the order in which they arrived."""
         return list(self._held.values())
 
     def get(self, peer: str) -> Revocation | None:
-        """Why a peer is excluded: its revocation, or that of the key which has several successors.
-        None if it is not excluded."""
+        """The revocation that excludes a peer: its own, or that of its old key if that key has
+        several successors. None if the peer is not excluded."""
         revoked = peer if peer in self._successors else self._rivals.get(peer)
         if revoked is None:
             return None
         return self._held[revoked, min(self._successors[revoked])]
 
     def held(self, revocation: Revocation) -> Revocation | None:
-        """The revocation in whose place `add` would put this one. Of too many successors of one key
-        the smallest ids are kept, so that all peers keep the same ones."""
+        """The stored revocation that `add` would replace with this one. If a key has too many
+        successors, the smallest ids are kept, so that all peers keep the same ones."""
         successors = self._successors.get(revocation.peer_id, ())
         if revocation.successor not in successors and len(successors) > MAX_SUCCESSORS:
             return self._held[revocation.peer_id, max(successors)]
@@ -69,7 +71,7 @@ class Revocations:
         return not revocation.chain or len(self._held) < MAX_REVOCATIONS
 
     def add(self, revocation: Revocation) -> list[str]:
-        """Keep a revocation that is news. Returns the ids that it excludes."""
+        """Store a revocation if it is new. Returns the ids that it excludes."""
         if not self.is_news(revocation):
             return []
         held, peer = self.held(revocation), revocation.peer_id
@@ -85,7 +87,7 @@ class Revocations:
         return [peer, *sorted(rivals)]
 
     def end(self, now: float) -> list[Revocation]:
-        """Forget those that are over at Unix time `now`. Returns them."""
+        """Remove and return the revocations that have expired at Unix time `now`."""
         over = [revocation for revocation in self._held.values() if revocation.end <= now]
         for revocation in over:
             self._forget(revocation)
@@ -100,16 +102,16 @@ class Revocations:
             del self._successors[revocation.peer_id]
 
     def against(self, certified: Certified, *, known: bool) -> Revocation | None:
-        """Why a member is not accepted: its own revocation or, if it was unknown before, its
-        issuer's. None if it is accepted."""
+        """The revocation that excludes a member: its own or, if the member is not `known`, that of
+        its issuer. None if the member is accepted."""
         own = self.get(certified.peer_id)
         if own is not None or known:
             return own
         return next(filter(None, map(self._against_issuer, certified.issuers)), None)
 
     def _against_issuer(self, issuer: str) -> Revocation | None:
-        """Why an issuer's certificates are not good. If it only changed its key, its successor
-        counts."""
+        """The revocation that makes an issuer's certificates invalid, or None. If the issuer only
+        changed its key, its successor is checked instead."""
         followed: set[str] = set()
         while (revocation := self.get(issuer)) is not None and revocation.successor:
             if issuer in followed:

@@ -1,8 +1,9 @@
 """Sign this peer's statements, and check those of other members.
 
-Records, accusations, goodbyes, revocations and jobs are signed by their author for one network
-(`keys`), so a peer that passes them on cannot change them. Every peer checks a statement before it
-passes it on. A forgery therefore comes from the neighbour that sent it.
+Records, accusations, goodbyes (a member's statement that it leaves), revocations and jobs are
+signed by their author for one network (`keys`), so a peer that passes them on cannot change them.
+Every peer checks a statement before it passes it on. A forgery therefore comes from the neighbour
+that sent it.
 
 `NoSigner` is for networks without encryption and for simulations: its signatures are zeros, and it
 accepts everything.
@@ -36,51 +37,52 @@ RECORD, ACCUSATION, GOODBYE = "record", "accusation", "goodbye"
 
 
 class Forged(Exception):
-    """A word that its supposed author did not sign, or that no member of this network said."""
+    """A statement with a wrong signature, or whose author is not a member of this network."""
 
 
 class Signer(Protocol):
-    """What the overlay signs and checks with."""
+    """Signs this peer's statements and verifies those of other members."""
 
     def record(self, record: Record) -> Record:
         """This peer's own record, signed."""
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
-        """The signature of this peer's word about another."""
+        """The signature of this peer's accusation against `subject`."""
 
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
-        """This peer's word that it leaves."""
+        """This peer's signed statement that it leaves."""
 
     def knows(self, record: Record) -> bool:
         """Whether the certificate in a record makes its owner a member now. Raises Forged."""
 
     def has_expired(self, record: Record) -> bool:
-        """Whether the certificate in a record that was believed once is over."""
+        """Whether the certificate in a record that was accepted earlier has expired."""
 
     def vouches(self, subject: str, vote: Vote, observer: Record) -> bool:
-        """Whether `observer` voted so on `subject`."""
+        """Whether `observer` signed this accusation (`vote`) against `subject`."""
 
     def has_left(self, record: Record, fate: Fate) -> bool:
-        """Whether a fate is the member's own goodbye."""
+        """Whether a fate says that the member left, and the member signed it itself."""
 
     def may_revoke(self, revocation: Revocation) -> bool:
-        """Whether its author may revoke this member, and signed it."""
+        """Whether the author of a revocation signed it and may revoke that member."""
 
     def is_over(self, revocation: Revocation) -> bool:
-        """Whether a revocation has ended."""
+        """Whether a revocation has expired."""
 
     def word(self, purpose: str, words: Sequence[object]) -> tuple[Chain, bytes]:
-        """This peer's word on what the overlay only carries: its chain and its signature."""
+        """Sign the fields (`words`) of a statement from a higher layer, such as a job. Returns this
+        peer's certificate chain and the signature."""
 
     def author(
         self, purpose: str, words: Sequence[object], chain: Chain, signature: bytes, at: float
     ) -> Certified | None:
-        """Whose word that is, as certified at Unix time `at`; None where nobody signs. Raises
-        Forged."""
+        """Verify a statement signed by `word`. Returns its author as certified at Unix time `at`,
+        or None in a network without certificates. Raises Forged."""
 
 
 class NoSigner:
-    """Believes everything."""
+    """Signs nothing and checks no signature."""
 
     def __init__(self, peer_id: str) -> None:
         self._peer_id = peer_id
@@ -148,7 +150,8 @@ class MemberSigner:
         self.certified = read_chain(chain)
 
     def certified_now(self, chain: Chain) -> Certified:
-        """What a chain makes of its owner now. Raises BadCertificate."""
+        """Verify a chain at the current time, and return what it certifies. Raises
+        BadCertificate."""
         return check_chain(chain, self._authority, self._clock())
 
     def record(self, record: Record) -> Record:
@@ -184,7 +187,7 @@ class MemberSigner:
 
     def knows(self, record: Record) -> bool:
         if not record.addresses or not all(map(is_address, record.addresses)):
-            # Nobody could find out whether it is there.
+            # Without an address, no observer could check whether the member is alive.
             raise Forged(f"the record of {short(record.peer_id)} names no address")
         try:
             owner = self.certified_now(record.chain)
@@ -244,7 +247,7 @@ def seal(
     revocation: Revocation, key: Ed25519PrivateKey, network: str, *, chain: Chain
 ) -> Revocation:
     """The same revocation, signed with the key of this chain's owner (empty: the authority)."""
-    subject = revocation.subject if chain else None  # the authority need not prove anything
+    subject = revocation.subject if chain else None  # the authority needs no proof of its right
     unsigned = msgspec.structs.replace(revocation, chain=chain, subject=subject)
     signature = sign(key, revoking.PURPOSE, network, unsigned.words)
     return msgspec.structs.replace(unsigned, signature=signature)

@@ -1,11 +1,14 @@
-"""The member table: who is in the network, merged from what everybody says.
+"""The member table: each member's record (what it says about itself) and, unless it is alive, its
+fate (suspect, dead, left or revoked). "Live" means alive or suspect.
 
 Rules kept here:
-- `merge` takes any record, `judge` any fate; both say what changed, or that it was no news;
-- a grave word about oneself is answered by a higher incarnation (refutation), unless one left;
-- the digest covers live members and revocations: peers may forget a dead one at different times;
-- a revoked member is out: nothing that it says, or is said of it, brings it back;
-- a dead or left member is remembered for `FORGET_S`, to be re-dialled and not to be resurrected.
+- `merge` takes any record, `judge` any fate; both return the change, or None if nothing is new;
+- this peer refutes any fate of its own with a higher incarnation, unless it has left;
+- the digest covers only live members and revocations, because peers may forget a dead member at
+  different times;
+- a revoked member stays excluded: no record and no fate brings it back;
+- a dead or left member is remembered for `FORGET_S`, so that it can be dialled again, and so that
+  an old record does not make it alive again.
 """
 
 from __future__ import annotations
@@ -23,16 +26,16 @@ from overlay.membership.signatures import NoSigner, Signer
 from overlay.wire.records import Fate, Member, Record, State
 from overlay.wire.revocation import Revocation
 
-# The time for which partitions heal (docs: 24 h); afterwards only seeds find the other half.
+# A partition heals by itself within this time (docs: 24 h). Later, only seeds connect the parts.
 FORGET_S = 24 * 3600.0
-# No life gets here by counting, and what is higher is believed of nobody: a lie must leave room to
-# rise above it. A fate is below, so that there is a record above every fate.
+# An honest incarnation never reaches this. Higher ones are rejected, so that a member can always
+# refute a false claim: a fate must be below this limit, and the refuting record may equal it.
 MAX_HEARD_INCARNATION = 2**52
 
 
 class Change(NamedTuple):
-    """What a merge did: `record` and `state` are now in the table, `before` (None: a stranger)
-    was the state."""
+    """A change of the table: `record` and `state` are the new entry, `before` is the previous state
+    (None if the member was unknown)."""
 
     record: Record
     state: State
@@ -45,12 +48,12 @@ class Change(NamedTuple):
 
     @property
     def appeared(self) -> bool:
-        """A live member that was none before."""
+        """Whether the member is live now and was not before."""
         return self.state in _LIVE and self.before not in _LIVE
 
     @property
     def vanished(self) -> bool:
-        """A member that was live before and is none now."""
+        """Whether the member was live before and is not now."""
         return self.state not in _LIVE and self.before in _LIVE
 
 
@@ -65,7 +68,7 @@ class Membership:
         me = self._signer.record(me)
         self._records: dict[str, Record] = {me.peer_id: me}
         self._fates: dict[str, Fate] = {}
-        self._since: dict[str, float] = {}  # when those who are gone went
+        self._since: dict[str, float] = {}  # for each member that is not live: since when
         self._forgotten: dict[str, tuple[int, float]] = {}
         self._digests = Digests()
         self._shared = False
@@ -76,8 +79,8 @@ class Membership:
         self.my_id = me.peer_id
 
     def fork(self, my_id: str) -> Membership:
-        """The same table as another of its members holds it (simulations start with it); the
-        records are shared until one side changes them."""
+        """A copy of this table for the member `my_id`; simulations start with such copies. Both
+        tables share the records until one changes them."""
         twin = Membership(self._records[my_id])
         twin._records, twin._fates = self._records, dict(self._fates)
         twin._since, twin._digests = dict(self._since), self._digests.fork()
@@ -85,7 +88,7 @@ class Membership:
         twin._shared = self._shared = True
         return twin
 
-    # What is asked.
+    # Queries.
 
     @property
     def me(self) -> Record:
@@ -93,32 +96,33 @@ class Membership:
         return self._records[self.my_id]
 
     def has_expired(self, record: Record) -> bool:
-        """Whether a member's certificate is over, so that nobody accepts its links."""
+        """Whether a member's certificate has expired, so that no peer accepts its links."""
         return self._signer.has_expired(record)
 
     @property
     def revocations(self) -> Revocations:
-        """Who is out for good; to be read only."""
+        """The known revocations. Callers must not change them."""
         return self._revocations
 
     @property
     def has_left(self) -> bool:
-        """Whether this peer said goodbye, or was revoked."""
+        """Whether this peer has left the network or was revoked."""
         return self.my_id in self._fates
 
     @property
     def digest(self) -> int:
-        """64 bits that are equal when two peers hold the same live members."""
+        """64 bits that are equal if two tables have the same live members, incarnations and
+        revocations."""
         return self._digests.whole
 
     @property
     def digests(self) -> tuple[int, ...]:
-        """The same for each of the BUCKETS parts of the table."""
+        """The digest of each of the BUCKETS parts of the table."""
         return self._digests.parts
 
     @property
     def fates(self) -> Mapping[str, Fate]:
-        """What befell those who are not alive."""
+        """The fates of the members that are not alive, by peer id."""
         return self._fates
 
     @property
@@ -127,15 +131,15 @@ class Membership:
         return len(self._records) - len(self._since)
 
     def get(self, peer: str) -> Record | None:
-        """What a peer says of itself, or None for a stranger."""
+        """A peer's record; None if the peer is unknown."""
         return self._records.get(peer)
 
     def fate(self, peer: str) -> Fate | None:
-        """What befell a peer; None for one that is alive, or a stranger."""
+        """A peer's fate; None if the peer is alive or unknown."""
         return self._fates.get(peer)
 
     def state(self, peer: str) -> State | None:
-        """How a peer is believed to be; None for a stranger."""
+        """A peer's state in this table; None if the peer is unknown."""
         fate = self._fates.get(peer)
         if fate is not None:
             return fate.state
@@ -146,7 +150,7 @@ class Membership:
         return peer in self._records and peer not in self._since
 
     def live_record(self, peer: str) -> Record | None:
-        """The record of a live member, None for everybody else."""
+        """The record of a live member, None for any other peer."""
         return None if peer in self._since else self._records.get(peer)
 
     def records(self) -> list[Record]:
@@ -154,7 +158,7 @@ class Membership:
         return [self._records[peer] for peer in sorted(self._records)]
 
     def members(self) -> list[Member]:
-        """Every row, in the order of the peer ids."""
+        """Every member with its state, in the order of the peer ids."""
         return [Member(record, self._state_of(record.peer_id)) for record in self.records()]
 
     def live(self) -> list[Record]:
@@ -162,15 +166,15 @@ class Membership:
         return [record for record in self.records() if record.peer_id not in self._since]
 
     def live_ids(self) -> Iterator[str]:
-        """The same as ids, in no particular (but a fixed) order."""
+        """The ids of the live members, in an arbitrary but deterministic order."""
         return (peer for peer in self._records if peer not in self._since)
 
     def dead(self) -> list[str]:
-        """The ids of the dead (not the left) members, oldest verdict first."""
+        """The ids of the dead members, the earliest death first; not of those that left."""
         return [peer for peer in self._since if self._fates[peer].state is State.DEAD]
 
     def holder(self, address: str) -> str | None:
-        """The live member that says it listens at an address."""
+        """The live member that announces this address, or None."""
         return next((p for p in self.live_ids() if address in self._records[p].addresses), None)
 
     def clients(self) -> set[str]:
@@ -179,19 +183,20 @@ class Membership:
         return {peer for peer, record in self._records.items() if through_me in record.addresses}
 
     def differing(self, theirs: Sequence[int]) -> list[int]:
-        """The parts of the table in which another peer's digests differ from mine."""
+        """The parts of the table in which another peer's digests differ from this table's."""
         return [part for part, digest in enumerate(self.digests) if digest != theirs[part]]
 
     def parts(self, numbers: Iterable[int]) -> list[Member]:
-        """The rows of some parts of the table, in the order of the peer ids."""
+        """The members in some parts of the table, in the order of the peer ids."""
         wanted = set(numbers)
         mine = sorted(peer for peer in self._records if part_of(peer) in wanted)
         return [Member(self._records[peer], self._state_of(peer)) for peer in mine]
 
-    # What is told.
+    # Updates.
 
     def would_learn(self, record: Record) -> bool:
-        """Whether a record may be news to this table (its owner's word about this peer is)."""
+        """Whether `merge` may change the table with this record. For a record of this peer itself,
+        any difference from the current one counts."""
         held = self._records.get(record.peer_id)
         if record.peer_id in self._revocations:
             return False
@@ -200,7 +205,7 @@ class Membership:
         return held is None or record.incarnation > held.incarnation
 
     def merge(self, record: Record, now: float) -> Change | None:
-        """Take in a record; None when it is no news."""
+        """Merge a record into the table. Returns None if nothing changes."""
         peer = record.peer_id
         held = self._records.get(peer)
         if held is record:
@@ -231,13 +236,13 @@ class Membership:
         return Change(record, self._state_of(peer), before)
 
     def judge(self, fate: Fate, now: float) -> Change | None:
-        """Take in what befell somebody; None when it is no news, or about a stranger."""
+        """Apply a fate to the table. Returns None if it is not new or the member is unknown."""
         peer = fate.peer_id
         record = self._records.get(peer)
         if record is None or not record.incarnation <= fate.incarnation < MAX_HEARD_INCARNATION:
             return None
         if fate.state is State.REVOKED or peer in self._revocations:
-            return None  # for `revoke` alone to say
+            return None  # only `revoke` changes the state of a revoked member
         if peer == self.my_id:
             return None if self.has_left else self._rise_above(fate.incarnation)
         held = self._fates.get(peer)
@@ -249,14 +254,14 @@ class Membership:
         if not fate.is_live:
             if self._since.pop(peer, None) is None:
                 self._toggle(record)
-            self._since[peer] = now  # at the end: `forget` reads them in order
-        elif peer in self._since:  # doubted in a life that came after its death: it returned
+            self._since[peer] = now  # inserted last: `forget` relies on this order
+        elif peer in self._since:  # suspect in a later incarnation than its death: it has returned
             del self._since[peer]
             self._toggle(record)
         return Change(record, fate.state, before)
 
     def acquit(self, peer: str) -> Change | None:
-        """Take back that a member is suspect or dead; None if it is neither."""
+        """Make a suspect or dead member alive again; None if it is neither."""
         held = self._fates.get(peer)
         if held is None or held.state not in (State.SUSPECT, State.DEAD):
             return None
@@ -268,8 +273,8 @@ class Membership:
         return Change(record, State.ALIVE, held.state)
 
     def judge_many(self, fates: Iterable[Fate], now: float) -> list[Change]:
-        """`judge` for a page of fates. What there are thousands of when half a network dies, the
-        plain death of somebody who was alive until now, takes the short way."""
+        """`judge` for a page of fates. A fast path handles the death of a member that was alive
+        until now, because thousands of these arrive when half of a network fails."""
         records, held, since, changes = self._records, self._fates, self._since, []
         for fate in fates:
             peer = fate.peer_id
@@ -291,8 +296,7 @@ class Membership:
         return changes
 
     def revoke(self, revocation: Revocation, now: float) -> list[Change]:
-        """Exclude a member (`revocation`). Nothing if it is no news, or if no known member is
-        concerned."""
+        """Apply a revocation. Returns no changes if it is not new or concerns no known member."""
         held = self._revocations.held(revocation)
         excluded = self._revocations.add(revocation)
         if not excluded:
@@ -309,7 +313,7 @@ class Membership:
         ]
 
     def end_revocations(self, unix_s: float) -> None:
-        """Forget the revocations that are over: no certificate of these members is valid now."""
+        """Forget the expired revocations: no certificate of these members is valid now."""
         for revocation in self._revocations.end(unix_s):
             self._digests.toggle_revocation(revocation)
             self.version += 1
@@ -324,11 +328,11 @@ class Membership:
         return Change(record, State.REVOKED, before)
 
     def update_me(self, **changes: Any) -> Change:
-        """Change one's own record, under the next incarnation."""
+        """Change this peer's own record, and raise its incarnation by one."""
         return self._renew(self.me.incarnation + 1, **changes)
 
     def leave(self, now: float) -> Fate:
-        """This peer goes; what it says of itself in parting."""
+        """Mark this peer as left. Returns the signed fate to send to the others."""
         incarnation = self.me.incarnation
         fate = Fate(self.my_id, incarnation, State.LEFT, self._signer.goodbye(incarnation))
         self._fates[self.my_id] = fate
@@ -337,9 +341,9 @@ class Membership:
         return fate
 
     def forget(self, now: float) -> list[str]:
-        """Drop dead and left members after FORGET_S; the ids that were dropped."""
+        """Drop dead and left members after FORGET_S. Returns their ids."""
         old = []
-        for peer, since in self._since.items():  # in the order of their going
+        for peer, since in self._since.items():  # the oldest entry first
             if now - since <= FORGET_S:
                 break
             if peer != self.my_id:
@@ -357,17 +361,20 @@ class Membership:
         return State.ALIVE if fate is None else fate.state
 
     def _is_forgotten(self, record: Record) -> bool:
-        """Whether this is what was forgotten here: others forget later and still speak of it."""
+        """Whether this table has already forgotten this incarnation of the member. Other peers
+        forget it later, and may still send its record."""
         incarnation, _ = self._forgotten.get(record.peer_id, (-1, 0.0))
         return record.incarnation <= incarnation
 
     def _is_doubted(self, record: Record) -> bool:
-        """Whether others hold a record of me that I did not write in this life, or a later one."""
+        """Whether this peer must refute a record of itself: the record differs from the current one
+        and has the same or a higher incarnation."""
         mine = self.me
         return record != mine and record.incarnation >= mine.incarnation and not self.has_left
 
     def _rise_above(self, incarnation: int, *, by: int = 1) -> Change | None:
-        """Somebody doubts me, or remembers an older life of mine: rise above both."""
+        """Refute: take an incarnation above that of a suspicion, or of a record from before a
+        restart."""
         if incarnation >= MAX_HEARD_INCARNATION:
             return None
         return self._renew(min(incarnation + by, MAX_HEARD_INCARNATION))
@@ -381,7 +388,7 @@ class Membership:
         return Change(me, State.ALIVE, State.ALIVE)
 
     def _own_records(self) -> dict[str, Record]:
-        """The records, to be changed."""
+        """The records for writing; they are copied first if a fork shares them."""
         self.version += 1
         if self._shared:
             self._records, self._shared = dict(self._records), False

@@ -1,12 +1,14 @@
 """Check everything in a message of a neighbour before this peer acts on it or passes it on.
 
 Rules kept here:
-- what changes nothing (old, or known already) is dropped before its signature is checked: a check
-  takes a tenth of a millisecond, and every message arrives several times;
+- an item that changes nothing (it is old, or known already) is dropped before its signature is
+  checked: a check takes a tenth of a millisecond, and every message arrives several times;
 - a forgery ends the link to its sender (`Forged`), because honest peers check before they pass on;
-- what cannot be checked (the observer is unknown, or its certificate has expired) is dropped;
-- accusations about an incarnation that the member has not begun are dropped: the member would have
-  to go beyond it. A record is sent before accusations about it, so honest ones are never ahead.
+- an accusation by an unknown observer cannot be checked and is dropped. So is a record whose
+  certificate is not valid now;
+- an accusation against a higher incarnation than the member's is dropped, because it would force
+  the member to jump above that number. A record is sent before the accusations against it, so
+  honest accusations are never ahead.
 """
 
 from __future__ import annotations
@@ -30,8 +32,9 @@ def believed(
     table: Membership,
     is_news: Callable[[Accusation], bool] = lambda accusation: True,
 ) -> LinkMessage:
-    """The message without what is dropped. Raises Forged. `is_news`: whether an accusation
-    would change anything; the others are dropped before their signatures are checked."""
+    """Verify a message, and return it without the dropped items. Raises Forged. `is_news`: whether
+    an accusation would change anything; the others are dropped before their signatures are
+    checked."""
     match message:
         case News():
             records = _records(message.records, signer, table)
@@ -80,7 +83,7 @@ def _records(records: tuple[Record, ...], signer: Signer, table: Membership) -> 
 
 
 def _is_out(record: Record, table: Membership) -> bool:
-    """Whether it is an unknown member whose issuer was revoked."""
+    """Whether the record belongs to an unknown member whose issuer has been revoked."""
     if not record.chain or not table.revocations or table.get(record.peer_id) is not None:
         return False
     return table.revocations.against(read_chain(record.chain), known=False) is not None

@@ -1,9 +1,9 @@
-"""What this peer knows: the member table, the graphs that follow from it, and what is to be told.
+"""What this peer knows: the member table, the graphs computed from it, and the news to forward.
 
 Rules kept here:
-- whatever is news changes the table, moves the graphs, waits in the outbox for the neighbours and
-  is reported to people, in this one place;
-- a word about oneself is answered, never believed.
+- all news goes through this module, which updates the table and the graphs, queues the news for the
+  neighbours, and reports it to the user;
+- a claim that this peer is suspect, dead or has left is refuted, never accepted.
 
 Pure: time is an argument.
 """
@@ -26,14 +26,14 @@ Listener = Callable[[list[Change], float], None]
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Something people and scripts want to know: an event of kind `kind`."""
+    """An event for users and scripts, such as `member.joined`."""
 
     kind: str
     data: dict[str, Any]
 
 
 class Knowledge:
-    """Table, graphs and outbox, moved together."""
+    """Updates the member table, the graphs and the outbox together."""
 
     def __init__(self, table: Membership, graph: Neighbourhood, profile: Profile) -> None:
         self.table = table
@@ -48,10 +48,10 @@ class Knowledge:
         self._tell = tell
 
     def remember(self, members: Iterable[Member], now: float) -> None:
-        """Take in the member table of an earlier life, without telling anybody.
+        """Load the member table that was stored before a restart, without forwarding it.
 
-        A doubt of then has no case now that would settle it: whoever was suspect starts as alive.
-        Who was revoked is not taken in: that is for the revocations to say.
+        Suspect members start as alive, because the accusations that would decide their suspicion
+        are lost. Revoked members are skipped: only the revocations themselves exclude a member.
         """
         for member in members:
             if member.state is State.REVOKED:
@@ -61,25 +61,26 @@ class Knowledge:
             self.recall(record, gone, now)
 
     def recall(self, record: Record, gone: Fate | None, now: float) -> None:
-        """The same of one member, whose fate (if it is gone) is known with its votes."""
+        """Store one member without forwarding it. `gone` is its fate if it is dead or has left."""
         changes = [self.table.merge(record, now)]
         if gone is not None:
             changes.append(self.table.judge(gone, now))
         self.graph.follow([change for change in changes if change is not None])
 
     def learn(self, record: Record, source: str, now: float) -> None:
-        """A member says something of itself; `source` is the link that told ('': nobody)."""
+        """Merge a member's record. `source` is the neighbour that sent it ('' if none did)."""
         change = self.table.merge(record, now)
         if change is not None:
             self._take(change, source, now)
 
     def judge(self, fates: Iterable[Fate], source: str, now: float, *, tell: bool = True) -> None:
-        """These things befell members. `tell=False`: the others find out by themselves."""
+        """Apply fates to the table. With `tell=False` they are not forwarded, because the other
+        peers derive them on their own."""
         changes = self.table.judge_many(fates, now)
         me = self.table.my_id
         mine = [change for change in changes if change.record.peer_id == me]
         others = [c for c in changes if c.record.peer_id != me] if mine else changes
-        if mine:  # each was outlived; the last word is above them all
+        if mine:  # each was refuted; the last refutation has the highest incarnation
             self._doubted = True
             self._take(mine[-1], "", now)
         if tell:
@@ -92,17 +93,17 @@ class Knowledge:
             self._follow([change], now)
 
     def take_doubted(self) -> bool:
-        """Whether others said grave things of this peer since the last question."""
+        """Whether this peer had to refute a claim about itself since the last call."""
         doubted, self._doubted = self._doubted, False
         return doubted
 
     def describe_me(self, now: float, **changes: Any) -> None:
-        """Change one's own record, and tell everybody."""
+        """Change this peer's own record, and broadcast it."""
         self._take(self.table.update_me(**changes), "", now)
 
     def revoke(self, revocation: Revocation, source: str, now: float) -> list[str] | None:
-        """Exclude a member. Returns the ids of the members that are out now, None if it is no
-        news."""
+        """Exclude a member. Returns the ids of the newly excluded members, or None if the
+        revocation is not new."""
         if not self.table.revocations.is_news(revocation):
             return None
         changes = self.table.revoke(revocation, now)
@@ -114,23 +115,23 @@ class Knowledge:
         return out
 
     def leave(self, now: float) -> None:
-        """Say goodbye for oneself."""
+        """Announce that this peer leaves."""
         self.outbox.add_fates([self.table.leave(now)], "")
         self.report("member.left", self.table.my_id)
 
     def forget(self, now: float) -> None:
-        """Let go of those who went a day ago."""
+        """Remove the members that have not been live for a day (`FORGET_S`)."""
         for peer in self.table.forget(now):
             self.graph.forget(peer)
 
     def report(self, kind: str, peer: str, **data: Any) -> None:
-        """Something people and scripts want to know about a member."""
+        """Report an event about a member to users and scripts."""
         record = self.table.get(peer)
         about = {"peer": peer, "name": record.name} if record is not None else {}
         self.reports.append(Report(kind, {**about, **data}))
 
     def _take(self, change: Change, source: str, now: float) -> None:
-        # A refutation of one's own is news to everybody, also to whom it answers.
+        # This peer's refutation goes to all neighbours, including the one that sent the claim.
         mine = change.record.peer_id == self.table.my_id
         self.outbox.add_record(change.record, "" if mine else source)
         self._follow([change], now)
