@@ -1,8 +1,8 @@
-"""What is too long for a job's message: what its columns mean, and the code that it brings.
+"""Attachments: the description of a job's columns and its code, if they are too long for a message.
 
-The job's text then has their SHA-256 hashes (`data.attached`, `model.attached`), and its signature
-covers them too. Each peer keeps them in files, fetches them from a neighbour before it needs them,
-and gives them to others.
+The job's text then contains only their SHA-256 hashes (`data.attached`, `model.attached`), and its
+signature covers them too. Each peer keeps them in files, fetches them from a neighbour before it
+needs them, and serves them to other peers.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ STREAM = "columns"
 MAX_BYTES = 1 << 23
 MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
 RETRY_S = 5.0
-FIRST_VERSION = 13  # of the protocol that has such jobs
+FIRST_VERSION = 13  # the first protocol version with attachments
 
 
 class Attachments:
-    """Those in a data directory."""
+    """The attachments that are stored in a data directory."""
 
     def __init__(self, local: LocalPeer, data_dir: Path) -> None:
         self._local = local
@@ -61,8 +61,9 @@ class Attachments:
         return name
 
     async def whole(self, job: Job, waiting: Callable[[str], None]) -> Job:
-        """The job with its columns and its code, as soon as a neighbour has given them. `waiting`
-        is called with the reason for the delay. Raises SchemaError if they are wrong."""
+        """The job with its columns and its code, as soon as they have been fetched from a
+        neighbour. `waiting` is called with the reason for the delay. Raises SchemaError if they are
+        invalid."""
         if not (names := [name for name in (job.data.attached, job.model.attached) if name]):
             return job
         while (found := await trio.to_thread.run_sync(self._whole, job)) is None:
@@ -72,14 +73,15 @@ class Attachments:
         return found
 
     async def code(self, job: Job) -> str | None:
-        """The text of the code that a job brings; None if no neighbour has given it yet."""
+        """The text of the code that a job brings; None if no neighbour can provide it yet."""
         if job.model.attached and not await self._has(job.model.attached):
             return None
         found = await trio.to_thread.run_sync(self._value, job.model.attached)
         return found if isinstance(found, str) else job.model.code
 
     def _whole(self, job: Job) -> Job | None:
-        """None if something is not here. Takes seconds, so it runs in a thread."""
+        """The job with its attachments; None if one is missing. This can take seconds, so it runs
+        in a thread."""
         table = as_table(job)
         for part, key in (("data", "columns"), ("model", "code")):
             if name := table[part]["attached"]:
@@ -96,7 +98,7 @@ class Attachments:
             if (value := json.loads(raw)) is not None:
                 return value
             reason = "is empty"
-        except (ValueError, RecursionError) as error:  # its author has signed the hash of anything
+        except (ValueError, RecursionError) as error:  # a signed hash does not prove valid JSON
             reason = f"is not valid JSON: {error}"
         raise SchemaError([Problem("an attachment of the job", "", reason)])
 
@@ -110,8 +112,8 @@ class Attachments:
         return Blob(0, "", 0, raw)
 
     async def _has(self, name: str) -> bool:
-        """Whether an attachment is here now. If not, the neighbours are asked, one after the
-        other."""
+        """Fetch a missing attachment, asking one neighbour after the other. Returns whether this
+        peer has it now."""
         if await trio.to_thread.run_sync(self._read, name) is not None:
             return True
         overlay = self._local.overlay

@@ -5,7 +5,7 @@ Rules kept here:
 - an author's role is the one it had when it signed; its certificate may have expired since;
 - jobs of a revoked member are not accepted, whatever their time of signing. A peer that changed its
   key signs its job again with the new key;
-- in a network of plain links there are no roles, and every job is accepted.
+- in a network without certificates there are no roles, and every job is accepted.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ class Authors:
     """Signs this peer's jobs and checks the authors of others."""
 
     def __init__(self, least: str, overlay: Group, job: str = "") -> None:
-        """`least` is the lowest role from which jobs are accepted. `job`: the id of an added job,
-        for which no other one's signature holds."""
+        """`least` is the lowest role from which jobs are accepted. `job` is the id of an added job.
+        It is part of what is signed, so a signature for another job is not valid for this one."""
         self._purpose = f"{PURPOSE} {job}" if job else PURPOSE
         self.take_from(least)
         self._overlay = overlay
@@ -65,7 +65,7 @@ class Authors:
         return self.objection_to(self._overlay.signer.word(self._purpose, ())[0])
 
     def objection_to(self, chain: Chain) -> str:
-        """The same for the owner of a certificate that was checked before."""
+        """Why the owner of this verified certificate may not give orders or submit jobs, or ''."""
         return self._objection(read_chain(chain)) if chain else ""
 
     def _objection(self, author: Certified) -> str:

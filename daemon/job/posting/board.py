@@ -2,15 +2,16 @@
 
 Rules kept here:
 - the job with the highest (version, digest) wins at every peer, so all peers end with the same job.
-  If a job's author is revoked, every other job wins against it; until there is one, it stays
-  current;
+  If a job's author is revoked, any other job replaces it, but it stays current until another one
+  arrives;
 - the digest is that of the text as the author posted it, so that it is the same in every version of
   this program;
-- a job is checked as strictly as a file before it is accepted, and stored before it is sent on;
+- a job from the network is checked as strictly as a job file before it is accepted, and stored
+  before it is sent on;
 - a job from the network that needs code which this peer's owner did not allow does not run here,
   but is sent on, because other owners may allow it;
-- another member's job that would train on this owner's private data waits for the owner's
-  approval (`learner.approve`), and so does every job that brings code along.
+- another member's job that would train on this owner's private data waits for the owner's approval
+  (`learner.approve`), and so does every job that contains code.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from learner.job.settings import Job
 from learner.schema import SchemaError, as_table, flat, toml_value
 from overlay.identity.certificates import read_chain
 
-CODE_KEYS = ("model.code", "model.attached")  # owners see the text itself
+CODE_KEYS = ("model.code", "model.attached")  # not shown as settings: owners read the code
 MAX_SHOWN = 60  # characters of a setting
 BRINGS_CODE = (
     "the job brings code along ({name}), which this peer's owner refuses (learner.code in {file})"
@@ -102,8 +103,8 @@ def is_run_name(word: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Approval:
-    """The owner's last one: the `run`, the job's `text`, and the `kind` of later jobs that need no
-    other, or ''."""
+    """The owner's last approval: its `run` and the job's `text`. `kind` is set (see `kind_of`) if
+    later jobs of the same kind need no approval, otherwise ''."""
 
     run: str = ""
     text: str = ""
@@ -147,7 +148,7 @@ class JobBoard:
         self.approve, self._only_private, self._file = approve, only_private, file
         self.code = code
         self.approval = Approval()
-        self.own_run = ""  # of the job that this peer's owner submitted last, whose code is trusted
+        self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
         self.posted: PostedJob | None = None
         self.is_void = False  # the author of `posted` was revoked, so any other job replaces it
 
@@ -195,13 +196,13 @@ class JobBoard:
 
     @property
     def refusal_code(self) -> str:
-        """Why this peer does not run the current job, for other peers."""
+        """The reason code that tells other peers why this peer does not run the current job."""
         return PRIVACY if self.posted is not None and self._too_open(self.posted.job) else CODE
 
     def is_approved(self, posted: PostedJob) -> bool:
-        """Whether this peer's owner has submitted or approved this job, or all that are like it."""
+        """Whether this peer's owner has submitted or approved this job, or all jobs of its kind."""
         is_same = posted.text == self.approval.text or posted.run == self.approval.run
-        # Not by the stored digest, which changes with every new setting.
+        # Compute the kind again: the stored digest is outdated once a release adds a setting.
         last = self.approved_job if self.approval.kind and not is_same else None
         return is_same or (last is not None and kind_of(last) == kind_of(posted.job))
 
@@ -213,8 +214,8 @@ class JobBoard:
 
     @property
     def changes(self) -> list[str] | None:
-        """What is different in the current job from the one that the owner approved last; None if
-        there was none."""
+        """How the current job differs from the one that the owner approved last; None if there was
+        none."""
         if self.posted is None or (last := self.approved_job) is None:
             return None
         before, now = flat(as_table(last)), flat(as_table(self.posted.job))
@@ -246,13 +247,13 @@ class JobBoard:
         return "" if job.trains_script or has_none or is_public(source) else source
 
     def allow(self, names: tuple[str, ...]) -> None:
-        """Change the allowed names: the current job may then run, or not any more."""
+        """Change the allowed names: this may permit or forbid the current job."""
         self._allowed = frozenset(names)
         if (posted := self.posted) is not None and posted.run != self.own_run:
             self.posted = replace(posted, refused=self.refusal(posted.job))
 
     def not_allowed(self, names: Iterable[str]) -> list[str]:
-        """Those of these names that jobs from the network may not use."""
+        """The names in `names` that jobs from the network may not use."""
         return [name for name in names if name not in self._allowed]
 
     def _too_open(self, job: Job) -> str:

@@ -1,4 +1,4 @@
-"""Which members do not train, and why: this peer tells the others, and keeps what they told.
+"""Which members do not train, and why. This peer sends its own reason and collects the others'.
 
 Reasons are codes with fixed texts (`learner.job.reasons`).
 """
@@ -10,12 +10,12 @@ from daemon.job.posting.notices import REASON, SLOW, Notices
 from daemon.job.state.local_peer import LocalPeer
 from learner.job import reasons
 
-# Of states that have no reason of their own.
+# The default reason for each training state, if no specific one is set.
 USUAL = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
 
 
 class LeftOut:
-    """Members without a part in the current run."""
+    """The members that do not take part in the current run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
         self._local, self._notices, self._board = local, notices, board
@@ -25,8 +25,8 @@ class LeftOut:
         return self._told(REASON)
 
     def slow(self) -> dict[str, str]:
-        """The live members that hold up the others, with the reason, by id, if this peer's owner
-        has submitted the job and can change it."""
+        """The live members that slow down the others, with the reason, by id. Empty unless this
+        peer's owner submitted the job, and so can change it."""
         return {} if self._local.progress.author else self._told(SLOW)
 
     def _told(self, topic: str) -> dict[str, str]:
@@ -50,8 +50,8 @@ class LeftOut:
             await self._local.changed()
 
     def _note_others(self) -> None:
-        """Note who does not take part and whose training scripts have ended, for the tasks that
-        train."""
+        """Record, for the training tasks, which members do not take part and whose training scripts
+        have ended."""
         local, members = self._local, self._local.overlay.members
         told = self._notices.about(REASON, local.progress.run)
         ended = {notice.peer for notice in told if notice.text == reasons.ENDED}

@@ -1,9 +1,10 @@
 """Which version of gossipd each member runs: this peer tells the others by a signed notice.
 
 Rules kept here:
-- a notice names the incarnation of its member. It is void once the member has a later one, because
-  the member may have gone back to a release that tells nothing;
-- the releases before protocol version 18 tell nothing, and were all called 0.1.0;
+- a notice names the incarnation of its member. It is ignored once the member has a higher
+  incarnation, because the member may have been downgraded to a release that does not send its
+  version;
+- the releases before protocol version 18 do not send their version, and were all called 0.1.0;
 - the text of a member is shown only if it has the form of a version.
 """
 
@@ -43,8 +44,8 @@ class MemberVersions:
             me, last = overlay.members.me, self._notices.own(PROGRAM)
             text = f"{VERSION} {me.incarnation}"
             is_new = last is None or last.text != text
-            # Neighbours end the link for a notice from outside the time of its certificate, as a
-            # wrong clock would date it.
+            # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
+            # the notice would be dated outside that period, and neighbours would close the link.
             if is_new and overlay.links and overlay.signer.knows(me):
                 self._notices.post(PROGRAM, text)
             await self._local.changed()

@@ -1,10 +1,10 @@
-"""What members tell all others about the network's job: signed notices, which neighbours pass on.
+"""Notices: signed statements of a member to all other members, forwarded by its neighbours.
 
 Rules kept here:
-- of a member's notices on a topic, only the newest counts;
+- only a member's newest notice on each topic counts;
 - a notice that its member did not sign ends the link to the neighbour that sent it;
-- a waiting notice is replaced by a newer one, so that nobody makes others send more than PASS_S
-  allows;
+- a newer notice replaces one that waits to be forwarded, so a member cannot make other peers send
+  more than one notice per topic every PASS_S;
 - a notice about a run is forgotten when a later run begins. Orders survive a restart of the daemon.
 """
 
@@ -22,23 +22,25 @@ from daemon.job.state.messages import NOTES, Notice, Proof
 from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
-FIRST_VERSION = 13  # of the protocol that has notices
+FIRST_VERSION = 13  # the first protocol version with notices
 PURPOSE = "notice"
-# The rounded figures of an owner's numbers; why a peer does not train, or is slow
-# (`learner.job.reasons`); an order to all peers, and that they end with one model (`orders`); the
-# authority's key for its deputies, and who has it (`daemon.deputies`); what a site
-# has gained by joining (`daemon.results.sites`); when it would end (`evaluation.early_end`).
+# The topics. FIGURES: rounded statistics of an owner's numeric columns. REASON, SLOW: why a peer
+# does not train, or is slow (`learner.job.reasons`). ORDER, MERGE: an order to all peers, and the
+# order to end with one model (`orders`). DEPUTIES, DEPUTY: the authority's key, encrypted for its
+# deputies, and a deputy's confirmation that it has the key (`daemon.deputies`). RESULTS: what a
+# site has gained by joining (`sites`). END: the round in which a peer would stop early
+# (`early_end`).
 FIGURES, REASON, SLOW, ORDER, MERGE = "figures", "reason", "slow", "order", "merge"
 DEPUTIES, DEPUTY, RESULTS, END = "deputies", "deputy", "results", "end"
 JOBS = "jobs"  # which added jobs a member trains (`daemon.job.posting.participation`)
 PROGRAM = "program"  # the version of gossipd that a member runs (`member_versions`)
 KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS)  # topics that are stored
-STORED = "notices"  # in the store
-PASS_S = 0.5  # between two messages with news
+STORED = "notices"  # the key in the store
+PASS_S = 0.5  # the pause between two batches of forwarded notices
 # Overflow rule: further notices are ignored.
 MAX_BYTES, MAX_TOPICS = 16 << 20, 12
 # Every member has a notice on PROGRAM, and each new link carries all notices. So in a network with
-# more members, only neighbours get it.
+# more members than this, only a member's neighbours get its notice on PROGRAM.
 MAX_PROGRAMS = 200
 
 Key = tuple[str, str]  # member and topic
@@ -50,18 +52,19 @@ class Notices:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self._known: dict[Key, Notice] = {}
-        self._due: dict[Key, str] = {}  # to be sent on, and the neighbour that sent it
+        self._due: dict[Key, str] = {}  # notices to forward, with the neighbour that sent each
         self._news = trio.Event()
         self.version = 0  # grows with every change
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
-        """The members' notices on a topic, without those of blocked or revoked members."""
+        """The notices on a topic for one run, without those of blocked or revoked members."""
         for notice in self.newest(topic):
             if notice.run == run and not self._local.trust.blocks(notice.peer):
                 yield notice
 
     def newest(self, topic: str) -> Iterator[Notice]:
-        """The same of all runs, also those of members that this peer's owner has blocked."""
+        """The notices on a topic for all runs, including those of members that this peer's owner
+        has blocked, but not of revoked members."""
         for notice in self._known.values():
             is_revoked = notice.peer in self._local.overlay.members.revocations
             if notice.topic == topic and notice.text and not is_revoked:
@@ -72,7 +75,8 @@ class Notices:
         return self._known.get((self._local.overlay.my_id, topic))
 
     def post(self, topic: str, text: str, *, run: str = "", after: int = 0) -> None:
-        """Tell all members; '' withdraws the last notice. It is later than Unix time `after`."""
+        """Send a notice to all members; an empty `text` withdraws the last one. Its timestamp is
+        later than the Unix time `after`."""
         last = self.own(topic)
         at = max(int(time.time()), after + 1, last.proof.at + 1 if last is not None else 0)
         me = self._local.overlay.my_id
@@ -97,19 +101,19 @@ class Notices:
         self._take(notice, sender=sender)
 
     def on_linked(self, peer: str) -> None:
-        """Tell a new neighbour all that is known."""
+        """Send all known notices to a new neighbour."""
         for notice in self._known.values():
             self._send(peer, notice)
 
     def begin_run(self, run: str) -> None:
-        """Forget what was said about earlier runs."""
+        """Forget the notices about earlier runs."""
         self.version += 1
         self._known = {
             key: notice for key, notice in self._known.items() if not _is_over(notice.run, run)
         }
 
     async def run(self) -> None:
-        """Pass on news, until cancelled."""
+        """Forward new notices, until cancelled."""
         while True:
             await self._news.wait()
             due, self._due, self._news = self._due, {}, trio.Event()
@@ -159,7 +163,7 @@ def _rank(notice: Notice) -> tuple[int, str]:
 
 
 def _is_over(run: str, current: str) -> bool:
-    """Whether a run is earlier than the current one, or has lost against it."""
+    """Whether a run's job has a lower rank than the current one, and so has been replaced."""
     return bool(run and current) and _place(run) < _place(current)
 
 

@@ -1,9 +1,9 @@
 """Which settings of a job a peer of an older protocol version does not know.
 
 Rules kept here:
-- such a peer refuses the whole job, so it is not submitted while a neighbour is too old for it;
-- a job that does not use a new setting is the same text as before (`learner.job.settings.LATER`),
-  and every peer can read it.
+- such a peer refuses the whole job, so it cannot be submitted while a neighbour is too old for it;
+- a job that uses no new setting has the same text as in earlier releases
+  (`learner.job.settings.LATER`), and every peer can read it.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ def unknown_to(version: int, job: Job, added_in: Mapping[str, int] = ADDED_IN) -
 
 
 def _uses(table: dict[str, object], default: dict[str, object], key: str, value: str) -> bool:
-    """Whether a table has another value than the default, or this `value` if there is one."""
+    """Whether the setting `key` equals `value`; without a `value`, whether it differs from the
+    default."""
     mine, usual = (_get(source, key) for source in (table, default))
     return str(mine) == value if value else mine != usual
 

@@ -1,10 +1,10 @@
-"""Orders to all peers: pause a job, stop it, go on, remove it, or end it with one model.
+"""Orders to all peers: pause a job, stop it, resume it, remove it, or end it with one model.
 
 Rules kept here:
-- whoever may submit jobs may give orders, and the newest order counts;
-- an order is for one run. An owner's own pause or stop holds besides it;
-- the merge at the end is ordered, because peers of earlier versions refuse a job that has it as a
-  setting. They finish without it.
+- every member that may submit jobs may give orders, and the newest order counts;
+- an order is for one run. An owner's local pause or stop applies independently of it;
+- the final merge is sent as an order, because peers of earlier versions would refuse a job that has
+  it as a setting. They finish without the merge.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ FOR_GOOD = "for good, "
 
 
 class Orders:
-    """Those for the current run."""
+    """Gives and applies the orders for the current run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, authors: Authors) -> None:
         self._local, self._notices, self._authors = local, notices, authors
 
     def give(self, order: str) -> None:
-        """Tell all peers. Raises NotAnAuthor."""
+        """Send an order to all peers. Raises NotAnAuthor."""
         if reason := self._authors.own_objection():
             raise NotAnAuthor(reason)
         last = self._newest()
@@ -39,7 +39,7 @@ class Orders:
         self.obey()
 
     def obey(self) -> None:
-        """Note the newest order for the tasks that train."""
+        """Record the newest order, so that the training tasks follow it."""
         local, newest = self._local, self._newest()
         local.merges_for_all = self._newest(MERGE) is not None
         before = local.paused_for_all, local.stopped_for_all

@@ -1,7 +1,7 @@
-"""Who trains the jobs that were added to the network's first one.
+"""Which members train the jobs that were added after the network's first job.
 
-Each member tells it to all others in a signed notice, so that those who train a job compute the
-same mixing graph. In the first job every member with a learner takes part, as its record says.
+Each member lists its added jobs in a signed notice, so that all members of a job compute the same
+mixing graph. In the first job every member with a learner takes part, as its record says.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """What a member says of a job that it trains: its `number` of a shared data set, −1 for none,
-    and how often it has begun `anew`, so that sums over all peers begin anew too."""
+    """A member's entry for a job that it trains. `number` is its part of a shared data set, −1 for
+    none. `anew` counts its restarts in this job, so that sums over all peers restart too."""
 
     number: int = -1
     anew: int = 0
@@ -34,11 +34,12 @@ Parts = Mapping[str, Part]
 
 
 class Participation:
-    """What all members have told last."""
+    """The added jobs of each member, from its newest notice."""
 
     def __init__(self, notices: Notices, members: Membership) -> None:
         self._notices, self._members = notices, members
-        # By job, from these versions of the notices and the member table.
+        # Caches by job. `_known_at` holds the versions of the notices and of the member table from
+        # which they were computed.
         self._told: dict[str, dict[str, Part]] = {}
         self._live: dict[str, Parts] = {}
         self._known_at = (-1, -1)
@@ -49,7 +50,7 @@ class Participation:
         return self._live.get(job, {})
 
     def told(self, job: str) -> Parts:
-        """The same with those that are away."""
+        """The members that train a job, including those that are not live."""
         self._update()
         return self._told.get(job, {})
 
@@ -67,7 +68,7 @@ class Participation:
         }
 
     def tell(self, job: str, part: Part | None) -> None:
-        """This peer trains a job, or (None) does not."""
+        """Announce that this peer trains a job or, if `part` is None, that it does not."""
         last = self._notices.own(JOBS)
         mine = {} if last is None else _parts_in(last.text)
         before = dict(mine)
@@ -80,7 +81,7 @@ class Participation:
 
 
 def _parts_in(text: str) -> dict[str, Part]:
-    """What a notice says. Another version may say it in another way."""
+    """Parse a notice. Empty if it is unreadable: another version may use another format."""
     try:
         found = msgspec.json.decode(text or "{}", type=dict[str, tuple[Number, Number]])
     except (msgspec.DecodeError, RecursionError):
@@ -119,7 +120,7 @@ class JobMembers:
         return _seen(self._table.me, self._parts())
 
     def get(self, peer: str) -> Record | None:
-        """What a peer says of itself, or None for a stranger."""
+        """A peer's record as this job sees it; None if the peer is unknown."""
         record = self._table.get(peer)
         return None if record is None else _seen(record, self._parts())
 
@@ -129,7 +130,7 @@ class JobMembers:
         return [_seen(record, parts) for record in self._table.live()]
 
     def members(self) -> list[Member]:
-        """Every row."""
+        """All members with their states, including those that are not live."""
         parts = self._parts()
         return [Member(_seen(row.record, parts), row.state) for row in self._table.members()]
 

@@ -24,7 +24,7 @@ from learner.job.settings import Job
 from learner.job.wires import Choice, chosen, with_wire
 from overlay.identity.ids import short
 
-# In the store: the owner's last approval, and what jobs may use besides learner.allow.
+# Keys in the store: the owner's last approval, and what jobs may use besides learner.allow.
 APPROVED = ("job_approved", "job_approved_text", "job_approved_kind")
 PERMITTED = "permitted"
 
@@ -55,7 +55,7 @@ class JobSpreader:
     # The owner's commands.
 
     def wire_for(self, job: Job) -> Choice:
-        """The wire format of a new job, which may leave the choice to gossipd."""
+        """The wire format of a new job. If the job says "auto", it is chosen here."""
         if job.gossip.wire != "auto":
             return Choice(job.gossip.wire)
         choice, overlay = chosen(job, self._transfer_s(job)), self._local.overlay
@@ -65,8 +65,8 @@ class JobSpreader:
         return choice
 
     def _transfer_s(self, job: Job) -> float | None:
-        """How long a whole model of `job` takes over the slowest line, if the current job has the
-        same model."""
+        """How long a whole model of `job` takes over the slowest link. None unless the current job
+        has the same model and a speed was measured."""
         posted, size_bytes = self.board.posted, self._local.progress.model_bytes
         sent = [link.speeds.sent for link in self._local.overlay.links.values()]
         speeds = [speed for speed in sent if speed]
@@ -126,8 +126,8 @@ class JobSpreader:
         self._local.report("job.approved", {"run": posted.run, "later": later})
 
     async def permit(self, names: Iterable[str], *, allowed: bool) -> list[str]:
-        """The owner lets the network's jobs use code or data of this machine, or not any more.
-        Returns all that they may use. Raises StoreFailed."""
+        """Allow or forbid the network's jobs to use this code or data of this machine. Returns all
+        names that they may use now. Raises StoreFailed."""
         wanted = self._permitted | {*names} if allowed else self._permitted - {*names}
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(wanted))})
         self._permitted = wanted

@@ -1,1 +1,1 @@
-"""What leaves this machine, and what it tells about single records."""
+"""Tracks how much this peer's messages reveal about single records."""

@@ -1,8 +1,9 @@
-"""When to measure how well neighbours can recognise this peer's training records, and the result.
+"""Schedules a membership inference attack on this peer's own model, and stores the result: how well
+neighbours can recognise this peer's training records.
 
 Rules kept here:
-- every tenth round is measured, or fewer, so that it takes at most 1 % of the time. Half of the
-  work is done while messages travel;
+- at most every tenth round is measured, so that measuring takes at most 1 % of the time. Half of
+  the work is done while messages travel;
 - the newest result stays in the store, also when the run has ended.
 """
 
@@ -18,7 +19,7 @@ from learner.job.settings import Job
 from learner.protocol.messages import Attack, Attacked, Configured
 
 EVERY, SHARE = 10, 0.01
-RESULT = "privacy_meter"  # in the store
+RESULT = "privacy_meter"  # the key in the store
 
 
 class LeakMeter:

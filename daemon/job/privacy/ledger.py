@@ -1,16 +1,16 @@
-"""The ledger of private training: what was told about this peer's records, over all jobs.
+"""The ledger of private training: the privacy budget that all jobs have spent on this peer's data.
 
 Rules kept here:
-- the steps of a round are on the disk before the learner takes them. After `kill -9` at any moment
-  the ledger has at least what was spent; a round that is repeated counts again;
-- if a limit is reached, or the ledger cannot be written, the round only mixes, which tells nothing
-  about the records;
-- a directory from a backup does not know what was spent since. Nothing private is trained until the
-  owner says how much that was;
-- jobs that train at the same time share the owner's limit: a plan leaves the others what they have
-  planned before it;
-- what a run sends without a count is on record too (UNCOUNTED), so that no ε is shown for it as if
-  it were the whole.
+- the steps of a round are written to disk before the learner takes them. After `kill -9` at any
+  moment the ledger has at least what was spent; a round that is repeated counts again;
+- if a limit is reached, or the ledger cannot be written, the round takes no steps and only mixes
+  models, which reveals nothing more about the records;
+- a data directory restored from a backup lacks what was spent after the backup. Private training
+  waits until the owner states how much that was;
+- jobs that train at the same time share the owner's limit. A new plan cannot use the budget that
+  other jobs have already reserved;
+- if a run sends something that ε does not cover, this is recorded too (UNCOUNTED), so that its ε is
+  not shown as a complete guarantee.
 """
 
 from __future__ import annotations
@@ -27,11 +27,13 @@ from daemon.storage.store import PrivateSteps, StoreFailed
 from learner.job.settings import Job
 from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
 
-# What the owner has said was spent besides the counted steps: JSON with the ε by run.
+# A key in the store: the budget that the owner has declared as spent, in addition to the counted
+# steps. JSON with the ε by run.
 DECLARED = "privacy_declared"
-# Followed by a run's name: the causes, with spaces between them, for which its ε is not the whole.
+# A key in the store, followed by a run's name: the causes why ε does not cover the whole run,
+# separated by spaces.
 UNCOUNTED = "record uncounted "
-# The steps of a script without `gossipd.private`, and the weights of an imported file.
+# The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
 SCRIPT, IMPORT = "script", "import"
 
 UNSURE = (
@@ -49,9 +51,9 @@ class Ledger:
         self._local, self._store, self._learner = local, local.store, learner
         self._run, self._job, self._owner = run, job, owner
         self._plan: PrivacyPlanned | None = None
-        self._left = 0  # rounds that the limits afford
-        self._is_counted = True  # whether the steps of the current round are, if they must be
-        self._unwritten: set[str] = set()  # causes for UNCOUNTED
+        self._left = 0  # how many more rounds the limits allow
+        self._is_counted = True  # False if this round's steps should be counted but cannot be
+        self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._replans = 0
         self.is_declared = False
         """Whether a training script has taken steps whose privacy is not checked."""
@@ -62,12 +64,12 @@ class Ledger:
         self._plan, self._replans = None, self._replans + 1
 
     def release(self) -> None:
-        """The run trains no more: other jobs may spend what it has planned."""
+        """The run has stopped training: other jobs may spend the budget that it had reserved."""
         self._local.planned_steps.pop(self._run, None)
 
     async def note_uncounted(self, cause: str) -> None:
-        """Record that the run's model gets something that is not counted. If the disk refuses,
-        which the store reports, the next round tries again."""
+        """Record that something not covered by ε enters the run's model. If the write fails, the
+        store reports the error and the next round tries again."""
         self._unwritten.add(cause)
         await self._write_uncounted()
 
@@ -87,15 +89,16 @@ class Ledger:
             await self._write_uncounted()
 
     async def unsure(self) -> str:
-        """Why nothing private can be trained before the owner has said what was spent, or ''."""
+        """Why private training must wait for the owner to declare the spent budget, or ''."""
         store = self._store
         if not self._job.privacy.active or not await store.in_thread(store.get, RESTORED):
             return ""
         return UNSURE
 
     async def rests(self, number: int, *, has_ended: bool = False) -> bool:
-        """Whether round `number` only mixes; else its steps are written. A training script that
-        `has_ended` takes none. Raises LearnerFailed, LearnerDied."""
+        """Whether round `number` only mixes, without training. Otherwise its steps are written to
+        the ledger. A training script that `has_ended` takes no steps. Raises LearnerFailed,
+        LearnerDied."""
         if not self._job.privacy.active:
             return False
         if has_ended or self._job.rests(number):
@@ -107,7 +110,7 @@ class Ledger:
         return bool(reason)
 
     async def _spend(self, number: int) -> str:
-        """Count the steps of a round; returns why it must rest, or ''."""
+        """Count the steps of a round; returns why it must not train, or ''."""
         store = self._store
         while self._plan is None:
             async with self._local.planned_steps.lock:
@@ -139,7 +142,8 @@ class Ledger:
 
     async def _make_plan(self, number: int) -> PrivacyPlanned:
         store, owner = self._store, self._owner
-        # Before the steps that were taken: a round in between then counts twice, not never.
+        # Read the reserved steps before the spent ones. A round that happens in between is then
+        # counted twice, instead of being missed.
         others = self._local.planned_steps.values()
         planned = [one for one in others if one.steps and one.run != self._run]
         taken = [*await store.in_thread(store.private_steps), *planned]
@@ -157,7 +161,7 @@ class Ledger:
 
 
 def uncounted(store: JobStore, run: str) -> list[str]:
-    """Why the counted steps are not all that a run has told about the records: SCRIPT, IMPORT."""
+    """The causes (SCRIPT, IMPORT) why a run has revealed more than its counted steps."""
     return store.get(UNCOUNTED + run).split()
 
 

@@ -200,9 +200,9 @@ class LearnerProcess:
 async def open_learner(
     log_file: Path, pool: Pool, *, nice: int, reach: Reach | None = None
 ) -> AsyncIterator[Learner]:
-    """Start a learner that writes its output to `log_file`, and end it with the block. `pool` has
-    the memory of the models that it gets. With a `reach`, it is confined to that, and to a folder
-    for temporary files.
+    """Start a learner that writes its output to `log_file`, and end it with the block. `pool` is
+    the shared memory for the models that it receives. With a `reach`, the learner can use only the
+    system's files, those listed in it, and a folder for temporary files.
 
     Raises LearnerDied if the process cannot be started.
     """
@@ -214,7 +214,7 @@ async def open_learner(
         try:
             if nice:
                 with contextlib.suppress(OSError):  # already ended, or not permitted: harmless
-                    own = os.getpriority(os.PRIO_PROCESS, 0)  # the owner's may be nicer
+                    own = os.getpriority(os.PRIO_PROCESS, 0)  # the daemon's may be higher
                     os.setpriority(os.PRIO_PROCESS, process.pid, max(nice, own))
             async with open_unwrapping_nursery() as nursery:
                 nursery.start_soon(bound_log, log_file)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-# The maximum size of a log and of the older part beside it, checked every CHECK_S.
+# The maximum size of a log and of its older part in `….log.1`, checked every CHECK_S.
 MAX_LOG_BYTES = 8 << 20
 CHECK_S = 1.0
 

@@ -1,4 +1,4 @@
-"""What the code that a job brings may use of this machine."""
+"""Which files of this machine the code contained in a job may read and write."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from learner.protocol.confinement import Reach
 
 
 def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
-    """This peer's data and the `folder` of models, and None for a job without code of its own,
-    which needs no limits. Makes the folder."""
+    """The limits for a job's code: it may read this peer's data and write to the `folder` of
+    models, which is created here. None for a job without code, which needs no limits."""
     if not job.brings_code:
         return None
     folder.mkdir(parents=True, exist_ok=True)
@@ -36,15 +36,15 @@ def reach_to_read(config: Config, job: Job) -> Reach:
 
 @asynccontextmanager
 async def written_for(target: Path, folder: Path, job: Job) -> AsyncIterator[Path]:
-    """Where a process with the job's code writes the file `target`: such code can write only into
-    its `folder`, from which the file is moved. Raises OSError."""
+    """The path to which a process with the job's code writes the file `target`. Such code can write
+    only into its `folder`, so the file is moved to `target` afterwards. Raises OSError."""
     if not job.brings_code:
         yield target
         return
     inside = folder / f"for-{target.name}"
     try:
         inside.touch()
-        mode = inside.stat().st_mode  # by the umask; a confined process cannot set it
+        mode = inside.stat().st_mode  # from the umask; a confined process cannot set it
         yield inside
         inside.chmod(mode)
         await trio.to_thread.run_sync(shutil.move, inside, target)
@@ -54,8 +54,8 @@ async def written_for(target: Path, folder: Path, job: Job) -> AsyncIterator[Pat
 
 @asynccontextmanager
 async def readable(file: Path, folder: Path, job: Job) -> AsyncIterator[Path]:
-    """Where a process with the job's code reads a file of the owner: a copy in its `folder`. Raises
-    OSError."""
+    """The path from which a process with the job's code reads a file of the owner. If necessary,
+    this is a temporary copy in its `folder`. Raises OSError."""
     if not job.brings_code or file.is_relative_to(folder.parent):
         yield file
         return

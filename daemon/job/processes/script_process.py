@@ -1,9 +1,11 @@
 """Run the owner's training script (`learner.script`) when the learner waits for one.
 
 Rules kept here:
-- a script that crashes after its first turn is started again, after a growing delay;
-- one that ends with exit code 0, or before its first turn, is not: it is finished, or has a mistake
-  that its owner must correct. It starts again with `gossipctl train start`, or with the next job;
+- a script that crashes after its first turn (after the network has accepted its model) is started
+  again, after a growing delay;
+- a script that ends with exit code 0, or before its first turn, is not restarted: it has finished,
+  or it has a mistake that its owner must correct. It starts again with `gossipctl train start`, or
+  with the next job;
 - a script that has to end gets time to save. All of its processes end with it.
 """
 
@@ -37,7 +39,7 @@ class ScriptProcess:
         self._local, self._board, self._config = local, board, config
         self._log = config.data_dir / "script.log"
         self._problem = self._crash = ""
-        self._tries = 0  # how often the script was wanted anew
+        self._tries = 0  # the number of calls of `retry`
         self._scope = trio.CancelScope()  # of the running process
         self._ended = trio.Event()  # set while none runs
         self._ended.set()
@@ -66,7 +68,7 @@ class ScriptProcess:
                 await self._local.changed()
             began, tries = trio.current_time(), self._tries
             code, had_turn = await self._run_once()
-            if tries != self._tries:  # it was for an earlier job, or its owner has ended it
+            if tries != self._tries:  # it ran for an earlier job, or its owner ended it
                 continue
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
@@ -139,7 +141,8 @@ class ScriptProcess:
         return process
 
     def _environment(self) -> dict[str, str]:
-        """What tells the script where its daemon is, and its part of the data."""
+        """The environment variables that tell the script where its daemon is, and which part of the
+        data it has."""
         part, posted = self._local.progress.part, self._board.posted
         found = {
             "GOSSIPD_DATA_DIR": str(self._config.data_dir),
@@ -149,7 +152,7 @@ class ScriptProcess:
         if self._config.job:
             found["GOSSIPD_JOB"] = self._config.job
         if threads := self._config.learner.threads:
-            # Several processes with all cores each are slow.
+            # Several processes are slow if each of them uses all cores.
             found["OMP_NUM_THREADS"] = str(threads)
         if part is not None and posted is not None:
             found["GOSSIPD_DATA_PART"] = f"{part + 1}/{posted.job.partition.parts}"

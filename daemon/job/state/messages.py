@@ -1,4 +1,4 @@
-"""Messages between the sessions of two neighbours, sent over the control link.
+"""Messages about jobs and training between two neighbours, sent over the control link.
 
 The overlay transports them as opaque notes. Jobs spread from peer to peer; training states and
 round announcements are only for neighbours.
@@ -44,8 +44,8 @@ class JobRequest(Packed, frozen=True, tag="job?"):
 
 
 class Proof(Packed, frozen=True):
-    """Who submitted a job: the time (Unix seconds), the author's certificate chain and signature.
-    Empty in a network of plain links."""
+    """The proof of who wrote a job or a notice: the time (Unix seconds), the author's certificate
+    chain and the signature. Chain and signature are empty in a network without certificates."""
 
     at: int = 0
     chain: tuple[bytes, ...] = ()
@@ -74,11 +74,12 @@ class TrainState(Packed, frozen=True, tag="train"):
     number of completed rounds, `layout` the digest of the model's layout and `layout_text` a
     description of it for display. `trained` is the number of rounds that trained the model, earlier
     runs included; in the state `starting` it is that of the model that is being loaded. `company`
-    is how many peers have trained together lately (`exchange.progress`), 0 if the sender does not
-    tell. `facts` is a digest of what the model's inputs are, '' if the job says it; it begins with
-    LENIENT in runs that began before peers compared them. `preparation` is the version of the
-    preparation of the sender's data, 0 while it is not known; `depends_on_preparation` says whether
-    another version would give other inputs, None if the sender does not tell."""
+    is the recent mean number of peers that trained together with the sender, itself included
+    (`progress`), 0 if the sender does not send it. `facts` is a digest of what must be equal at all
+    peers and is not in the job, such as the meaning of the inputs; '' if there is nothing. It
+    begins with LENIENT in runs that started before peers compared this digest. `preparation` is the
+    version of the sender's data preprocessing, 0 while it is not known; `depends_on_preparation`
+    says whether another version would give other inputs, None if the sender does not send it."""
 
     run: str
     state: str
@@ -111,20 +112,22 @@ class TrainState(Packed, frozen=True, tag="train"):
         return self.layout == other.layout and has_same_inputs
 
     def prepares_like(self, other: TrainState) -> bool:
-        """Whether the versions of the preparation are equal, or make no known difference."""
+        """Whether both peers preprocess their data alike: the versions are equal, or no difference
+        in the inputs is known."""
         differ = len({self.preparation, other.preparation} - {0}) > 1
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
     def from_version(self, version: int) -> TrainState:
-        """With the preparation of a sender whose protocol `version` has only one."""
+        """This state with `preparation` filled in, if the sender's protocol `version` is too old to
+        send it. Each such version has only one preparation."""
         if version >= PREPARATION_SINCE:
             return self
         return msgspec.structs.replace(self, preparation=_only_preparation(version))
 
     def for_version(self, version: int) -> TrainState:
-        """For a receiver of this protocol `version`. One that cannot compare preparations gets
-        another layout if it has another preparation, so that it does not take the trained model
-        and tells its owner the difference."""
+        """This state as it is sent to a peer with this protocol `version`. An older peer cannot
+        compare preparations. If its preparation differs, it gets a changed `layout`, so that it
+        refuses the trained model and shows the difference to its owner."""
         is_other = version < PREPARATION_SINCE and self.preparation != _only_preparation(version)
         if not (is_other and self.depends_on_preparation and self.trained):
             return self
@@ -182,9 +185,10 @@ HALF = 0.5
 
 
 class Have(Packed, frozen=True, tag="have"):
-    """The sender has received the complete message of round `round` in an exchange that no round
-    waits for (`exchange.edges`); or the exchange is `over` without a result. `share` is the largest
-    weight that the sender gives to the difference of the messages."""
+    """The sender has received the complete message of round `round` in a background exchange, for
+    which no round waits (`exchange.edges`). If `over` is set, the exchange has ended without a
+    result instead. `share` is the largest weight that the sender gives to the difference of the
+    messages."""
 
     run: str
     round: int
@@ -210,7 +214,7 @@ class Paired(Packed, frozen=True, tag="paired"):
 
 class MergeStep(Packed, frozen=True, tag="merge"):
     """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be
-    fetched; `sketch` tells whether the receiver's differs from it. Since MERGES_SINCE."""
+    fetched; `sketch` lets the receiver check whether its own model differs. Since MERGES_SINCE."""
 
     run: str
     step: int
@@ -234,8 +238,8 @@ class Fetched(Packed, frozen=True, tag="fetched"):
 
 
 class Shared(Packed, frozen=True, tag="shared"):
-    """How far the sender is, if its owner lets neighbours know (`share.metrics`): its accuracy on
-    held-out data (a fraction) and its training loss, None if not known."""
+    """The sender's metrics, if its owner shares them with neighbours (`share.metrics`): its
+    accuracy on held-out data (a fraction) and its training loss, None if not known."""
 
     run: str
     accuracy: float | None
@@ -248,8 +252,9 @@ class Shared(Packed, frozen=True, tag="shared"):
 
 
 class Notice(Packed, frozen=True, tag="notice"):
-    """What a member tells all others on a topic (`daemon.job.posting.notices`), passed on by
-    neighbours. `run` is the run that it concerns, '' for none. Since protocol version 13."""
+    """A member's signed statement to all other members on a topic (`daemon.job.posting.notices`),
+    passed on by neighbours. `run` is the run that it concerns, '' for none. Since protocol version
+    13."""
 
     peer: str
     topic: str
