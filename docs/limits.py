@@ -7,8 +7,9 @@ from daemon.control import jsonrpc, listener, transfers
 from daemon.storage import backup
 from gossipd.inputs import limits, networks, pictures
 from gossipd.inputs.limits import amount
+from gossipd.tasks import classification
 from learner import schema
-from learner.data.disk import array_headers, arrays, zip_files
+from learner.data.disk import array_headers, zip_files
 from learner.data.tables import sizes, text_form, workbooks
 from learner.job import edges, reading
 from learner.job.files import brought_code, toml_files
@@ -59,7 +60,7 @@ def _settings() -> dict[str, dict[str, str]]:
                 f"memory, at {networks.WEIGHT_BYTES} bytes each"
             ),
             "values in a batch; rows × inputs of a table": "memory, at 4 bytes each",
-            "classes": f"{arrays.MAX_CLASSES:,}",
+            "classes": f"{classification.MAX_CLASSES:,}",
             "`two-moons`": (
                 f"{limits.MAX_MOON_PEERS:,} peers, {limits.MAX_MOON_SAMPLES:,} samples in all"
             ),

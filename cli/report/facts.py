@@ -10,6 +10,7 @@ from cli.control.jobs import job as toml_of
 from cli.control.privacy import computed
 from cli.printable import printable, printable_answer
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from gossipd.tasks import DEFAULT, Task, task_named
 
 POINTS = 300  # rounds in a chart
 
@@ -38,6 +39,14 @@ class Facts:
         script that does not tell."""
         is_script = self.job["job"]["model"]["name"] == "script"
         return None if not told or (is_script and told == 1) else told
+
+    @property
+    def task(self) -> Task:
+        """What the model predicts. Raises ControlError if only the daemon knows this task."""
+        try:
+            return task_named(self.job["job"].get("data", {}).get("target", DEFAULT))
+        except ValueError as error:
+            raise ControlError(REFUSED, str(error)) from None
 
     @property
     def last_round(self) -> int:

@@ -14,7 +14,6 @@ from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
 MOST_COLUMNS = 100
-TASKS = {"class": "classification", "value": "regression", "labels": "multi-label classification"}
 
 
 def summary(facts: Facts) -> str:
@@ -22,7 +21,7 @@ def summary(facts: Facts) -> str:
     job = facts.job["job"]
     model, training, gossip = job["model"], job["training"], job["gossip"]
     is_script = model["name"] == "script"
-    trained = f"the model {model['name']} for {TASKS[job['data'].get('target', 'class')]}"
+    trained = f"the model {model['name']} for {facts.task.title}"
     if is_script:
         trained = "a model with their own training scripts"
     if said := facts.record.get("model") or facts.status.get("model"):

@@ -53,7 +53,7 @@ def results(facts: Facts) -> list[Block]:
         mean = {"mean": accuracy, "error": error}
         rows.append(("accuracy", figure(mean, is_accuracy=True), shown))
     if found.get("test_loss") is not None:
-        rows.append((loss_name(facts), number(found["test_loss"]), shown))
+        rows.append((facts.task.loss_name, number(found["test_loss"]), shown))
         rows += [(*error, shown) for error in _in_units(facts, found["test_loss"])]
     for name, value in _reported(facts).items():
         rows.append((name, number(value), None))
@@ -83,23 +83,18 @@ def results(facts: Facts) -> list[Block]:
     return blocks
 
 
-def loss_name(facts: Facts) -> str:
-    """The loss by the task."""
-    target = facts.job["job"].get("data", {}).get("target", "class")
-    losses = {"class": "cross-entropy", "value": "mean squared error"}
-    return losses.get(target, "binary cross-entropy")
-
-
 def _in_units(facts: Facts, loss: float) -> list[tuple[str, str]]:
-    """The root of a squared error in the unit of the column, if one number is predicted. The loss
-    itself is that of scaled numbers."""
+    """The loss as an error in the unit of the predicted column, if there is one such column and the
+    task can convert it. The loss itself is that of scaled numbers."""
     data = facts.job["job"].get("data", {})
     predicted = [item for item in data.get("columns", {}).items() if item[1].get("predict")]
-    if data.get("target") != "value" or len(predicted) != 1:
+    if len(predicted) != 1:
         return []
     ((name, column),) = predicted
-    error = f"{number(math.sqrt(loss) * column.get('spread', 1.0), 3)} {column.get('unit', '')}"
-    return [(f"root mean squared error of {name}", error.strip())]
+    if (found := facts.task.error_in_unit(loss, column.get("spread", 1.0))) is None:
+        return []
+    title, error = found
+    return [(f"{title} of {name}", f"{number(error, 3)} {column.get('unit', '')}".strip())]
 
 
 def _reported(facts: Facts) -> dict[str, float]:

@@ -15,6 +15,7 @@ from cli.printable import printable
 from cli.tables import number, pairs, percent, table
 from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
+from gossipd.tasks import Task, task_named
 
 if TYPE_CHECKING:
     from cli.results.model_code import Network
@@ -118,12 +119,15 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
     """One line a record, with all probabilities or numbers. Raises OSError."""
     rows = found["rows"]
     first = rows[0]
-    is_class, has_right = found["target"] == "class", any(row["right"] for row in rows)
+    is_class = task_named(found["target"]).has_classes
+    truth = next((row["right"] for row in rows if row["right"]), None)
     names = [*first["values"]]
     head = ["record", *first["kept"]]
     head += ["answer", *(f"probability of {name}" for name in names)] if is_class else names
-    if has_right:
-        head += ["right answer"] if is_class else [f"right {name}" for name in names]
+    if isinstance(truth, dict):
+        head += [f"right {name}" for name in truth]
+    elif truth:
+        head += ["right answer"]
     text = io.StringIO(newline="")
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(map(as_text, head))
@@ -131,9 +135,10 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
         cells = [row["record"], *row["kept"].values()]
         cells += [row["answer"]] if is_class else []
         cells += (round(value, 6) if is_class else value for value in row["values"].values())
-        if has_right:
-            right = row["right"] or {}
-            cells += [right or ""] if is_class else [right.get(name, "") for name in names]
+        if isinstance(truth, dict):
+            cells += [(row["right"] or {}).get(name, "") for name in truth]
+        elif truth:
+            cells += [row["right"] or ""]
         writer.writerow(map(as_text, cells))
     whole = text.getvalue()
     # Without a mark, Excel takes the letters of UTF-8 for others.
@@ -153,16 +158,16 @@ def answers(found: dict[str, Any]) -> str:
     """`gossipctl predict`."""
     if "facts" in found:
         return about(found["facts"])
-    rows, is_class = found["rows"], found["target"] == "class"
+    rows, task = found["rows"], task_named(found["target"])
     first, has_right = rows[0], any(row["right"] for row in rows)
     head = ["RECORD", *(name.upper() for name in first["kept"])]
-    if is_class:
+    if task.has_classes:
         head += ["ANSWER", "PROBABILITY"]
     else:
         units = found["units"]
         head += [f"{name} ({units[name]})" if units.get(name) else name for name in first["values"]]
     head += ["RIGHT"] if has_right else []
-    lines = [_line(row, found["target"], has_right=has_right) for row in rows[:SHOWN]]
+    lines = [_line(row, task, has_right=has_right) for row in rows[:SHOWN]]
     text = table(head, lines)
     if len(rows) > SHOWN:
         text += f"\n… and {len(rows) - SHOWN} more"
@@ -174,13 +179,13 @@ def answers(found: dict[str, Any]) -> str:
     return "\n\n".join([text, *(["\n".join(said)] if said else [])])
 
 
-def _line(row: dict[str, Any], target: str, *, has_right: bool) -> list[Any]:
+def _line(row: dict[str, Any], task: Task, *, has_right: bool) -> list[Any]:
     cells = [row["record"], *row["kept"].values()]
     values, right = row["values"], row["right"]
-    if target == "class":
+    if task.has_classes:
         cells += [row["answer"], percent(values[row["answer"]])]
     else:
-        show = percent if target == "labels" else number
+        show = percent if task.gives_probabilities else number
         cells += map(show, values.values())
     if has_right and isinstance(right, dict):
         right = ", ".join(str(number(value)) for value in right.values())

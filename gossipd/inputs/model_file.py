@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +26,7 @@ from gossipd.inputs.networks import BUILT_IN, count_weights, of_torchvision
 from gossipd.inputs.pictures import pixels
 from gossipd.inputs.preparation import UNNAMED
 from gossipd.printable import printable, printable_lines
+from gossipd.tasks import task_named
 
 METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
@@ -156,22 +157,16 @@ class Model:
 
     def answers(self, outputs: Tensor) -> list[dict[str, float]]:
         """What the network's outputs [n, k] say of n records: the probability of each class or
-        label, or the predicted numbers in their units. Of a script's model, the outputs."""
+        label, or the predicted numbers in their units. Of a script's model, the outputs. Raises
+        ValueError if this version does not know the model's task."""
         found = outputs.detach().float().cpu()
-        target, names = self.facts.get("target"), self.classes
-        if target == "class":
-            found = found.softmax(1)
-        elif target == "labels":
-            found = found.sigmoid()
-        columns = self.facts.get("columns") or {}
-        predicted = {name: c for name, c in sorted(columns.items()) if c.get("predict")}
-        if target == "value" and predicted:
-            scale = [(c.get("spread", 1.0), c.get("typical", 0.0)) for c in predicted.values()]
-            spread, typical = torch.tensor(scale, dtype=torch.float64).T
-            found = found.double() * spread + typical
-        if target != "class":
-            names = names or tuple(predicted) or tuple(self.facts.get("predicts") or ())
-        names = names or tuple(str(number) for number in range(found.shape[1]))
+        names: Sequence[str] = self.classes
+        if "target" in self.facts:
+            task, columns = task_named(self.facts["target"]), self.facts.get("columns") or {}
+            predicted = {name: c for name, c in sorted(columns.items()) if c.get("predict")}
+            found = task.answers(found, [*predicted.values()])
+            names = task.answer_names(names, [*predicted] or self.facts.get("predicts") or ())
+        names = names or [str(number) for number in range(found.shape[1])]
         return [dict(zip(names, row, strict=True)) for row in found.tolist()]
 
     def answer(self, outputs: Tensor) -> dict[str, float]:

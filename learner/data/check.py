@@ -45,7 +45,7 @@ def _loaded(source: str, job: Job, own: Own) -> list[str]:
         f"{source}: {len(found.y_train)} samples for training, {len(found.y_test)} held out",
         f"  each has {shape} numbers",
     ]
-    if not found.y_train.is_floating_point():
+    if found.has_classes:
         counts = Counter(found.y_train.tolist())
         names = found.class_names or [str(label) for label in range(found.classes)]
         shown = [f"{name} ({counts[label]})" for label, name in enumerate(names[:SHOWN_FILES])]

@@ -18,6 +18,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from gossipd import tasks
 from gossipd.inputs.preparation import AS_SEEN, UNNAMED
 from learner import seeds
 from learner.data import sources
@@ -37,8 +38,8 @@ HELD_OUT_ON_DISK = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Dataset:
-    """x float32 [n, features] or [n, channels, height, width]; y int64 [n] below `classes`, or with
-    another `data.target` float32 [n, classes]. `classes` is the size of a model's output."""
+    """x float32 [n, features] or [n, channels, height, width]; y int64 [n] below `classes`, or for
+    a task without classes float32 [n, m]. `classes` is the size of a model's output."""
 
     x_train: Inputs
     y_train: Tensor
@@ -67,9 +68,15 @@ class Dataset:
         return tuple(self.x_train.shape[1:])
 
     @property
+    def has_classes(self) -> bool:
+        """Whether the targets are class numbers."""
+        return not self.y_train.is_floating_point()
+
+    @property
     def strata(self) -> Tensor:
         """The classes int64 [n] by which training samples are split; all 0 if there are none."""
-        return strata(self.y_train)
+        y = self.y_train
+        return y if self.has_classes else torch.zeros(len(y), dtype=torch.long)
 
     def only(self, chosen: Tensor) -> Dataset:
         """The data set with only these training samples (indices int64) and all test samples."""
@@ -88,7 +95,7 @@ def load(
     if source == "none":
         nothing, labels = torch.empty(0, 1), torch.empty(0, dtype=torch.long)
         return Dataset(nothing, labels, nothing, labels, 2)
-    if data.target != "class" and gives_classes(source):
+    if not data.task.has_classes and gives_classes(source):
         raise LearnerError(
             "data", f'{source} has classes; for data.target = "{data.target}" take npz:PATH,'
             " csv:PATH or package.module:factory",
@@ -105,7 +112,7 @@ def load(
         share, chosen_seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
         if not isinstance(x, Tensor):
             share = min(share, HELD_OUT_ON_DISK / len(y))
-        held_out = stratified_holdout(strata(y), share, chosen_seed)
+        held_out = stratified_holdout(data.task.strata(y), share, chosen_seed)
         kept = torch.ones(len(y), dtype=torch.bool)
         kept[held_out] = False
         chosen = kept.nonzero().flatten()
@@ -131,7 +138,7 @@ def samples(
     x: Any,
     y: Any,
     source: str,
-    target: str = "class",
+    target: str = tasks.DEFAULT,
     *,
     have_pixels: bool = False,
     preparation: int = UNNAMED,
@@ -141,17 +148,12 @@ def samples(
     inputs: Inputs = x
     if not hasattr(x, "read"):
         inputs = arrays.inputs(x, source, have_pixels=have_pixels, preparation=preparation)
-    targets = arrays.targets(y, target, source)
+    targets = arrays.targets(y, tasks.task_named(target), source)
     if inputs.shape[0] != len(targets):
         raise LearnerError(
             "data", f"{source}: x has {inputs.shape[0]} samples, y has {len(targets)}"
         )
     return inputs, targets
-
-
-def strata(y: Tensor) -> Tensor:
-    """Class numbers int64 [n] as they are, and 0 for every sample with other targets."""
-    return torch.zeros(len(y), dtype=torch.long) if y.is_floating_point() else y
 
 
 def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
@@ -195,30 +197,12 @@ def _dataset(
             "data", f"{source}: training samples are {tuple(x.shape[1:])}, test samples "
             f"{tuple(x_test.shape[1:])}; give both the same shape",
         )  # fmt: skip
-    classes = _outputs(y, y_test, source, names)
+    try:
+        classes = data.task.width(y, y_test, names)
+    except ValueError as error:
+        raise LearnerError("data", f"{source}: {error}") from None
     if data.augment:
         if len(x.shape) != 4:
             raise LearnerError("data", f"{source}: data.augment is for images, not {x.shape[1:]}")
         x = Augmented(x, data.augment, seed)
     return Dataset(x, y, x_test, y_test, classes, names)
-
-
-def _outputs(y: Tensor, y_test: Tensor, source: str, names: tuple[str, ...]) -> int:
-    """The size of a model's output: the number of classes, or of values or labels."""
-    if y.is_floating_point():
-        count = y.shape[1]
-        if y_test.shape[1] != count or len(names) not in (0, count):
-            raise LearnerError(
-                "data", f"{source}: y has {count} columns, y_test {y_test.shape[1]}, and the job's"
-                f" data.classes {len(names)} names; they must agree (or leave data.classes out)",
-            )  # fmt: skip
-        return count
-    classes = int(max(y.max(), y_test.max())) + 1
-    if max(classes, len(names)) < 2:  # an owner may have only one of the job's classes
-        raise LearnerError("data", f"{source}: all labels are 0; at least two classes are needed")
-    if names and classes > len(names):
-        raise LearnerError(
-            "data", f"{source}: label {classes - 1} has no name among the {len(names)} classes of"
-            " the job's data.classes",
-        )  # fmt: skip
-    return len(names) or classes

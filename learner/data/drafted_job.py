@@ -8,7 +8,7 @@ from pathlib import Path
 
 from gossipd.inputs.preparation import NEWEST
 from learner.errors import LearnerError
-from learner.job.tables.columns import Own, target_of
+from learner.job.tables.columns import Own, tasks_for
 from learner.schema import toml_value
 
 COLUMNS = """\
@@ -23,7 +23,6 @@ min_peers = {owners}  # training waits until so many owners are there
 PREPARATION = f"preparation = {NEWEST}  # the version of the rules by which files become inputs\n"
 FEWEST_PIXELS, MOST_PIXELS = 16, 64  # of a side, in a first model
 GREY = ("1", "L", "LA", "I", "F", "I;16", "I;16B", "I;16L")  # Pillow's modes
-HEADS = {"class": "", "value": "lr = 0.02\n", "labels": ""}
 
 
 def draft_job(source: str, predict: Sequence[str], kind: str, own: Own, owners: int) -> str:
@@ -51,10 +50,10 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own) -> str:
         )  # fmt: skip
     try:
         drafted = draft(table, predict, kind)
-        target = target_of({name: one.column for name, one in drafted.items()})
+        task = tasks_for({name: one.column for name, one in drafted.items()})[0]
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
-    optimizer = f"[optimizer]\n{HEADS[target]}\n" if HEADS[target] else ""
+    optimizer = f"[optimizer]\nlr = {task.drafted_rate}\n\n" if task.drafted_rate else ""
     return f'[model]\nname = "mlp"\n\n{optimizer}[data]\n{PREPARATION}\n{COLUMNS}{as_toml(drafted)}'
 
 

@@ -84,12 +84,11 @@ def report(dataset: Dataset, partition: job.Partition, seed: int) -> SplitReport
     classes. Raises the errors of `split`."""
     named = NAMED.get(partition.kind)
     words = [partition.kind, *([f"{named} {getattr(partition, named):g}"] if named else [])]
-    has_classes = not dataset.y_train.is_floating_point()
     return SplitReport.of(
         dataset.strata,
         split(dataset.strata, partition, seed),
-        classes=dataset.classes if has_classes else 1,
-        class_names=dataset.class_names if has_classes else (),
+        classes=dataset.classes if dataset.has_classes else 1,
+        class_names=dataset.class_names if dataset.has_classes else (),
         title=", ".join([*words, f"seed {seed}"]),
     )
 

@@ -46,7 +46,7 @@ class Influence:
 
     def __init__(self, job: Job, algorithm: Algorithm, data: Dataset) -> None:
         self._job, self._algorithm, self._data = job, algorithm, data
-        self._objective = Objective(job.data.target, job.training.precision)
+        self._objective = Objective.of(job)
         chosen = torch.randperm(len(data.y_test), generator=torch.Generator().manual_seed(job.seed))
         self._rows = chosen[:SAMPLES].sort().values
         self._found: dict[str, deque[tuple[Tensor, Tensor]]] = {}
@@ -106,7 +106,7 @@ class Influence:
     def _gains(self, without: Tensor, with_it: Tensor) -> Tensor:
         """How much better each sample is predicted with a neighbour's share, from losses [rounds,
         n]: the probability of the right answer, or else the loss relative to its mean."""
-        if self._job.data.target == "value" or self._job.trains_script:
+        if not self._job.data.task.gives_probabilities or self._job.trains_script:
             return (without - with_it) / with_it.mean()
         return torch.exp(-with_it) - torch.exp(-without)
 
@@ -119,7 +119,7 @@ class Influence:
 
     def _improved(self, gains: Tensor) -> Iterator[bool]:
         """For each class whether the neighbour's model is good for it."""
-        if self._job.data.target != "class" or gains.shape[1] != len(self._rows):
+        if not self._job.data.task.has_classes or gains.shape[1] != len(self._rows):
             return
         y = self._data.y_test[self._rows]
         for number in range(self._data.classes):

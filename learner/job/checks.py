@@ -7,6 +7,7 @@ import dataclasses
 import math
 from typing import TYPE_CHECKING
 
+from gossipd.tasks import TASKS
 from learner.job.algorithms import QUASI_GLOBAL, Traits, can_use_script, those
 from learner.job.references import is_code_reference
 from learner.schema import Problem, SchemaError, parse
@@ -27,7 +28,8 @@ def gives_classes(source: str) -> bool:
 def check_data(job: Job, source: str) -> list[Problem]:
     """Whether the partition fits what the job predicts. A peer may have its own source, so the
     source is checked when it is loaded."""
-    if job.data.target != "class" and job.partition.kind not in WITHOUT_CLASSES:
+    task = TASKS.get(job.data.target)  # the schema reports an unknown one
+    if task is not None and not task.has_classes and job.partition.kind not in WITHOUT_CLASSES:
         message = f'needs classes, which data.target = "{job.data.target}" has not'
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]

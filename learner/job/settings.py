@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from gossipd import tasks
 from gossipd.inputs import preparation as preparations
 from learner.job.algorithms import ALGORITHMS, SEND_TRAINED, Traits, those, traits_of
 from learner.job.data_sources import DOWNLOAD, is_local
@@ -119,10 +120,10 @@ class Data:
         " tests)",
     )
     target: str = setting(
-        "class",
-        "what the model predicts for a sample: class (its class number), value (one or more"
-        " numbers; mean squared error) or labels (0 or 1 for each of several labels)",
-        choices=("class", "value", "labels"),
+        tasks.DEFAULT,
+        "what the model predicts for a sample: "
+        + ", ".join(f"{name} ({task.predicts})" for name, task in tasks.TASKS.items()),
+        choices=tasks.TASKS.keys(),
     )
     download: bool = setting(False, "allow torchvision to download a data set that is not on disk")
     holdout: float = setting(
@@ -175,6 +176,11 @@ class Data:
         minimum=0,
         maximum=preparations.NEWEST,
     )
+
+    @property
+    def task(self) -> tasks.Task:
+        """The task that `target` names. Raises ValueError if there is none."""
+        return tasks.task_named(self.target)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from gossipd import tasks
 from gossipd.inputs.bare_weights import WEIGHTS_ONLY, BareModel
 from gossipd.inputs.columns import plain
 from learner.data.disk import archives, arrays
@@ -22,7 +23,6 @@ from learner.job.settings import Job
 from learner.job.tables.columns import Own
 
 NAME_THE_JOB = "name the file of the job that trained it: --trained-by job.toml"
-TARGETS = {"class": "numbered classes", "value": "a number"}
 
 
 def complete(
@@ -40,13 +40,16 @@ def complete(
     facts, notes = model.facts, []
     if network:
         facts["model"] = {"name": network, "options": {}}
-        facts.setdefault("target", "class")
+        facts.setdefault("target", tasks.DEFAULT)
     if trained_by:
         _take_job(model, job_from_file(Path(trained_by)))
     elif "target" in facts:
+        predicted = (
+            "numbered classes" if tasks.task_named(facts["target"]).has_classes else "a number"
+        )
         notes.append(
             f"{WEIGHTS_ONLY}, which are taken for the network {facts['model']['name']} that"
-            f" predicts {TARGETS[facts['target']]}. If that is wrong, {NAME_THE_JOB}"
+            f" predicts {predicted}. If that is wrong, {NAME_THE_JOB}"
         )
     else:
         raise LearnerError(

@@ -30,6 +30,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from gossipd.tasks.metrics import is_larger_better
 from learner import algorithms
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
@@ -96,13 +97,13 @@ def compared(folder: Path, limit_s: float) -> dict[str, Any]:
     values[ALONE], done = _train(alone, job, dataset, rounds, began + limit_s)
     effort[ALONE] = [done, rounds]
     return {
-        "figure": "accuracy" if job.data.target != "value" else "loss",
+        "figure": job.data.task.main_metric,
         "records": len(dataset.y_test),
         "round": about["round"],
         "all": {name: _mean(of_model) for name, of_model in values.items()},
         "last": last,
         "gains": {name: _mean(values[name] - values[ALONE]) for name in values.keys() - {ALONE}},
-        "classes": _by_class(values, dataset) if job.data.target == "class" else [],
+        "classes": _by_class(values, dataset) if job.data.task.has_classes else [],
         "rounds": effort,
         "seconds": time.monotonic() - began,
     }
@@ -110,7 +111,7 @@ def compared(folder: Path, limit_s: float) -> dict[str, Any]:
 
 def _better(one: Tensor, other: Tensor, job: Job) -> Tensor:
     """Of two models, the values of the better one: the first, if they are equal."""
-    sign = -1 if job.data.target == "value" else 1
+    sign = 1 if is_larger_better(job.data.task.main_metric) else -1
     return other if sign * float((other - one).mean()) > 0 else one
 
 
@@ -154,14 +155,14 @@ def _train(
 
 
 def _look(trainer: Trainer, dataset: Dataset, job: Job) -> Tensor:
-    """For each held-out record whether the trainer's model is right, or its loss, float64 [n]."""
-    objective = Objective(job.data.target, job.training.precision)
+    """The task's main metric of the trainer's model for each held-out record, float64 [n]."""
+    objective, task = Objective.of(job), job.data.task
     module, found = trainer.module().eval(), []
     with torch.no_grad():
         portions = in_order(dataset.x_test, PORTION), torch.split(dataset.y_test, PORTION)
         for inputs, y in zip(*portions, strict=True):
             outputs = module(inputs)
-            right = objective.right(outputs, y)
+            right = task.correct(outputs, y) if task.main_metric == "accuracy" else None
             found.append(objective.losses(outputs, y) if right is None else right)
     module.train()
     return torch.cat(found).double()

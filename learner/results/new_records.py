@@ -22,6 +22,7 @@ from torch import Tensor
 from gossipd import Model
 from gossipd.inputs.columns import UNUSUAL, number, plain, read_columns, usual
 from gossipd.inputs.pictures import PictureDamaged
+from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
 from learner.data.disk.readers import select
@@ -110,7 +111,7 @@ def _arrays(model: Model, path: Path) -> Iterator[Portion]:
     found = archives.read(path)
     if "x" not in found:
         raise LearnerError("data", f"{path} has no array x")
-    x, target = found["x"], model.facts["target"]
+    x, task = found["x"], task_named(model.facts["target"])
     if not hasattr(x, "read"):
         have_pixels = model.facts.get("have_pixels", False)
         x = arrays.inputs(x, str(path), have_pixels=have_pixels, preparation=model.preparation)
@@ -118,16 +119,12 @@ def _arrays(model: Model, path: Path) -> Iterator[Portion]:
         x = x.prepared_by(model.preparation)
     if [*x.shape[1:]] != [*model.facts["shape"]]:
         raise LearnerError("data", f"{path}: x is {[*x.shape]}; give {_wanted(model)}")
-    y = arrays.targets(found["y"], target, str(path)) if "y" in found else None
+    y = arrays.targets(found["y"], task, str(path)) if "y" in found else None
     names = [*model.answers(torch.zeros(1, model.facts["outputs"]))[0]]
     for start in range(0, x.shape[0], PORTION):
         chosen = torch.arange(start, min(start + PORTION, x.shape[0]))
         some = select(x, chosen)
-        right: list[Any] = [None] * len(chosen)
-        if y is not None and target == "class":
-            right = [names[place] if place < len(names) else str(place) for place in y[chosen]]
-        elif y is not None:
-            right = [dict(zip(names, row, strict=True)) for row in y[chosen].tolist()]
+        right = [None] * len(chosen) if y is None else task.truths(y[chosen], names)
         yield Portion(
             [f"x[{place}]" for place in chosen.tolist()],
             some if isinstance(some, Tensor) else some.read(torch.arange(len(chosen)), 0),
@@ -241,7 +238,7 @@ def _by_names(model: Model, table: Table, source: str) -> tuple[Any, Any, list[A
     usable = numpy.isfinite(x).all(1)
     targets = [name for name in model.facts.get("predicts", ()) if plain(name) in here]
     right: list[Any] = [None] * len(table)
-    if targets and model.facts["target"] == "class":
+    if targets and task_named(model.facts["target"]).has_classes:
         texts = table.columns[here[plain(targets[0])]]
         right = [text if text in model.classes or not model.classes else None for text in texts]
     elif targets == [*model.facts["predicts"]]:

@@ -21,6 +21,7 @@ import torch
 
 import gossipd
 from gossipd.inputs.bare_weights import BareModel
+from gossipd.tasks import Task, task_named
 from learner import imports
 from learner.errors import LearnerError
 from learner.job import references
@@ -70,7 +71,7 @@ def answered(
     else:
         build()
         notes += ["--trained-by is not needed for this file, and was not read"] * bool(trained_by)
-    target = model.facts["target"]
+    task = task_named(model.facts.get("target"))
     rows: list[dict[str, Any]] = []
     for portion in portions(model, records, Own(**own), keep, notes):
         with torch.no_grad(), _failures_of(network):
@@ -78,7 +79,7 @@ def answered(
         for name, values, right, kept in zip(
             portion.names, found, portion.right, portion.kept, strict=True
         ):
-            answer = max(values, key=lambda word: values[word]) if target == "class" else None
+            answer = task.decision(values)
             rows.append(
                 {"record": name, "kept": kept, "answer": answer, "values": values, "right": right}
             )
@@ -86,10 +87,10 @@ def answered(
         raise LearnerError("data", f"{records}: no record can be read. {'; '.join(notes)}")
     columns = model.facts.get("columns") or {}
     return {
-        "target": target,
+        "target": task.name,
         "rows": rows,
         "notes": notes,
-        "figures": _figures(target, rows),
+        "figures": _figures(task, rows),
         "units": {name: column.get("unit", "") for name, column in columns.items()},
     }
 
@@ -129,25 +130,13 @@ def _build(model: gossipd.Model, network: str, code: str) -> None:
     model.network()
 
 
-def _figures(target: str, rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """How good the answers are, as far as the right ones are known: the share of right ones, or for
-    numbers the mean distance from the right one (`error`). For each label or number by `name`."""
+def _figures(task: Task, rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """How good the answers are, on the records whose right answers are known."""
     known = [row for row in rows if row["right"] is not None]
     if not known:
         return []
-    if target == "class":
-        right = sum(row["answer"] == row["right"] for row in known)
-        return [{"name": "", "accuracy": right / len(known), "records": len(known)}]
-    figures = []
-    for name in known[0]["right"]:
-        pairs = [(row["values"][name], row["right"][name]) for row in known]
-        if target == "labels":
-            share = sum((value > 0.5) == bool(right) for value, right in pairs) / len(pairs)
-            figures.append({"name": name, "accuracy": share, "records": len(pairs)})
-        else:
-            error = sum(abs(value - right) for value, right in pairs) / len(pairs)
-            figures.append({"name": name, "error": error, "records": len(pairs)})
-    return figures
+    found = task.agreement([row["values"] for row in known], [row["right"] for row in known])
+    return [{**figure, "records": len(known)} for figure in found]
 
 
 if __name__ == "__main__":

@@ -104,7 +104,7 @@ def answer(question: Question) -> dict[str, Any]:
     module = _model(job, found, meaning_of(job, held_out))
     if not len(held_out.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
-    objective = Objective(job.data.target, job.training.precision)
+    objective = Objective.of(job)
     began = time.perf_counter()
     seen = evaluate(module, held_out.x_test, held_out.y_test, objective=objective)
     return {

@@ -96,7 +96,7 @@ def one_peer_on(
     if job.privacy.active and random is not None:  # masks must not depend on a record's place
         dropout = torch.Generator().manual_seed(int(2**32 * float(random.uniform(1)))).get_state()
     compute: Computation = OneModule(
-        model, layout, inputs, samples.y_train, dropout, _objective(job)
+        model, layout, inputs, samples.y_train, dropout, Objective.of(job)
     )
     if job.privacy.active:
         check_layers(model)
@@ -142,7 +142,7 @@ def many_peers(
     initial = layout.flatten(model).repeat(len(parts), 1)
     source = Repeatable(seeds.generator(job.seed, seeds.SHARED, "noise"))
     batches = [_batches(job, part, peer, source) for peer, part in enumerate(parts)]
-    compute: Computation = ManyPeers(model, layout, x, dataset.y_train, _objective(job))
+    compute: Computation = ManyPeers(model, layout, x, dataset.y_train, Objective.of(job))
     if job.privacy.active:
         compute = PrivateGradients(compute, layout, source, job)
         compute.use_noise(_noise(job, [len(part) for part in parts]), initial)
@@ -199,10 +199,6 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
     norm = exact_norm(fixed)
     balance = (exact_sum(fixed[::2]) - exact_sum(fixed[1::2])) / (norm or 1.0)
     return f"{norm:.3g}/{balance:.1f}"
-
-
-def _objective(job: Job) -> Objective:
-    return Objective(job.data.target, job.training.precision)
 
 
 def _noise(job: Job, counts: Sequence[int]) -> list[float]:

@@ -1,7 +1,8 @@
-"""Accuracy and loss of a model on held-out data.
+"""Accuracy, loss and the task's other metrics of a model on held-out data.
 
 The model is evaluated in evaluation mode. Afterwards each module has its previous mode (a frozen
-BatchNorm stays frozen). No gradient is recorded.
+BatchNorm stays frozen). No gradient is recorded. Outputs are kept only if the task has
+metrics that need them, and then at most KEPT_OUTPUTS numbers.
 """
 
 from __future__ import annotations
@@ -13,22 +14,56 @@ from dataclasses import dataclass, field
 import torch
 from torch import Tensor, nn
 
+from gossipd.tasks.metrics import measure, metrics_of
+from learner import seeds
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import in_order, portion_size
 from learner.training.objective import Objective
 
 PORTION = 64  # samples whose losses are computed at a time
+# 32 MiB: the outputs of 4 million samples with 2 classes, or of 8,000 with 1,000 classes.
+KEPT_OUTPUTS = 1 << 23
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """`accuracy` is a fraction (None for values), `loss` the objective's mean loss. A training
-    script may leave them out, and give other figures."""
+    """`accuracy` is a fraction (None if the task has none), `loss` the task's mean loss, `figures`
+    its other metrics. A training script may leave any out, and give figures of its own."""
 
     accuracy: float | None
     loss: float | None
     samples: int
     figures: dict[str, float] = field(default_factory=dict)
+
+
+class KeptOutputs:
+    """Collects one model's outputs for the metrics that need all samples at once. If the outputs
+    are more than KEPT_OUTPUTS numbers, it keeps those of a random subset, always the same one."""
+
+    def __init__(self, objective: Objective, y: Tensor) -> None:
+        """`y` are the targets of all samples."""
+        self._task, self._y = objective.task, y
+        self._portions: list[Tensor] = []
+        self._is_kept: Tensor | None = None  # bool [n]
+        self._seen = 0
+
+    def add(self, outputs: Tensor) -> None:
+        """Take the outputs [b, k] of the next b samples."""
+        if not metrics_of(self._task):
+            return
+        if self._is_kept is None:
+            generator = seeds.generator(0, seeds.SHARED, "samples for metrics")
+            most = max(1, KEPT_OUTPUTS // outputs[0].numel())
+            self._is_kept = torch.randperm(len(self._y), generator=generator) < most
+        is_kept = self._is_kept[self._seen : self._seen + len(outputs)]
+        self._portions.append(outputs.cpu()[is_kept].float())
+        self._seen += len(outputs)
+
+    def figures(self) -> dict[str, float]:
+        """The task's metrics, after the last outputs were added."""
+        if self._is_kept is None:
+            return {}
+        return measure(self._task, torch.cat(self._portions), self._y.cpu()[self._is_kept])
 
 
 def evaluate(
@@ -43,6 +78,7 @@ def evaluate(
     time on the model's device."""
     batch_size = portion_size(x, batch_size)
     right, loss, predicts = 0.0, 0.0, True
+    kept = KeptOutputs(objective, y)
     device = next(model.parameters()).device
     with _evaluation_mode(model), torch.no_grad():
         for inputs, targets in zip(
@@ -52,12 +88,13 @@ def evaluate(
             with objective.computing(device):
                 outputs = model(inputs.to(device))
             loss += float(objective.loss(outputs, targets, reduction="sum"))
-            answers = objective.right(outputs, targets)
+            kept.add(outputs)
+            answers = objective.task.correct(outputs, targets)
             if answers is None:
                 predicts = False
             else:
                 right += float(answers.sum())
-    return Evaluation(right / len(y) if predicts else None, loss / len(y), len(y))
+    return Evaluation(right / len(y) if predicts else None, loss / len(y), len(y), kept.figures())
 
 
 def losses(

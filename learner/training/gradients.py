@@ -22,7 +22,7 @@ from learner.model.trained_part import still_layers
 from learner.model.vector import Layout
 from learner.training import per_record
 from learner.training.device import CPU, RandomStates
-from learner.training.evaluation import Evaluation, evaluate
+from learner.training.evaluation import Evaluation, KeptOutputs, evaluate
 from learner.training.objective import Objective
 from learner.training.torch_internals import has_hooks
 
@@ -245,13 +245,14 @@ class ManyPeers:
             with torch.no_grad(), self._objective.computing(CPU):
                 outputs = self._outputs(rows, inputs.expand(len(rows), *inputs.shape))
             losses = self._objective.losses(outputs, labels.expand(len(rows), *labels.shape))
-            right = self._objective.right(outputs, labels)
+            right = self._objective.task.correct(outputs, labels)
             shares = [None] * len(rows) if right is None else right.sum(1).tolist()
             means = losses.double().mean(1).tolist()
-            found += [
-                Evaluation(None if share is None else share / len(labels), loss, len(labels))
-                for share, loss in zip(shares, means, strict=True)
-            ]
+            for share, loss, of_peer in zip(shares, means, outputs, strict=True):
+                kept = KeptOutputs(self._objective, labels)
+                kept.add(of_peer)
+                accuracy = None if share is None else share / len(labels)
+                found.append(Evaluation(accuracy, loss, len(labels), kept.figures()))
         return found
 
     def state(self) -> dict[str, Tensor]:

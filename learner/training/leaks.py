@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from learner import seeds
 from learner.data import partition
-from learner.data.dataset import Dataset, strata
+from learner.data.dataset import Dataset
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import EVALUATED_VALUES
 from learner.job.settings import Job
@@ -24,11 +24,12 @@ class Leaks:
     """The records of one peer, and the attack on its messages."""
 
     def __init__(self, job: Job, dataset: Dataset, part: int) -> None:
-        self._objective = Objective(job.data.target, job.training.precision)
+        self._objective = Objective.of(job)
         mine = partition.take(dataset, job.partition, part, job.seed)
         generator = seeds.generator(job.seed, part, "records of the meter")
         self._members = _some(mine.x_train, mine.y_train, generator)
         self._others = _some(mine.x_test, mine.y_test, generator)
+        strata = job.data.task.strata
         self._meter = Meter(strata(self._members[1]), strata(self._others[1]))
         self._sent: tuple[Tensor, Tensor] | None = None
 

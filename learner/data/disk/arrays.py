@@ -5,7 +5,7 @@ Rules kept here:
   get one; uint8 values are pixels and are scaled to [0, 1];
 - from version 2 of the preparation on, images of whole numbers up to 255 are pixels in any type,
   and images with the channels last are turned;
-- targets become what the job's `data.target` needs (`learner.training.objective`);
+- the job's task checks and converts the targets (`gossipd.tasks`);
 - unusable values (NaN, labels that are not class numbers, wrong shapes) are refused with the
   reason.
 """
@@ -19,10 +19,9 @@ import torch
 from torch import Tensor
 
 from gossipd.inputs.preparation import AS_SEEN, UNNAMED
+from gossipd.tasks import Task
 from learner.errors import LearnerError
 
-# Labels with more classes are probably regression targets or identifiers.
-MAX_CLASSES = 100_000
 CHANNELS = (1, 3, 4)
 MOST_PIECES = 15
 
@@ -73,48 +72,14 @@ def inputs(
     return x.unsqueeze(1) if x.ndim == 3 else x
 
 
-def targets(values: Any, target: str, source: str) -> Tensor:
-    """y for the job's `data.target`: int64 [n] for classes, else float32 [n, k]. Raises
-    LearnerError (data)."""
+def targets(values: Any, task: Task, source: str) -> Tensor:
+    """y as the task needs it: int64 [n] for classes, else float32 [n, m]. Raises LearnerError
+    (data)."""
     y = _tensor(values, source, "y")
-    return _classes(y, source) if target == "class" else _values(y, target, source)
-
-
-def _classes(y: Tensor, source: str) -> Tensor:
-    if y.ndim != 1:
-        raise LearnerError("data", f"{source}: y must be [n] class numbers, not {tuple(y.shape)}")
-    whole = torch.isfinite(y).all() and torch.equal(y, y.round() if y.is_floating_point() else y)
-    if y.is_complex() or not whole:
-        raise LearnerError(
-            "data", f"{source}: labels must be whole class numbers 0, 1, …; for other numbers set"
-            ' data.target = "value"',
-        )  # fmt: skip
-    y = y.long()
-    if len(y) and not 0 <= int(y.min()) <= int(y.max()) < MAX_CLASSES:
-        raise LearnerError(
-            "data", f"{source}: labels must lie in 0 … {MAX_CLASSES - 1}, but go from"
-            f" {int(y.min())} to {int(y.max())}; number the classes from 0",
-        )  # fmt: skip
-    return y
-
-
-def _values(y: Tensor, target: str, source: str) -> Tensor:
-    y = y[:, None] if y.ndim == 1 else y
-    if y.ndim != 2 or not y.shape[1] or y.is_complex():
-        raise LearnerError(
-            "data", f"{source}: y must be real numbers [n] or [n, k] for data.target = {target!r},"
-            f" not {y.dtype} {tuple(y.shape)}",
-        )  # fmt: skip
-    y = y.float()
-    if not torch.isfinite(y).all():
-        raise LearnerError(
-            "data", f"{source}: y holds NaN or infinity; clean or drop these samples"
-        )
-    if target == "labels" and not ((y == 0) | (y == 1)).all():
-        raise LearnerError(
-            "data", f'{source}: y must be 0 or 1 for each label with data.target = "labels"'
-        )
-    return y
+    try:
+        return task.targets(y)
+    except ValueError as error:
+        raise LearnerError("data", f"{source}: {error}") from None
 
 
 def _tensor(values: Any, source: str, name: str) -> Tensor:

@@ -11,6 +11,7 @@ import numpy
 
 from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED
+from gossipd.tasks import Task
 from learner.data.tables import plain_numbers
 from learner.data.tables.matching import Fit, Problem, fit, samples
 from learner.data.tables.notation import Unclear, named
@@ -99,11 +100,11 @@ def of_numbers(source: str, data: Data, own: Own) -> TableSamples:
     is_first = data.preparation == AS_STORED
     found = _as_written(source, names) if is_first else None
     try:
-        found = found or _interpreted(source, names, data.target, own)
+        found = found or _interpreted(source, names, data.task, own)
     except LearnerError:
         if is_first or (found := _as_written(source, names)) is None:
             raise
-    if data.target != "class" or data.classes or found.classes or is_first:
+    if not data.task.has_classes or data.classes or found.classes or is_first:
         return found
     return replace(found, notes=_on_class_numbers(source, names[0], found.y))
 
@@ -116,7 +117,7 @@ def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
     return TableSamples(found.x, y, (), _compared(inputs))
 
 
-def _interpreted(source: str, names: Sequence[str], target: str, own: Own) -> TableSamples:
+def _interpreted(source: str, names: Sequence[str], task: Task, own: Own) -> TableSamples:
     table = opened(source, own)
     if not names or not set(names) < table.columns.keys():
         wrong = next((name for name in names if name and name not in table.columns), "")
@@ -131,7 +132,7 @@ def _interpreted(source: str, names: Sequence[str], target: str, own: Own) -> Ta
     x = numpy.stack([_numbers(source, table, name) for name in inputs], 1)
     classes: tuple[str, ...] = ()
     y = table.columns[names[0]]
-    if len(names) == 1 and target == "class" and y.numbers is None:
+    if len(names) == 1 and task.has_classes and y.numbers is None:
         if missing(y).any():
             raise _gap(source, table, names[0])
         classes = tuple(sorted(y.counts))

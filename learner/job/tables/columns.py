@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from gossipd.inputs.columns import folded
+from gossipd.tasks import TASKS, Task
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "left out")
@@ -121,26 +122,23 @@ def _wrong(name: str, column: Column) -> str:
     return ""
 
 
-def target_of(columns: Mapping[str, Column]) -> str:
-    """The `data.target` of a job that predicts these columns: class, value or labels. Raises
-    ValueError if they cannot be predicted together."""
-    kinds = [column.kind for column in columns.values() if column.predict]
+def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
+    """The tasks that can predict these columns; a job without `data.target` gets the first. Raises
+    ValueError if there is none."""
+    kinds = [column.kind for _, column in sorted(columns.items()) if column.predict]
     if not kinds:
         raise ValueError("add predict = true to the column that the model is to predict")
-    if set(kinds) == {"number"}:
-        return "value"
-    if len(kinds) == 1:
-        return "class"
-    if set(kinds) == {"yes/no"}:
-        return "labels"
-    raise ValueError("several columns can be predicted if all are numbers, or all are yes/no")
+    if found := [task for task in TASKS.values() if task.takes_columns(kinds)]:
+        return found
+    possible = ", or ".join(task.several_columns for task in TASKS.values() if task.several_columns)
+    raise ValueError(f"several columns can be predicted if {possible}")
 
 
 def target_given_by(table: Any) -> dict[str, str]:
     """The setting `data.target` that a job need not have because its columns tell; {} if they are
     wrong."""
     try:
-        return {"target": target_of(read(table))}
+        return {"target": tasks_for(read(table))[0].name}
     except (SchemaError, ValueError, AttributeError):
         return {}
 
@@ -156,12 +154,12 @@ def check_columns(data: Any, source: str) -> list[Problem]:
     except SchemaError as error:
         return error.problems
     try:
-        target = target_of(columns)
+        targets = [task.name for task in tasks_for(columns)]
     except ValueError as error:
         return [Problem(source, "data.columns", str(error))]
     problems = []
-    if data.target != target:
-        hint = f'leave it out, or write "{target}"'
+    if data.target not in targets:
+        hint = f'leave it out, or write "{targets[0]}"'
         problems.append(Problem(source, "data.target", "does not fit data.columns", hint))
     if data.classes:
         hint = "leave it out"

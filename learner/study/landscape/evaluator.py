@@ -37,7 +37,7 @@ class Evaluator:
         if not len(self.dataset.y_test):
             raise LearnerError("job", "this job has no data, so its models have no loss")
         self.parts = peer_samples(job, self.dataset)
-        self.objective = Objective(job.data.target, job.training.precision)
+        self.objective = Objective.of(job)
         shape, classes = self.dataset.input_shape, self.dataset.classes
         self.model: nn.Module = networks.build(job.model, shape, classes, job.seed)
         self.layout = Layout.of(

@@ -53,7 +53,7 @@ def measure_clients(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[floa
 def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[str, list[float]]:
     """Each client's accuracy on the samples of each class."""
     x, y = samples
-    if evaluator.job.data.target != "class":
+    if not evaluator.dataset.has_classes:
         return {}
     found = {}
     for label in sorted(set(y.tolist())):
@@ -97,7 +97,7 @@ def _pairs(count: int) -> list[tuple[int, int]]:
 def _of_data(evaluator: Evaluator) -> dict[str, list[float]]:
     found = {"samples": [float(len(part)) for part in evaluator.parts]}
     labels = evaluator.dataset.y_train
-    if labels.is_floating_point():
+    if not evaluator.dataset.has_classes:
         return found
     classes = evaluator.dataset.classes
     everybody = _shares(labels, classes)

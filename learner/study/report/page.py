@@ -158,7 +158,7 @@ def _split(run: StoredRun) -> list[Any]:
     from bokeh.transform import linear_cmap
 
     job = run.spec.job
-    if job.data.source == "none" or job.partition.kind == "none" or job.data.target != "class":
+    if job.data.source == "none" or job.partition.kind == "none" or not job.data.task.has_classes:
         return []
     loaded = data.load(job.data, "", run.spec.data_dir, job.seed)
     counts = partition.report(loaded, job.partition, job.seed).as_dict()["counts"]

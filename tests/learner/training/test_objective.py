@@ -51,12 +51,14 @@ def test_several_peers_have_their_own_losses(target):
 
 def test_right_answers():
     outputs = torch.tensor([[1.0, 2.0], [3.0, -1.0]])
-    assert Objective("class").right(outputs, torch.tensor([1, 1])).tolist() == [True, False]
-    assert Objective("labels").right(outputs, torch.tensor([[1.0, 0.0], [1, 0]])).tolist() == [
+    assert Objective("class").task.correct(outputs, torch.tensor([1, 1])).tolist() == [True, False]
+    assert Objective("labels").task.correct(
+        outputs, torch.tensor([[1.0, 0.0], [1, 0]])
+    ).tolist() == [
         0.5,
         1,
     ]
-    assert Objective("value").right(outputs, outputs) is None
+    assert Objective("value").task.correct(outputs, outputs) is None
 
 
 @pytest.mark.parametrize("target", ["value", "labels"])

@@ -1,0 +1,91 @@
+"""The task `class`: each record has one of k classes. The outputs are their logits."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.tasks.task import Answer, Task
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# Labels with more classes are probably regression targets or identifiers.
+MAX_CLASSES = 100_000
+
+
+class Classification(Task):
+    """y are class numbers, int64 [n]. The loss is the cross-entropy in nats."""
+
+    name = "class"
+    title = "classification"
+    predicts = "its class number"
+    loss_name = "cross-entropy"
+    main_metric = "accuracy"
+    has_classes = True
+    gives_probabilities = True
+
+    def takes_columns(self, kinds: Sequence[str]) -> bool:
+        return len(kinds) == 1 and kinds[0] != "number"
+
+    def targets(self, y: Tensor) -> Tensor:
+        if y.ndim != 1:
+            raise ValueError(f"y must be [n] class numbers, not {tuple(y.shape)}")
+        is_whole = y.isfinite().all() and y.equal(y.round() if y.is_floating_point() else y)
+        if y.is_complex() or not is_whole:
+            raise ValueError(
+                "labels must be whole class numbers 0, 1, …; for other numbers set"
+                ' data.target = "value"'
+            )
+        y = y.long()
+        if len(y) and not 0 <= int(y.min()) <= int(y.max()) < MAX_CLASSES:
+            raise ValueError(
+                f"labels must lie in 0 … {MAX_CLASSES - 1}, but go from {int(y.min())} to"
+                f" {int(y.max())}; number the classes from 0"
+            )
+        return y
+
+    def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
+        classes = int(max(y.max(), y_test.max())) + 1
+        if max(classes, len(names)) < 2:  # an owner may have only one of the job's classes
+            raise ValueError("all labels are 0; at least two classes are needed")
+        if names and classes > len(names):
+            raise ValueError(
+                f"label {classes - 1} has no name among the {len(names)} classes of the job's"
+                " data.classes"
+            )
+        return len(names) or classes
+
+    def strata(self, y: Tensor) -> Tensor:
+        return y
+
+    def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        from torch.nn import functional
+
+        return functional.cross_entropy(outputs.movedim(-1, 1), y, reduction="none")
+
+    def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
+        """PyTorch's own reduction, which rounds differently from the mean of `losses`."""
+        from torch.nn import functional
+
+        return functional.cross_entropy(outputs, y, reduction=reduction)
+
+    def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
+        return outputs.argmax(-1) == y
+
+    def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        return outputs.softmax(1)
+
+    def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
+        return classes
+
+    def decision(self, answer: Answer) -> str:
+        return max(answer, key=lambda name: answer[name])
+
+    def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
+        return [names[label] if label < len(names) else str(label) for label in y.tolist()]
+
+    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+        pairs = zip(answers, truths, strict=True)
+        right = sum(self.decision(answer) == truth for answer, truth in pairs)
+        return [{"name": "", "accuracy": right / len(truths)}]

@@ -1,0 +1,51 @@
+"""The task `labels`: any of k labels can apply to a record. The outputs are their logits."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.tasks.task import Answer, Task
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class MultiLabel(Task):
+    """y is float32 [n, k] of 0 and 1. The loss is the mean binary cross-entropy over the k labels,
+    and the accuracy is the share of right labels."""
+
+    name = "labels"
+    title = "multi-label classification"
+    predicts = "0 or 1 for each of several labels"
+    loss_name = "binary cross-entropy"
+    main_metric = "accuracy"
+    gives_probabilities = True
+    several_columns = "all are yes/no"
+
+    def takes_columns(self, kinds: Sequence[str]) -> bool:
+        return len(kinds) > 1 and set(kinds) == {"yes/no"}
+
+    def targets(self, y: Tensor) -> Tensor:
+        y = super().targets(y)
+        if not ((y == 0) | (y == 1)).all():
+            raise ValueError(f'y must be 0 or 1 for each label with data.target = "{self.name}"')
+        return y
+
+    def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        from torch.nn import functional
+
+        return functional.binary_cross_entropy_with_logits(outputs, y, reduction="none").mean(-1)
+
+    def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
+        return ((outputs > 0) == (y > 0.5)).float().mean(-1)
+
+    def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        return outputs.sigmoid()
+
+    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+        pairs, figures = list(zip(answers, truths, strict=True)), []
+        for name in truths[0]:
+            right = sum((answer[name] > 0.5) == bool(truth[name]) for answer, truth in pairs)
+            figures.append({"name": name, "accuracy": right / len(pairs)})
+        return figures

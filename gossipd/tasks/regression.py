@@ -1,0 +1,50 @@
+"""The task `value`: each record has k numbers. The outputs are their estimates."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.tasks.task import Answer, Task
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class Regression(Task):
+    """y is float32 [n, k]; the columns of a table are scaled as (number − typical) / spread. The
+    loss is the mean squared error over the k numbers."""
+
+    name = "value"
+    title = "regression"
+    predicts = "one or more numbers; mean squared error"
+    loss_name = "mean squared error"
+    several_columns = "all are numbers"
+    drafted_rate = 0.02
+
+    def takes_columns(self, kinds: Sequence[str]) -> bool:
+        return set(kinds) == {"number"}
+
+    def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        from torch.nn import functional
+
+        return functional.mse_loss(outputs, y, reduction="none").mean(-1)
+
+    def error_in_unit(self, loss: float, spread: float) -> tuple[str, float]:
+        return "root mean squared error", math.sqrt(loss) * spread
+
+    def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        if not columns:
+            return outputs
+        scaled = outputs.double()
+        spread = scaled.new_tensor([column.get("spread", 1.0) for column in columns])
+        typical = scaled.new_tensor([column.get("typical", 0.0) for column in columns])
+        return scaled * spread + typical
+
+    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+        pairs, figures = list(zip(answers, truths, strict=True)), []
+        for name in truths[0]:
+            total = sum(abs(answer[name] - truth[name]) for answer, truth in pairs)
+            figures.append({"name": name, "error": total / len(pairs)})
+        return figures

@@ -1,0 +1,120 @@
+"""The interface of a task: it checks targets, computes the loss, and turns outputs into answers.
+
+Shapes: a model's `outputs` are float [..., b, k] for b records. Targets `y` are int64 [..., b] if
+the task has classes, and otherwise float32 [..., b, m]; m need not be k. The laboratory uses the
+leading dimensions for many models at once.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# What a model says of one record: a number for each output, by its name.
+Answer = Mapping[str, float]
+
+
+class Task(ABC):
+    """One kind of target. The defaults fit a task with one output for each column of y."""
+
+    name: str
+    """The value of `data.target`."""
+    title: str
+    """What a paper calls the task."""
+    predicts: str
+    """What the model predicts, for the help of `data.target`."""
+    loss_name: str
+    """What a paper calls the loss."""
+    main_metric: Literal["accuracy", "loss"] = "loss"
+    """The figure by which `gossipctl compare` compares models. Accuracy needs `correct`."""
+    has_classes = False
+    """Whether each record has one class. Partitions by class and flipped labels need that."""
+    gives_probabilities = False
+    """Whether the answers are probabilities, and exp(−loss) is that of the right answer."""
+    several_columns = ""
+    """Completes "several columns can be predicted if …"; '' if this task cannot do that."""
+    drafted_rate: float | None = None
+    """The learning rate that `gossipd init` writes; None for the default."""
+
+    def takes_columns(self, kinds: Sequence[str]) -> bool:
+        """Whether the task can predict table columns of these kinds (number, yes/no, category), in
+        the order of their names."""
+        return False
+
+    def targets(self, y: Tensor) -> Tensor:
+        """The y of a data source, checked and converted. Raises ValueError with the reason."""
+        y = y[:, None] if y.ndim == 1 else y
+        if y.ndim != 2 or not y.shape[1] or y.is_complex():
+            raise ValueError(
+                f"y must be real numbers [n] or [n, k] for data.target = {self.name!r},"
+                f" not {y.dtype} {tuple(y.shape)}"
+            )
+        y = y.float()
+        if not y.isfinite().all():
+            raise ValueError("y holds NaN or infinity; clean or drop these samples")
+        return y
+
+    def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
+        """How many outputs the model needs. `names` are the job's `data.classes`, or empty. Raises
+        ValueError if they do not fit the targets."""
+        count = y.shape[1]
+        if y_test.shape[1] != count or len(names) not in (0, count):
+            raise ValueError(
+                f"y has {count} columns, y_test {y_test.shape[1]}, and the job's data.classes"
+                f" {len(names)} names; they must agree (or leave data.classes out)"
+            )
+        return count
+
+    def strata(self, y: Tensor) -> Tensor:
+        """A group number for each record, int64 [n]. The same share of each group is held out."""
+        return y.new_zeros(len(y)).long()
+
+    @abstractmethod
+    def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """The loss of each record, float32 [..., b], for float32 outputs.
+
+        It must not depend on the other records: private training clips each record's gradient, and
+        the laboratory joins the batches of many peers."""
+
+    def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
+        """The mean or the sum of a batch's losses, float32 []."""
+        losses = self.losses(outputs, y)
+        return losses.sum() if reduction == "sum" else losses.mean()
+
+    def correct(self, outputs: Tensor, y: Tensor) -> Tensor | None:
+        """How right each record's answer is, from 0 to 1, [..., b]. The mean is the accuracy. None
+        if the task has no accuracy. Other figures are in `gossipd.tasks.metrics`."""
+        return None
+
+    def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:
+        """The mean loss as an error in the unit of the one predicted column, with its name. The
+        model sees that column divided by `spread`. None if the loss has no such meaning."""
+        return None
+
+    def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        """What float32 outputs [n, k] mean for a user, [n, k]. `columns` are the predicted ones of
+        `data.columns`, or empty."""
+        return outputs
+
+    def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
+        """The names of the k answers, from the job's `data.classes` and the names of the predicted
+        columns. If there are none, the answers are numbered."""
+        return classes or columns
+
+    def decision(self, answer: Answer) -> str | None:
+        """The class that `gossipctl predict` names for a record; None without classes."""
+        return None
+
+    def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
+        """Each record's target as `gossipctl predict` shows it: a word, or numbers by name. `names`
+        are those of the answers."""
+        return [dict(zip(names, row, strict=True)) for row in y.tolist()]
+
+    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+        """How good the answers for one or more records are, for `gossipctl predict`. Each figure
+        has the `name` of an answer or '', and an `accuracy` or a mean absolute `error`."""
+        return []
