@@ -36,7 +36,7 @@ from learner.model.origin import origin
 from learner.model.vector import Layout
 from learner.schema import SchemaError
 from learner.script.shared_model import NamedTensors, SharedModel, stored_layout
-from learner.session import meaning_of
+from learner.session.files import meaning_of
 from learner.training.evaluation import evaluate
 from learner.training.objective import Objective
 

@@ -116,19 +116,19 @@ def test_other_files_say_what_is_missing(tmp_path):
 
 
 @pytest.mark.parametrize("trained", ["head", "adapters"])
-def test_a_model_of_which_a_part_was_trained_is_whole_in_its_file(exported, trained):
+def test_a_model_of_which_a_part_was_trained_is_whole_in_its_file(exported, tmp_path, trained):
     model, _, session = exported({"model": {"trained": trained}})
     trainer = session._trainer
     trainer.put(trainer.x + 0.01 * torch.arange(trainer.x.shape[1]).remainder(7))
-    session.export(Export(str(session._checkpoints.parent / "model.safetensors")), b"")
-    model = gossipd.load(session._checkpoints.parent / "model.safetensors")
+    session.export(Export(str(tmp_path / "model.safetensors")), b"")
+    model = gossipd.load(tmp_path / "model.safetensors")
     x = torch.rand(1, 1, 8, 8)
     assert torch.allclose(model.network()(x), outputs(session, x), atol=1e-5)
 
 
 def test_a_file_says_where_its_model_comes_from(exported):
     model, _, session = exported({"name": "ward", "training": {"batch_size": 16}})
-    facts, seen = model.facts, session._evaluate()
+    facts, seen = model.facts, session._model.evaluate()
     assert (facts["job"]["name"], facts["job"]["training"]["batch_size"]) == ("ward", 16)
     assert (facts["run"], facts["round"], facts["trained"]) == (RUN, 0, 0)
     assert facts["versions"]["torch"] == torch.__version__

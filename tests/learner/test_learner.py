@@ -9,7 +9,7 @@ import safetensors.torch
 import torch
 from torch import nn
 
-from learner import algorithms, session
+from learner import algorithms
 from learner.data import dataset as data
 from learner.data import partition
 from learner.job.algorithms import TRAITS
@@ -26,6 +26,7 @@ from learner.job.settings import (
 from learner.learner import Learner
 from learner.model import checkpoint
 from learner.protocol import messages
+from learner.session import pauses
 from learner.training import assembly, gradients
 from tests.learner.quadratics import play as run_stacked
 
@@ -123,7 +124,7 @@ def test_configured_describes_the_message(configure, small_job, name, exchanged,
 def with_pauses(learner, monkeypatch, *commands):
     """Make the learner pause between all batches. At the n-th pause it gets the n-th of `commands`.
     Returns a list that will contain its Working messages and its replies."""
-    monkeypatch.setattr(session, "PAUSE_EVERY_S", 0.0)
+    monkeypatch.setattr(pauses, "PAUSE_EVERY_S", 0.0)
     sent, waiting = [], list(commands)
 
     def pause(working):

@@ -1,0 +1,293 @@
+"""Build a job's data, model and algorithm on one peer, and answer each command of the daemon.
+
+A command either succeeds completely or leaves the state unchanged.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from gossipd.private import Secret
+from learner import algorithms
+from learner.attacks.live_attacker import Attacker, training_data
+from learner.data import dataset as data
+from learner.data.dataset import Dataset
+from learner.errors import LearnerError
+from learner.exchange.influence import Influence
+from learner.exchange.merging import Merging
+from learner.exchange.peer import Exchange
+from learner.job.data_sources import check_source
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.settings import Job
+from learner.job.tables.columns import Own
+from learner.model.vector import Layout
+from learner.protocol import messages, tensors
+from learner.protocol.channel import Received
+from learner.schema import SchemaError
+from learner.script.shared_model import stored_layout
+from learner.script.trainer import ScriptTrainer
+from learner.session.files import ModelFiles
+from learner.session.joining import Joining
+from learner.session.local_model import LocalModel, accuracy_and_loss
+from learner.session.pauses import Pause, Pauses
+from learner.training import assembly
+from learner.training.device import missing_gpu
+from learner.training.leaks import Leaks
+from learner.training.local_training import LocalTraining, Progress
+from learner.training.private_plan import choose_noise
+
+Answer = tuple[messages.Reply, memoryview]
+NO_PAYLOAD = memoryview(b"")
+
+
+class Session:
+    """A configured job. `learner.protocol.messages` describes each command and its reply."""
+
+    def __init__(self, command: messages.Configure, pause: Pause) -> None:
+        """Load data and model, and the newest checkpoint if `command.resume`. `pause` is called
+        between two batches of long work. Raises LearnerError."""
+        if command.threads > 0:
+            torch.set_num_threads(command.threads)
+        self._job = _job(command)
+        self._data = _data(self._job, command)
+        if command.lie:
+            self._data = training_data(self._data, command.lie)
+        self._pauses = Pauses(pause)
+        self._script = self._script_trainer(command) if self._job.trains_script else None
+        self._trainer: LocalTraining
+        if self._script is not None:
+            self._trainer = self._script
+        else:
+            self._trainer = assembly.one_peer(
+                self._job, self._data, command.part, command.device, Secret()
+            )
+        self._device_warning = ""
+        if self._script is None:
+            used = self._trainer.x.device
+            self._device_warning = missing_gpu(command.device, used, command.last_device)
+        self._algorithm = algorithms.build(self._trainer, self._job)
+        self._exchange = Exchange(self._job, self._algorithm, part=command.part)
+        gossip = self._job.gossip
+        is_plain = (gossip.wire, gossip.fragments) == ("fp32", 1)
+        if command.lie and not is_plain:
+            reason = "a peer cannot lie with gossip.wire or gossip.fragments"
+            raise LearnerError("job", f"{reason}; leave lie.attack out")
+        if command.lie:
+            attacker = Attacker(command.lie, command.accomplices, number=command.part)
+            self._exchange.attacker = attacker
+        self._merging = Merging(
+            self._job, self._trainer, part=command.part, attacker=self._exchange.attacker
+        )
+        self._influence = Influence(self._job, self._algorithm, self._data)
+        self._leaks: Leaks | None = None
+        self._part = command.part
+        folder = Path(command.checkpoint_dir)
+        self._model = LocalModel(
+            self._job, self._data, self._trainer, self._algorithm, self._exchange
+        )
+        self._joining = Joining(self._model, self._exchange, folder)
+        self._files = ModelFiles(self._model, folder, command.posted or command.job)
+        self._trainer.between_steps = self._between_steps
+        self._continues = self._files.resume(command.earlier) if command.resume else ""
+        if self._model.trained:
+            self._exchange.on_model_replaced()
+
+    @property
+    def round(self) -> int:
+        """How many rounds of the current run are complete."""
+        return self._model.round
+
+    @property
+    def _layout(self) -> Layout:
+        return self._model.layout
+
+    def configured(self) -> Answer:
+        reply = messages.Configured(
+            layout=assembly.compatibility_digest(self._layout, self._data, self._trainer.x[0]),
+            layout_text=assembly.describe(self._layout, self._data, self._trainer.x[0]),
+            dimension=self._layout.dimension,
+            values=self._algorithm.message_values,
+            fragment_values=self._algorithm.fragments.values,
+            message_bytes=self._exchange.message_bytes,
+            exchanged=(*self._algorithm.exchanged, *self._algorithm.scalars),
+            keeps_sum=self._algorithm.traits.keeps_sum,
+            round=self.round,
+            samples=self._trainer.samples[0],
+            test_samples=len(self._data.y_test),
+            trained=self._model.trained,
+            continues=self._continues,
+            device="" if self._script is not None else str(self._trainer.x.device),
+            device_warning=self._device_warning,
+            facts=tensors.digest(self._facts),
+            notes=self._data.notes,
+            merge_bytes=self._merging.message_bytes,
+            start="" if self._exchange.copies is None else self._exchange.copies.start_digest,
+            depends_on_preparation=self._data.depends_on_preparation,
+        )
+        facts = {"classes": self._data.class_names, **self._facts}
+        if self._data.depends_on_preparation:  # so that older peers can name the mismatch
+            facts["data.preparation"] = (f"version {self._data.preparation}",)
+        return reply, memoryview(tensors.encode(self._layout.shapes, facts))
+
+    @property
+    def _facts(self) -> dict[str, tuple[str, ...]]:
+        """Facts of the data and the script that the job does not fix, and that peers compare."""
+        return {"inputs": self._data.inputs, **(self._script.facts if self._script else {})}
+
+    def run_local(self, command: messages.RunLocal, payload: Received) -> Answer:
+        self._pauses.begin_work()
+        self._joining.drop_unused_copy()
+        self._exchange.forget()
+        with self._model.undone_on_error(mixes=False):
+            if command.restart:
+                self._algorithm.restart()
+            self._trainer.begin(command.round, rests=command.rests)
+            message = self._algorithm.message(command.round)
+            self._trainer.check()
+        sent = NO_PAYLOAD
+        if self._exchange.is_async:
+            self._exchange.keep(message, command.round, command.lie_to)
+        else:
+            sent = self._exchange.send(message, command.round, command.lie_to)
+        progress, loss = self._take_progress()
+        seconds = self._pauses.worked_s
+        reply = messages.LocalDone(
+            command.round, loss, progress.steps, seconds, progress.figures, progress.ended
+        )
+        return reply, sent
+
+    def mix(self, command: messages.Mix, payload: Received) -> Answer:
+        self._pauses.begin_work()
+        with self._model.undone_on_error(mixes=True):
+            outcome = self._exchange.mix(command, payload)
+            mixture = outcome.mixture
+            sent = self._exchange.send_mixed(mixture) if self._exchange.is_async else NO_PAYLOAD
+            self._algorithm.receive(mixture.vector)
+            self._trainer.check()
+        self._exchange.forget()
+        self._influence.keep(command.judged, outcome.judged)
+        if command.counts:
+            self._model.round = command.round
+        else:
+            self._trainer.repeat()
+        _, loss = self._take_progress()
+        change = self._model.relative_change()
+        reply = messages.Mixed(
+            command.round, loss, change, self._pauses.worked_s,
+            outcome.distance, mixture.weights, mixture.rejected,
+        )  # fmt: skip
+        return reply, sent
+
+    def meet(self, command: messages.Meet, payload: Received) -> Answer:
+        if (pair := self._exchange.pair(command, payload)) is None:
+            return messages.Met(rejected=True), NO_PAYLOAD
+        with self._model.undone_on_error(mixes=True):
+            self._algorithm.meet(*pair)
+            self._trainer.check()
+        return messages.Met(rejected=False), NO_PAYLOAD
+
+    def offer_merge(self, command: messages.OfferMerge, payload: Received) -> Answer:
+        sketch, message = self._merging.offer(command)
+        return messages.MergeOffered(sketch), message
+
+    def merge(self, command: messages.Merge, payload: Received) -> Answer:
+        return self._merging.merge(command, payload), NO_PAYLOAD
+
+    def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
+        return self._joining.bootstrap(command, payload), NO_PAYLOAD
+
+    def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
+        return self._joining.snapshot(command)
+
+    def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
+        started, seen = time.perf_counter(), self._model.evaluate()
+        seconds, samples = time.perf_counter() - started, len(self._data.y_test)
+        reply = messages.Evaluated(
+            self.round, *accuracy_and_loss(seen), samples, seconds, seen.figures if seen else {}
+        )
+        return reply, NO_PAYLOAD
+
+    def judge(self, command: messages.Judge, payload: Received) -> Answer:
+        return self._influence.judge(), NO_PAYLOAD
+
+    def plan_privacy(self, command: messages.PlanPrivacy, payload: Received) -> Answer:
+        return choose_noise(self._trainer, self._job, command), NO_PAYLOAD
+
+    def attack(self, command: messages.Attack, payload: Received) -> Answer:
+        if self._leaks is None:
+            self._leaks = Leaks(self._job, self._data, self._part)
+        found = self._leaks.measure(self._trainer.module(), is_mixed=command.is_mixed)
+        figures = {} if found is None else dataclasses.asdict(found)
+        return messages.Attacked(**figures), NO_PAYLOAD
+
+    def export(self, command: messages.Export, payload: Received) -> Answer:
+        return self._files.export(command.path), NO_PAYLOAD
+
+    def import_model(self, command: messages.Import, payload: Received) -> Answer:
+        return self._files.import_model(command.path), NO_PAYLOAD
+
+    def save(self, command: messages.SaveCheckpoint, payload: Received) -> Answer:
+        return self._files.save(), NO_PAYLOAD
+
+    def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
+        if self._script is not None:
+            self._script.wait_for_script(self._pauses.wait_for_script)
+            if self._script.layout != self._layout:
+                self._model.layout = self._script.layout
+                self._algorithm.forget()
+                self._files.save()
+                raise LearnerError("anew", "the script trains more layers than before")
+        return messages.ScriptAttached(self._trainer.samples[0]), NO_PAYLOAD
+
+    def tell_script(self, command: messages.TellScript, payload: Received) -> Answer:
+        if self._script is not None:
+            self._script.tell(command.word, command.reason)
+        return messages.ScriptTold(), NO_PAYLOAD
+
+    @property
+    def idle_sources(self) -> dict[Any, Callable[[], None]]:
+        """Sockets to watch between commands, each with what to call when it is readable."""
+        return {} if self._script is None else self._script.idle_sources
+
+    def close(self) -> None:
+        """Delete the temporary copy of the model, and end the connection to a training script."""
+        self._joining.drop_copy()
+        if self._script is not None:
+            self._script.close()
+
+    def _script_trainer(self, command: messages.Configure) -> ScriptTrainer:
+        return ScriptTrainer(
+            self._job,
+            part=command.part,
+            path=Path(command.script_socket),
+            known=stored_layout(Path(command.checkpoint_dir)) if command.resume else None,
+            wait=self._pauses.wait_for_script,
+        )
+
+    def _take_progress(self) -> tuple[Progress, float | None]:
+        """The progress since the last call, and its training loss."""
+        progress = self._algorithm.take_progress()
+        return progress, None if progress.losses is None else float(progress.losses[0])
+
+    def _between_steps(self) -> None:
+        trainer = self._trainer
+        self._pauses.pause_if_due(self.round + 1, trainer.steps_done, trainer.round_steps)
+
+
+def _job(command: messages.Configure) -> Job:
+    try:
+        return job_from_json(command.job, source="job", limit=MAX_WHOLE_JOB_BYTES)
+    except SchemaError as error:
+        raise LearnerError("job", str(error)) from error
+
+
+def _data(job: Job, command: messages.Configure) -> Dataset:
+    if command.source and (wrong := check_source(command.source)):
+        raise LearnerError("data", f"the configured data source: {wrong}")
+    return data.load(job.data, command.source, command.data_dir, job.seed, Own(**command.own))

@@ -1,0 +1,163 @@
+"""The model in files: save and resume checkpoints, export and import models."""
+
+from __future__ import annotations
+
+import logging
+import time
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from learner.data.dataset import Dataset
+from learner.errors import LearnerError
+from learner.job.settings import Job
+from learner.model import checkpoint, fragments, model_file
+from learner.model.origin import origin
+from learner.protocol import messages
+from learner.protocol.checkpoint_facts import Facts
+from learner.session.local_model import LocalModel, accuracy_and_loss
+
+logger = logging.getLogger("learner")
+
+NOT_PRIVATE = (
+    "a job without privacy has trained this model, and this private job would send it. If it has"
+    " seen public data only, import a file with its weights alone (docs/privacy.md)"
+)
+
+
+class ModelFiles:
+    """Writes and reads the files of one run's model. Its methods raise LearnerError."""
+
+    def __init__(self, model: LocalModel, folder: Path, posted_job: str) -> None:
+        """`folder` has the run's checkpoints and is named after the run. `posted_job` is the JSON
+        text that each checkpoint carries."""
+        self._model, self._folder, self._posted_job = model, folder, posted_job
+
+    def export(self, path: str) -> messages.Exported:
+        """Write the model for `gossipd.load`, with its figures on the held-out samples."""
+        model = self._model
+        if not model.job.trains_script and model.figures is None:
+            model.evaluate()
+        size = checkpoint.export(Path(path), model.trainer.module(), self._metadata)
+        return messages.Exported(path, size)
+
+    def import_model(self, path: str) -> messages.Imported:
+        """Replace the model by that of an exported file or a checkpoint."""
+        model, layout = self._model, self._model.layout
+        if model.job.privacy.active and model_file.is_without_privacy(Path(path)):
+            raise LearnerError("job", NOT_PRIVATE)
+        module = model.trainer.module()
+        found = model_file.read(Path(path), module, layout)
+        fixed = slice(layout.trained - layout.fixed, layout.trained)
+        if not torch.equal(found.vector[fixed], model.trainer.x[0, fixed].cpu()):
+            raise LearnerError(
+                "layout",
+                f"the frozen weights in {path} are not those of the network, so its trained weights"
+                " do not fit; import a checkpoint of this job (exported models have the adapters in"
+                " their weights)",
+            )
+        with model.undone_on_error(mixes=False):
+            layout.put_kept(module, found.kept)
+            seen = model.replace(found.vector)
+        trained = max(model.trained, found.trained)
+        model.earlier_rounds = trained - model.round
+        return messages.Imported(path, model.round, trained, *accuracy_and_loss(seen))
+
+    def save(self) -> messages.CheckpointSaved:
+        """Write a checkpoint. This works in the middle of a round too: a resumed learner does not
+        repeat its batches."""
+        started, model = time.perf_counter(), self._model
+        path = checkpoint.save(
+            self._folder,
+            checkpoint.Checkpoint(
+                Facts(model.round, self._posted_job, model.layout.digest, model.trained),
+                model.algorithm.state(copy=False),
+                {key: value for key, value in self._metadata.items() if key != "columns"},
+            ),
+        )
+        return messages.CheckpointSaved(str(path), model.round, time.perf_counter() - started)
+
+    def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
+        """Continue from this run's newest checkpoint. Without one, continue from the first of the
+        `earlier` runs (see `messages.Configure`) whose model has this layout. Returns the name of
+        that earlier run, or ''."""
+        digest = self._model.layout.digest
+        if (found := self._newest(self._folder)) is not None:
+            if found.facts.layout != digest:
+                raise LearnerError(
+                    "checkpoint",
+                    f"the checkpoint in {self._folder} is of another model than the job's code and"
+                    " data make now; put them back, or move the checkpoints away",
+                )
+            self._restore(found)
+            return ""
+        for folder, layout, whole in earlier:
+            if layout != digest or (found := self._newest(Path(folder))) is None:
+                continue
+            if whole:
+                self._restore(found)
+            else:
+                self._take_weights(found)
+            return Path(folder).name
+        return ""
+
+    def _newest(self, folder: Path) -> checkpoint.Checkpoint | None:
+        """The newest intact checkpoint in `folder`; damaged ones are logged."""
+        into = {"x": self._model.trainer.x} if self._model.job.trains_script else {}
+        found, warnings = checkpoint.load_newest(folder, into)
+        for warning in warnings:
+            logger.warning("%s", warning)
+        return found
+
+    def _restore(self, found: checkpoint.Checkpoint) -> None:
+        """Take the checkpoint's whole state: weights, optimizer, batches and round."""
+        model = self._model
+        model.algorithm.restore(found.tensors)
+        # An earlier run with the same settings may have had more rounds than this job.
+        model.round = min(found.facts.round, model.job.training.rounds)
+        model.earlier_rounds = found.facts.trained - model.round
+
+    def _take_weights(self, found: checkpoint.Checkpoint) -> None:
+        """Take only the checkpoint's model, without the frozen weights that no peer sends."""
+        trainer, layout = self._model.trainer, self._model.layout
+        module = trainer.module()
+        layout.put_kept(module, model_file.kept_in(found.tensors, module, layout))
+        unfrozen = slice(0, layout.trained - layout.fixed), slice(layout.trained, layout.dimension)
+        trainer.put(fragments.take(found.tensors["x"], unfrozen), unfrozen)
+        self._model.earlier_rounds = found.facts.trained
+
+    @property
+    def _metadata(self) -> dict[str, Any]:
+        """What a file says of the model in it: its inputs and outputs, and where it comes from."""
+        model = self._model
+        return meaning_of(model.job, model.data) | origin(
+            model.job,
+            run=self._folder.name,
+            round=model.round,
+            trained=model.trained,
+            figures=model.figures or {},
+        )
+
+
+def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
+    """What the inputs and outputs of a job's model mean, for an exported file. Those of a training
+    script's model are known to the script alone."""
+    found: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
+    if job.data.source == "none":
+        return found
+    found |= {
+        "target": job.data.target,
+        "shape": data.input_shape, "outputs": data.classes, "classes": data.class_names,
+        "have_pixels": data.have_pixels, "preparation": data.preparation,
+    }  # fmt: skip
+    if job.data.columns:
+        return {**found, "columns": job.data.columns}
+    if data.inputs:
+        wanted = job.data.options.get("target", ())
+        predicts = [wanted] if isinstance(wanted, str) else list(wanted)
+        return {**found, "inputs": data.inputs, "predicts": predicts}
+    if data.look is None:
+        return found
+    look = {"size": data.look.size, "white": data.look.white, "colours": data.look.colours}
+    return {**found, "images": look, "normal": data.normal}

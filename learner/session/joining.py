@@ -1,0 +1,94 @@
+"""Copy models between peers outside a round: a donor takes a snapshot of its model, and a peer that
+joins starts from the average of several snapshots (bootstrap)."""
+
+from __future__ import annotations
+
+import logging
+import math
+from pathlib import Path
+
+from torch import Tensor
+
+from learner.aggregation.guard import guard
+from learner.aggregation.rules import average_of
+from learner.errors import LearnerError
+from learner.exchange.peer import Exchange
+from learner.exchange.wire_format import inbox_view
+from learner.model import fragments
+from learner.model.disk_copy import DiskCopy
+from learner.protocol import messages
+from learner.protocol.channel import Received
+from learner.session.local_model import LocalModel, accuracy_and_loss
+
+logger = logging.getLogger("learner")
+
+
+class Joining:
+    """Both sides of a bootstrap."""
+
+    def __init__(self, model: LocalModel, exchange: Exchange, folder: Path) -> None:
+        """`folder` takes a temporary copy of the model."""
+        self._model, self._exchange, self._folder = model, exchange, folder
+        # A model in fragments is fetched while training goes on. The copy keeps the fragments
+        # consistent: all are of the same round.
+        self._copy: DiskCopy | None = None
+
+    def bootstrap(self, command: messages.Bootstrap, payload: Received) -> messages.Bootstrapped:
+        """Replace the model, or one fragment, by the average of the donors' in `payload`."""
+        model = self._model
+        count, ranges = len(command.weights), model.ranges(command.fragment)
+        vectors = inbox_view(payload, count, sum(part.stop - part.start for part in ranges))
+        good = guard(vectors, _normalised(command.weights))
+        if not good.passed:
+            raise LearnerError("layout", f"all {count} models hold NaN or infinity")
+        if good.rejected:
+            logger.warning("%d of %d models hold NaN or infinity", len(good.rejected), count)
+        average = average_of(
+            good.received, good.weights, model.job.robust, caught=len(good.rejected)
+        )
+        seen = model.replace(average, ranges, is_complete=command.is_last)
+        if command.is_last:
+            model.round, model.earlier_rounds = command.round, command.earlier
+        return messages.Bootstrapped(command.round, *accuracy_and_loss(seen))
+
+    def snapshot(self, command: messages.Snapshot) -> tuple[messages.SnapshotTaken, memoryview]:
+        """The model, one fragment of it, or (`sent`) the copy that the neighbours hold of it."""
+        model, x = self._model, self._model.trainer.x
+        if command.sent:
+            if (copies := self._exchange.copies) is None:
+                raise LearnerError("job", "neighbours hold no copies in this job")
+            round, copy = copies.own()
+            return messages.SnapshotTaken(round), _bytes(copy)
+        if not command.fragment:
+            return messages.SnapshotTaken(model.round), _bytes(x[0].clone())
+        if model.algorithm.fragments.count == 1:  # the whole model without the personal layers
+            shared = fragments.take(x, model.ranges(1))
+            return messages.SnapshotTaken(model.round), _bytes(shared[0])
+        if self._copy is None or (command.fragment == 1 and not self._copy.is_used):
+            self.drop_copy()
+            self._copy = DiskCopy(self._folder, x, model.round)
+        part = self._copy.take(model.ranges(command.fragment))
+        return messages.SnapshotTaken(self._copy.round), _bytes(part)
+
+    def drop_unused_copy(self) -> None:
+        """Delete the copy on disk unless a peer is still fetching it."""
+        if self._copy is not None and not self._copy.is_used:
+            self.drop_copy()
+
+    def drop_copy(self) -> None:
+        """Delete the copy on disk, if there is one."""
+        if self._copy is not None:
+            self._copy.close()
+        self._copy = None
+
+
+def _normalised(weights: tuple[float, ...]) -> list[float]:
+    total = math.fsum(weights)
+    if not weights or not math.isfinite(total) or min(weights) <= 0:
+        raise LearnerError("job", f"bootstrap weights must be positive numbers, not {weights}")
+    return [weight / total for weight in weights]
+
+
+def _bytes(vectors: Tensor) -> memoryview:
+    """The tensor's own memory, without copying it if it is on the CPU."""
+    return vectors.cpu().contiguous().numpy().data.cast("B")

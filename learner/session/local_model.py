@@ -1,0 +1,117 @@
+"""This peer's model: how many rounds it was trained, how good it is, and how it is replaced."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from torch import Tensor
+
+from learner.aggregation.mean import exact_sum
+from learner.algorithms.base import Algorithm
+from learner.data.dataset import Dataset
+from learner.exchange.peer import Exchange
+from learner.job.settings import Job
+from learner.model import fragments
+from learner.training.evaluation import Evaluation
+from learner.training.local_training import LocalTraining
+
+
+class LocalModel:
+    """The model in a trainer, after `round` completed rounds of the current run."""
+
+    def __init__(
+        self,
+        job: Job,
+        data: Dataset,
+        trainer: LocalTraining,
+        algorithm: Algorithm,
+        exchange: Exchange,
+    ) -> None:
+        self.job, self.data, self.trainer, self.algorithm = job, data, trainer, algorithm
+        self.layout = trainer.layout  # changes if a training script unfreezes layers
+        self.round = 0
+        self.earlier_rounds = 0  # of training in earlier runs
+        self._exchange = exchange
+        self._previous: Tensor | None = None  # the weights after the previous round
+        self._evaluation: Evaluation | None = None
+        self._evaluated_checksum = math.nan  # of the weights that `_evaluation` is about
+
+    @property
+    def trained(self) -> int:
+        """In how many rounds the model was trained, earlier runs included."""
+        return self.earlier_rounds + self.round
+
+    def ranges(self, fragment: int) -> fragments.Ranges:
+        """The values of a fragment (from 1), or of the whole model (0)."""
+        if fragment:
+            return self.algorithm.fragments.ranges(fragment)
+        return (slice(0, self.layout.dimension),)
+
+    def evaluate(self) -> Evaluation | None:
+        """Evaluate on the held-out samples. None if the job has none (consensus on values)."""
+        self._evaluation = next(iter(self.trainer.evaluate(self.data)), None)
+        self._evaluated_checksum = self._checksum
+        return self._evaluation
+
+    @property
+    def figures(self) -> dict[str, float] | None:
+        """The figures of the last evaluation; None if the weights have changed since."""
+        seen = self._evaluation
+        if seen is None or self._evaluated_checksum != self._checksum:
+            return None
+        found = {"accuracy": seen.accuracy, "loss": seen.loss, **seen.figures}
+        records = {"records": seen.samples} if seen.samples else {}
+        return {name: value for name, value in found.items() if value is not None} | records
+
+    def replace(
+        self, vector: Tensor, ranges: fragments.Ranges | None = None, *, is_complete: bool = True
+    ) -> Evaluation | None:
+        """Replace the model, or `ranges` of it, by `vector`, float32 [d], and evaluate it once it
+        `is_complete`. Momentum, trackers and the local work of the current round belong to the old
+        model and are dropped."""
+        ranges = ranges or self.ranges(0)
+        before = fragments.take(self.trainer.x, ranges)
+        try:
+            self.trainer.put(vector[None], ranges)
+            seen = self.evaluate() if is_complete else None
+        except BaseException:
+            self.trainer.put(before, ranges)
+            raise
+        self.algorithm.forget()
+        self._exchange.on_model_replaced()
+        self._previous = None
+        return seen
+
+    def relative_change(self) -> float | None:
+        """The distance between the models after this and the previous round, relative to the norm
+        of the previous one. Call it once a round."""
+        if not self.job.training.converged_change:
+            return None
+        # With fragments, a sample of the values, so that no round copies the whole model.
+        sample = self.trainer.x[0, :: self.job.gossip.fragments]
+        previous, self._previous = self._previous, sample.clone()
+        if previous is None or not (norm := float(previous.norm())):
+            return None
+        return float((self._previous - previous).norm()) / norm
+
+    @contextmanager
+    def undone_on_error(self, *, mixes: bool) -> Iterator[None]:
+        """Restore the algorithm's state after an error. `mixes`: the block only mixes, so less
+        state has to be saved."""
+        undo = self.algorithm.savepoint(mixes=mixes)
+        try:
+            yield
+        except BaseException:
+            undo()
+            raise
+
+    @property
+    def _checksum(self) -> float:
+        return exact_sum(self.trainer.x[0])
+
+
+def accuracy_and_loss(seen: Evaluation | None) -> tuple[float | None, float | None]:
+    """The two figures as replies carry them."""
+    return (seen.accuracy, seen.loss) if seen else (None, None)
