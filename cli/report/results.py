@@ -10,7 +10,7 @@ from cli.report.facts import Facts
 from cli.tables import number, percent
 
 SURE = 1.96  # standard errors of a 95 % interval
-MOST_REPORTED = 12  # charts of figures that a training script reports
+MOST_REPORTED = 12  # charts of the task's metrics, or of a training script's figures
 MODELS = (
     ("alone", "trained on the own data alone"),
     ("together", "the joint model"),
@@ -98,7 +98,7 @@ def _in_units(facts: Facts, loss: float) -> list[tuple[str, str]]:
 
 
 def _reported(facts: Facts) -> dict[str, float]:
-    """The last figures of a training script."""
+    """The last values of the task's metrics, or of a training script's figures."""
     last: dict[str, float] = {}
     for row in facts.rounds:
         last |= row.get("reported") or {}

@@ -288,7 +288,7 @@ class Evaluate:
 @dataclass(frozen=True, slots=True)
 class Evaluated:
     """A model after `round` rounds: accuracy (a fraction) and mean loss on so many samples, and
-    other figures of a training script."""
+    other figures: the task's metrics, or those of a training script."""
 
     round: int
     accuracy: float | None
