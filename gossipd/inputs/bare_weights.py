@@ -70,7 +70,8 @@ class BareModel(Model):
 
 def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
     """The facts of the built-in network that has such tensors, {} if there is none."""
-    places = sorted({int(first) for name in tensors if (first := name[:-7]).isdecimal()})
+    layers = (name.removesuffix(".weight") for name in tensors)
+    places = sorted({int(layer) for layer in layers if layer.isdecimal()})
     if not places or tensors.keys() != {
         f"{p}.{kind}" for p in places for kind in ("weight", "bias")
     }:

@@ -44,7 +44,7 @@ def _mark(weight: torch.Tensor) -> str:
     import torch
 
     if weight.layout != torch.strided:
-        weight = weight.to_sparse_coo().coalesce().values()
+        weight = weight.to_sparse(layout=torch.sparse_coo).coalesce().values()
     if str(weight.dtype).endswith("_x2"):  # two values in a byte, which torch cannot convert
         weight = weight.view(torch.uint8)
     flat = weight.flatten()

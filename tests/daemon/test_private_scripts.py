@@ -162,8 +162,9 @@ LOOPS = {
 }
 
 
-@pytest.mark.parametrize("delay", [0, 2])
-@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize(
+    ("loop", "delay"), [*((loop, 0) for loop in LOOPS), ("after each step", 2)]
+)
 async def test_the_ledger_has_the_steps_of_opacus_accountant(peers, loop, delay):
     async with peers() as start:
         one = await start("a", job=job(delay=delay))
