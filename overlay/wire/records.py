@@ -20,7 +20,7 @@ from overlay.wire.codec import Packed
 
 MAX_NAME = 64
 MAX_INCARNATION = 2**53
-# Observers of a member are its six neighbours on the rings; three of them are a quorum.
+# Observers of a member are its six neighbours on the rings; more than half of them are a quorum.
 MAX_VOTES = 6
 
 
@@ -93,7 +93,7 @@ class Record(Packed, frozen=True):
 
 
 class Vote(Packed, frozen=True):
-    """An accusation where it is said whom it is about: `observer` found the member silent, or
+    """An accusation within a `Fate`, which names its subject: `observer` found the member silent, or
     (`refused`) its port refusing connections, in this incarnation."""
 
     observer: str
@@ -106,7 +106,7 @@ class Vote(Packed, frozen=True):
 
 
 def check_word(author: str, incarnation: int, signature: bytes) -> None:
-    """Raises ValueError for what no peer says about a life of another."""
+    """Raises ValueError for an author, incarnation or signature of the wrong form."""
     if not is_id(author):
         raise ValueError("peer id of the wrong form")
     if not 0 <= incarnation < MAX_INCARNATION:
@@ -116,10 +116,10 @@ def check_word(author: str, incarnation: int, signature: bytes) -> None:
 
 
 class Fate(Packed, frozen=True):
-    """What befell a member in the life that began with `incarnation`; `state` is never alive.
+    """The state of a member in `incarnation`; `state` is never alive.
 
-    `votes` are whose word it is: a death's observers, a leaver's own. Two fates are equal when they
-    say the same, whoever vouches for it.
+    `votes` are the signatures: those of the observers for a death, the member's own if it left. Two
+    fates with the same member, incarnation and state are equal, whatever their votes.
     """
 
     peer_id: str
@@ -152,14 +152,14 @@ class Fate(Packed, frozen=True):
 
     @property
     def can_be_told(self) -> bool:
-        """Whether others could believe it: a goodbye needs its own word, which is not kept from one
-        life of this peer to the next, and a revocation is no fate that anybody tells."""
+        """Whether other members could verify it. A leave needs the member's signature, which this
+        peer does not keep over a restart, and a revocation is sent as a message of its own."""
         if self.state is State.LEFT:
             return bool(self.votes)
         return self.state is not State.REVOKED
 
     def graver_than(self, other: Fate | None) -> bool:
-        """Whether this is news to somebody who holds `other` about the same peer."""
+        """Whether this supersedes `other`, a fate of the same member."""
         if other is None:
             return True
         mine = (self.incarnation, GRAVITY[self.state])
@@ -168,7 +168,7 @@ class Fate(Packed, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A row of the member table, for whoever looks at it."""
+    """A row of the member table."""
 
     record: Record
     state: State
