@@ -12,20 +12,12 @@ TRAINERS := $(VENV)/.trainers
 INSTALL = $(BIN)/python -m pip install $(PIP_ARGS) --quiet --disable-pip-version-check \
 	--constraint constraints.txt --editable
 
-# The tests start a hundred daemons: none of them should have to compile itself.
+# The tests start many daemons: none of them should have to compile itself.
 unexport PYTHONDONTWRITEBYTECODE
-
-# Real daemons mostly wait: more of them than cores, and the files that take longest begin first.
-DAEMONS := -n 4 --dist loadfile tests/system
-
-# The tests that are neither in a large folder nor with real daemons.
-OTHERS := $(filter-out tests/daemon/ tests/learner/ tests/overlay/ tests/system/ %/__pycache__/,\
-	$(wildcard tests/*/ tests/test_*.py))
 
 PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*/*/))
 
-.PHONY: install wheel demo test test-all test-quick types units units-daemon units-learner \
-	units-networks units-overlay units-others daemons reference site check-python clean
+.PHONY: install wheel demo test test-all test-quick types reference site check-python clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -38,34 +30,13 @@ install: $(PROGRAM)
 demo: $(PROGRAM)
 	$(BIN)/gossipd demo
 
-test: $(INSTALLED)
+test: types
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(MAKE) --jobs 3 --keep-going units types
-	$(MAKE) daemons  # by themselves: they notice within a second that a daemon does not answer
+	$(BIN)/python -m pytest -n 2 --dist loadfile
 
 types: $(INSTALLED)
 	$(BIN)/mypy
-
-# Three of these at a time, because some wait for the disk: processes that share all tests would
-# each import all of them. What takes longest begins first, so that both cores are busy until the
-# end. Their dots are mixed, so they print no percentages.
-units: units-networks units-learner units-daemon units-overlay units-others
-
-units-networks: $(INSTALLED)
-	$(BIN)/python -m pytest -o console_output_style=classic tests/daemon/test_*.py
-
-units-daemon: $(INSTALLED)
-	$(BIN)/python -m pytest -o console_output_style=classic tests/daemon --ignore-glob 'tests/daemon/test_*.py'
-
-units-learner units-overlay: units-%: $(INSTALLED)
-	$(BIN)/python -m pytest -o console_output_style=classic tests/$*
-
-units-others: $(INSTALLED)
-	$(BIN)/python -m pytest -o console_output_style=classic $(OTHERS)
-
-daemons: $(INSTALLED)
-	$(BIN)/python -m pytest $(DAEMONS)
 
 test-all: test $(TRAINERS)
 	$(BIN)/python -m pytest -n 3 -m "long and not alone" -rs

@@ -41,3 +41,33 @@ def pytest_collection():
         gc.freeze()
         gc.set_threshold(20_000)  # most objects of a test are gone before a pass
         gc.enable()
+
+
+class Progress:
+    """A line for each tenth of the tests, in place of a dot for each that passes."""
+
+    def __init__(self, config):
+        self._config, self._total, self._done = config, 0, 0
+
+    def pytest_collection_finish(self, session):
+        self._total = len(session.items)
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_node_collection_finished(self, ids):
+        self._total = len(ids)
+
+    def pytest_report_teststatus(self, report):
+        if report.when == "call" and report.passed and not hasattr(report, "wasxfail"):
+            return "passed", "", "PASSED"
+        return None
+
+    def pytest_runtest_logfinish(self):
+        self._done += 1
+        if self._done % max(self._total // 10, 50) == 0:
+            terminal = self._config.pluginmanager.get_plugin("terminalreporter")
+            terminal.write_line(f"{self._done:,} of {self._total:,} tests done")
+
+
+def pytest_configure(config):
+    if config.get_verbosity() < 0 and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Progress(config))
