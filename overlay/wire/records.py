@@ -93,8 +93,8 @@ class Record(Packed, frozen=True):
 
 
 class Vote(Packed, frozen=True):
-    """An accusation within a `Fate`, which names its subject: `observer` found the member silent, or
-    (`refused`) its port refusing connections, in this incarnation."""
+    """An accusation within a `Fate`, which names its subject: `observer` found the member silent,
+    or (`refused`) its port refusing connections, in this incarnation."""
 
     observer: str
     incarnation: int
