@@ -26,7 +26,8 @@ import trio
 from cli.gossipd import main as gossipd
 from cli.local.daemons import LocalPeer, local_peer, wait_until
 from daemon import main as composition
-from daemon.api import declaring, overlay
+from daemon.api import overlay
+from daemon.control import declaring
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 

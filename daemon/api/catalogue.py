@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from daemon.api.declaring import method
 from daemon.api.job.posting import NO_ORDERS, checked_job
 from daemon.catalogue import Terms
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor

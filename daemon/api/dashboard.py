@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from daemon.api.declaring import method
 from daemon.control.access import Right
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.dashboard.sessions import LINK_S, Sessions
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from daemon import api
 from daemon.api.dashboard import Dashboard
-from daemon.api.declaring import DECLARED, about, method
+from daemon.control.declaring import DECLARED, about, method
 from daemon.control.jsonrpc import Method, document
 from daemon.job.local_job import LocalJob
 from daemon.node import Node

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from daemon.api.declaring import method
 from daemon.api.tickets import PLAIN
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.deputies import appoint
 from daemon.identity.renewal import NotRenewed, rotate

@@ -15,7 +15,7 @@ from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.doctor import examine, reach
 from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.training.checkpoint_folders import disk_usage

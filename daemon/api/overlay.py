@@ -11,7 +11,7 @@ from typing import Any
 
 import trio
 
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
 from daemon.identity.joining import needs_ticket, take_ticket

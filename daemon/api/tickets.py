@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import refused
 from daemon.identity.invitations import InvitationRefused, Registrar
 from daemon.node import Node

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from daemon.api.declaring import method
 from daemon.api.network import peer_named
 from daemon.config.checks import check_allowed
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.node import Node
 

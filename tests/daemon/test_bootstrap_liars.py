@@ -7,7 +7,7 @@ import trio
 
 from daemon.events import EventLog
 from daemon.job.processes.learner_process import LearnerFailed
-from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
 from daemon.job.training.bootstrap import (
@@ -19,6 +19,7 @@ from daemon.job.training.bootstrap import (
     ModelDownloads,
     all_states_known,
 )
+from daemon.storage.sent import SentLog
 from learner.job.settings import Job, Robust, Training
 from learner.protocol.messages import Bootstrapped
 from overlay.transfer.data_link import FetchFailed
@@ -49,7 +50,7 @@ class Local(LocalPeer):
             members=dict.fromkeys(PEERS, SimpleNamespace(learner=True, name="")),
             graph=SimpleNamespace(wanted=set(states)),
         )
-        super().__init__(overlay, None, EventLog())
+        super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
         for peer, said in states.items():
             self.view.on_state(peer, said)
         self.offers, self.asked = offers, []

@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
-from daemon.api.declaring import method
 from daemon.api.job.posting import post
+from daemon.control.declaring import method
 from daemon.control.errors import RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob

@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob, NotTraining
 from daemon.job.monitors.best_model import FILE

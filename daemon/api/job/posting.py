@@ -11,8 +11,8 @@ from typing import Any
 
 import trio
 
-from daemon.api.declaring import method
 from daemon.config.settings import Config
+from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor

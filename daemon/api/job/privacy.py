@@ -8,7 +8,7 @@ import time
 from dataclasses import asdict
 from typing import Any
 
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT

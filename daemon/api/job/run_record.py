@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict
 from typing import Any
 
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from daemon.api.declaring import method
+from daemon.control.declaring import method
 from daemon.control.errors import job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.notices import RESULTS

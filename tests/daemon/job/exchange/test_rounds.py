@@ -10,9 +10,10 @@ from daemon.events import EventLog
 from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.exchange.rounds import LATE_ROUNDS, RETRY_ROUNDS, RoundExchange
-from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, TrainState
 from daemon.job.state.waiting import FIRST_GAP_S, MIN_WAIT_S, STALL_GAPS, STALL_S
+from daemon.storage.sent import SentLog
 from learner.job.settings import Job, Robust
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import PROTOCOL_VERSION, Offer
@@ -43,7 +44,7 @@ class Local(LocalPeer):
             send_note=lambda peer, note: self.told.append((peer[0], NOTES.decode(note))),
             fetch=self.fetch,
         )
-        super().__init__(overlay, None, EventLog())
+        super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
         self.delays, self.still, self.told = {}, {}, []
         self.trust.refuse = lambda *told: pytest.fail(f"refused: {told}")
         self.progress.run, self.progress.is_ready = RUN, True

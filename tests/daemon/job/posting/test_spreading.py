@@ -9,8 +9,9 @@ from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, digest_of
 from daemon.job.posting.spreading import JobSpreader
-from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
+from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
 from learner.job.settings import Gossip, Job, Training
 from overlay.membership.revocations import Revocations
@@ -43,7 +44,9 @@ class SpreadingPeer:
             version_of=lambda peer: PROTOCOL_VERSION,
             send_note=lambda peer, body: self.said.append((peer, NOTES.decode(body))),
         )
-        local = LocalPeer(self.overlay, self.store, self.events, None, None)
+        local = LocalPeer(
+            self.overlay, self.store, self.events, SentLog(None, None), PlannedSteps()
+        )
         self.jobs = JobSpreader(
             local,
             JobBoard(()),
