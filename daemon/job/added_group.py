@@ -19,8 +19,8 @@ from daemon.job.state.messages import (
     Note,
     Notice,
 )
+from daemon.job.state.network_splits import TOGETHER
 from daemon.job.state.trust import BLOCKED
-from daemon.job.training.round import TOGETHER
 from daemon.storage.backup import RESTORED
 from daemon.storage.job_store import PrefixedStore
 from daemon.storage.store import Store

@@ -25,14 +25,13 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
     Announce,
     Fetched,
-    Have,
+    InJob,
     JobOffer,
     JobRequest,
     JobState,
     MergeStep,
     Note,
     Notice,
-    Paired,
     Passed,
     Shared,
     TrainState,
@@ -252,15 +251,17 @@ class LocalJob:
                 if not is_blocked:
                     self.notices.on_note(peer, note)
                     self.orders.obey()
-            case Announce() | Passed() | Have() | Paired():
-                is_relevant = self._update_view(peer, note, now)
-                if is_relevant and not is_blocked and run is not None and note.run == run.run:
-                    run.exchange.on_note(peer, note)
             case MergeStep() | Fetched():
                 if isinstance(note, MergeStep):
                     local.view.on_merging(peer, note)
                 if not is_blocked and run is not None and note.run == run.run:
                     run.merging.on_note(peer, note)
+            case InJob():
+                pass  # the catalogue has opened the envelope; one inside it means nothing
+            case _:  # all other messages are for the exchange
+                is_relevant = self._update_view(peer, note, now)
+                if is_relevant and not is_blocked and run is not None and note.run == run.run:
+                    run.exchange.on_note(peer, note)
         local.touch()
 
     @property
@@ -269,7 +270,7 @@ class LocalJob:
         run = self._supervisor.current
         return () if run is None else run.exchanges
 
-    def _update_view(self, peer: str, note: Announce | Passed | Have | Paired, now: float) -> bool:
+    def _update_view(self, peer: str, note: Note, now: float) -> bool:
         """Record a neighbour's message about a round. Returns whether the run may need it."""
         view = self.local.view
         if isinstance(note, Passed):

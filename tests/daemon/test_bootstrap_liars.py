@@ -6,17 +6,15 @@ import pytest
 import trio
 
 from daemon.events import EventLog
+from daemon.job.exchange.downloads import SILENT_DONOR_S, STRAGGLER_S, ModelDownloads
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
 from daemon.job.training.bootstrap import (
-    SILENT_DONOR_S,
     STATES_S,
-    STRAGGLER_S,
     TOO_FEW_DONORS_S,
     Bootstrapper,
-    ModelDownloads,
     all_states_known,
 )
 from daemon.storage.sent import SentLog
@@ -53,6 +51,7 @@ class Local(LocalPeer):
         super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
         for peer, said in states.items():
             self.view.on_state(peer, said)
+        self.progress.run, self.progress.layout, self.progress.is_ready = RUN, LAYOUT, True
         self.offers, self.asked = offers, []
         self.delays = {}  # seconds by peer
         self.silent = ()  # those from which nothing comes before the end

@@ -6,6 +6,8 @@ import math
 import pytest
 import torch
 
+from daemon.job.state.round_result import RoundResult
+from daemon.job.training.loop import Loop
 from learner.job.settings import Gossip, Partition, Training
 from learner.protocol.messages import Merge, OfferMerge
 
@@ -125,14 +127,22 @@ async def test_a_peer_joins_during_the_merge(peers, merging_job):
         assert distance([late, *running]) < 1e-5
 
 
-async def test_who_trained_alone_until_the_merge_does_not_finish_alone(peers, merging_job):
+async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
+    peers, merging_job, monkeypatch
+):
+    merge, warned = Loop._merge, []
+
+    async def after_rounds_alone(loop):
+        for _ in range(3):
+            loop._monitors.add(RoundResult(3, neighbours=2, mixed=0))
+        warned.append(loop._monitors.is_alone and loop._local.progress.warnings != [])
+        await merge(loop)
+
+    monkeypatch.setattr(Loop, "_merge", after_rounds_alone)
     async with peers() as start:
         one, *rest = await started(start, merging_job)
-        await one.until(lambda: merges(one))
-        pace = one.job.running()._rounds.pace
-        pace.alone_rounds, pace.warnings["alone"] = 1000, "ALONE"
-        assert pace.is_alone
         await finished([one, *rest])
+        assert warned == [True] * len(NAMES)
         assert one.progress.warnings == []
 
 

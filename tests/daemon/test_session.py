@@ -464,13 +464,14 @@ async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(
 def odd_layout(peer):
     """Let this peer's learner build an MLP instead of the job's model."""
     configuration = peer.job._supervisor._configuration
+    usual = configuration.command
 
-    async def another(posted, runs):
-        command = await configuration(posted, runs)
+    async def another(posted, runs, preparation):
+        command = await usual(posted, runs, preparation)
         job = dataclasses.replace(posted.job, model=Model("mlp", {"hidden": [4]}))
         return dataclasses.replace(command, job=job.to_json())
 
-    peer.job._supervisor._configuration = another
+    configuration.command = another
 
 
 # Jobs.

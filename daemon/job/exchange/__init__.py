@@ -1,1 +1,1 @@
-"""The exchange of models in a round: partners, transfers, waiting, weights."""
+"""The exchange of models in a round: partners, transfers, waiting, weights. See `interface`."""

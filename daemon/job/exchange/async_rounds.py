@@ -19,19 +19,18 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from typing import ClassVar
 
 import trio
 
-from daemon.job.exchange.edges import ANSWER, ASK, Edges, Exchanged
+from daemon.job.exchange.edges import ANSWER, ASK, Edges
 from daemon.job.exchange.inbox import Gathered, Received
+from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
-from daemon.job.exchange.outbox import Outbox, Outgoing, TakeModel
-from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Paired, Passed
-from daemon.job.state.mixing_graph import row_and_receivers
-from daemon.job.state.neighbours import participants, tolerated_lead
-from learner.job.settings import Job
-from learner.protocol.messages import Configured, Mixed
+from daemon.job.exchange.outbox import Outbox, Outgoing
+from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
+from daemon.job.state.mixing_graph import participants, row_and_receivers
+from daemon.job.state.neighbours import tolerated_lead
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
@@ -42,23 +41,18 @@ AT_LEAST, AT_MOST = 2, 64  # exchanges that are open at a time
 
 
 class AsyncExchange:
-    """The exchanges of one run. Has the same interface as RoundExchange."""
+    """The `Exchange` of async jobs."""
 
-    lockstep = False
+    lockstep: ClassVar[bool] = False
 
-    def __init__(
-        self,
-        local: LocalPeer,
-        nursery: trio.Nursery,
-        *,
-        run: str,
-        job: Job,
-        ready: Configured,
-        take_model: TakeModel,
-    ) -> None:
-        self._local, self._run, self._job, self._ready = local, run, job, ready
+    def __init__(self, setup: Setup) -> None:
+        local, nursery, run, ready = setup.local, setup.nursery, setup.run, setup.ready
+        self._local, self._run, self._job = local, run, setup.job
         self._outbox = Outbox(
-            layout=ready.layout, samples=ready.samples, take_model=take_model, rounds=lambda: 1
+            layout=ready.layout,
+            samples=ready.samples,
+            take_model=setup.take_model,
+            rounds=lambda: 1,
         )
         self._edges = Edges(
             local,
@@ -81,12 +75,12 @@ class AsyncExchange:
 
     @property
     def lead(self) -> int:
-        """How many rounds a peer that was cut off may be behind before it takes up another one."""
+        """How many rounds a peer that was cut off may be behind before it jumps ahead."""
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
     # Messages and requests from neighbours.
 
-    def on_note(self, peer: str, note: Announce | Passed | Have | Paired) -> None:
+    def on_note(self, peer: str, note: Note) -> None:
         """A neighbour's message about an exchange. No round waits for an announcement."""
         if isinstance(note, Have):
             self._edges.on_have(peer, note)
@@ -113,7 +107,7 @@ class AsyncExchange:
 
     # The steps of a round.
 
-    def begin(self, number: int) -> bool:
+    async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round."""
         previous, self.epoch = self.epoch, participants(self._local.overlay)
@@ -124,18 +118,26 @@ class AsyncExchange:
         self._outbox.on_model_replaced()
         self._edges.on_model_replaced()
 
-    def skip(self, rounds: int) -> None:
+    def on_rounds_skipped(self, rounds: int) -> None:
         """No-op: exchanges do not belong to rounds."""
 
-    def take_completed(self) -> tuple[Exchanged, ...]:
-        """Nothing: `exchange` returns the completed exchanges."""
-        return ()
+    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
+        """Mix the messages that have arrived, and offer the result."""
+        if trained.is_cut_off:
+            self.on_model_replaced()  # no neighbour gets the message of this round
+            return await mix(Gathered(), counts=False)
+        averaged = await mix(await self._gather(trained.round, trained.local_s), counts=True)
+        if averaged.message is not None:
+            self._offer(trained.round, averaged.message)
+        return averaged
 
-    async def finish_run(self) -> tuple[Exchanged, ...]:
-        """Nothing: the last round has waited for the open exchanges."""
-        return ()
+    async def finish_run(self) -> bool:
+        """No-op: the last round has waited for the open exchanges."""
+        return False
 
-    async def exchange(self, number: int, local_s: float) -> Gathered:
+    # Internals.
+
+    async def _gather(self, number: int, local_s: float) -> Gathered:
         """The messages that have arrived since the last round. `local_s` is the duration of the
         local training before."""
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
@@ -161,12 +163,7 @@ class AsyncExchange:
             steps=self._older_pairs.take(),
         )
 
-    def without_partners(self) -> Gathered:
-        """The result of a round that is done alone. No neighbour needs its message."""
-        self.on_model_replaced()
-        return Gathered()
-
-    def offer(self, number: int, outgoing: Outgoing) -> None:
+    def _offer(self, number: int, outgoing: Outgoing) -> None:
         """After mixing: make this peer's message available, and open exchanges with those that are
         free."""
         self._outbox.put(number, outgoing)
@@ -186,14 +183,6 @@ class AsyncExchange:
         }
         mutual = {peer for peer in self._partners if not self._is_older(peer)} - one_way.keys()
         self._edges.begin(mutual, one_way=one_way)
-
-    def settle(self, gathered: Gathered, mixed: Mixed) -> None:
-        """No-op: nothing is kept of what was mixed."""
-
-    def finish(self, number: int) -> None:
-        """No-op: no state is kept per round."""
-
-    # Internals.
 
     def _accepts(self, peer: str) -> bool:
         """Whether to exchange with a neighbour that asks: one of the mixing graph that trains this

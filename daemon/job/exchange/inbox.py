@@ -13,7 +13,6 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 import trio
 
@@ -38,7 +37,7 @@ Refuse = Callable[[str, str, str], None]
 
 
 class Unfit(FetchFailed):
-    """An offered message cannot be used; `cause` is one of exchange.trust's."""
+    """An offered message cannot be used; `cause` is one of those in `state.trust`."""
 
     def __init__(self, cause: str, message: str) -> None:
         super().__init__(message)
@@ -84,24 +83,12 @@ class Gathered:
     ages: Mapping[str, int] = field(default_factory=dict)
     steps: tuple[Buffer, ...] = ()  # opposite steps from pairwise exchanges, to be added
     copies: tuple[str, ...] = ()  # neighbours whose copies the learner has to keep
+    exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
 
     def without_messages(self) -> Gathered:
         """The same after mixing. The memory of the messages is then free for the next round."""
         received = {p: replace(r, vectors=bytearray()) for p, r in self.received.items()}
         return replace(self, received=received, earlier=(), steps=(bytearray(),) * len(self.steps))
-
-    def figures(self) -> dict[str, Any]:
-        """The metrics of the round."""
-        return {
-            "neighbours": len(self.partners),
-            "mixed": len(self.received) + len(self.steps),
-            "missing": self.missing,
-            "slow": len(self.slow),
-            "wait_s": self.waited_s,
-            "own_weight": self.own_weight,
-            "weights": {peer: round(weight, 6) for peer, weight in self.weights.items()},
-            "staleness": sum(self.ages.values()) / len(self.ages) if self.ages else None,
-        }
 
 
 class Inbox:

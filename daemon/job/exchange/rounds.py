@@ -20,31 +20,31 @@ import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import ClassVar
 
 import trio
 
 from daemon.job.exchange.copies import CHANGES, Copies
 from daemon.job.exchange.edges import ANSWER, ASK, Edges, Exchanged
 from daemon.job.exchange.inbox import Gathered, Inbox, Received
-from daemon.job.exchange.outbox import Outbox, Outgoing, TakeModel
-from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import MIX, NOTHING, SLOW, Announce, Have, Paired, Passed
-from daemon.job.state.mixing_graph import row_and_receivers
-from daemon.job.state.neighbours import mixing_row, participants, tolerated_lead
+from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
+from daemon.job.exchange.outbox import Outbox
+from daemon.job.exchange.slow_lines import SlowLines
+from daemon.job.state.messages import MIX, NOTHING, SLOW, Announce, Have, Note, Passed
+from daemon.job.state.mixing_graph import mixing_row, participants, row_and_receivers
+from daemon.job.state.neighbours import tolerated_lead
+from daemon.job.state.trust import NOT_FINITE
 from daemon.job.state.waiting import SILENT_S, max_duration_s, straggler_deadline
-from learner.job.settings import Job
-from learner.protocol.messages import Configured, Mixed
+from learner.protocol.messages import Meet, Met
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
 # If Byzantine partners are possible, a partner that was late in this many successive rounds is not
 # waited for until it is in time again. In any job, its connection is slow if a transfer then
-# stalls: on a full line, requests wait behind other data, so that no round's transfer ever begins.
+# stalls: on a saturated connection, requests wait behind other data, and no transfer begins.
 LATE_ROUNDS = 3
-# A slow connection is tried again after this many rounds, then after twice as many each time.
-RETRY_ROUNDS = 10
 # A round waits for a partner without a link for at most this part of the time that it has taken.
 # Otherwise a member could delay all rounds by breaking its links.
 LOST_SHARE = 0.25
@@ -54,35 +54,24 @@ CHECK_S, MIN_CHECK_S = 1.0, 0.05
 
 @dataclass(slots=True)
 class Partner:
-    """What a run's exchange remembers of one neighbour.
-
-    This peer may have found the connection too slow for a round; it tries it again in the round
-    `retry_at`. A try costs bandwidth but no time, because the round does not wait for this
-    connection alone."""
+    """What a run's exchange remembers of one neighbour."""
 
     last_notes: dict[type, Announce | Passed] = field(default_factory=dict)  # for a new link
     late_rounds: int = 0  # successive ones without its message
-    is_slow: bool = False
-    retry_after: int = RETRY_ROUNDS // 2  # rounds
-    retry_at: int = 0
 
 
 class RoundExchange:
-    """The exchanges of one run, one per round."""
+    """The `Exchange` of sync jobs."""
 
-    lockstep = True
+    lockstep: ClassVar[bool] = True
 
-    def __init__(
-        self,
-        local: LocalPeer,
-        nursery: trio.Nursery,
-        *,
-        run: str,
-        job: Job,
-        ready: Configured,
-        take_model: TakeModel,
-    ) -> None:
+    def __init__(self, setup: Setup) -> None:
+        local, nursery, run = setup.local, setup.nursery, setup.run
+        job, ready, take_model = setup.job, setup.ready, setup.take_model
         self._local, self._run, self._job, self._ready = local, run, job, ready
+        self._learner = setup.learner
+        self._slow = SlowLines()
+        self._exchanged: tuple[str, ...] = ()  # see Gathered
         self.epoch = 0  # a digest of the participating peers
         self._partners: defaultdict[str, Partner] = defaultdict(Partner)
         self._liars = job.robust.liars if job.robust.active else 0
@@ -123,7 +112,7 @@ class RoundExchange:
 
     # Messages and requests from neighbours.
 
-    def on_note(self, peer: str, note: Announce | Passed | Have | Paired) -> None:
+    def on_note(self, peer: str, note: Note) -> None:
         """A neighbour's message about a round."""
         completed = self._local.progress.round
         match note:
@@ -135,8 +124,6 @@ class RoundExchange:
                     self._inbox.give_up(peer, note.round)
             case Have():
                 self._edges.on_have(peer, note)
-            case Paired():
-                pass  # only in async jobs
 
     def on_linked(self, peer: str) -> None:
         """A new link: repeat what the neighbour may have missed while there was none."""
@@ -147,6 +134,7 @@ class RoundExchange:
     def on_lost(self, peer: str) -> None:
         """A neighbour has left, or is no longer one. It may return over a faster connection."""
         self._partners.pop(peer, None)
+        self._slow.forget(peer)
         self._inbox.forget(peer)
         self._edges.forget(peer)
         if self._copies is not None:
@@ -174,11 +162,11 @@ class RoundExchange:
 
     # The steps of a round.
 
-    def begin(self, number: int) -> bool:
+    async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round. The messages of faster neighbours are fetched while this peer trains."""
-        for partner in self._partners.values():
-            partner.is_slow = partner.is_slow and number < partner.retry_at
+        self._exchanged = await self._add_exchanges(self._edges.take_completed())
+        self._slow.retry(number)
         view = self._local.view
         for peer in self._inbox.peers() - self._local.overlay.links.keys():
             if view.state(peer) is None:  # its link was lost and did not come back
@@ -196,17 +184,58 @@ class RoundExchange:
             self._copies.on_model_replaced()
         self._edges.on_model_replaced()
 
-    def skip(self, rounds: int) -> None:
-        """This peer takes up a later round. No slow connection is tried earlier for that."""
-        for partner in self._partners.values():
-            partner.retry_at += rounds
+    def on_rounds_skipped(self, rounds: int) -> None:
+        """Skipped rounds do not bring the next try of a slow connection nearer."""
+        self._slow.postpone(rounds)
 
-    def take_completed(self) -> tuple[Exchanged, ...]:
-        """The completed exchanges over several rounds, to be added before the local training."""
-        return tuple(map(self._completed, self._edges.take_completed()))
+    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
+        """Offer this peer's message, wait for the partners' messages, and mix them."""
+        number, copies = trained.round, self._copies
+        if trained.is_cut_off:
+            self.on_model_replaced()  # no neighbour gets the message of this round
+            gathered = Gathered()
+        else:
+            if trained.message is not None and copies is not None:
+                copies.put(number, trained.message.message)
+            elif trained.message is not None:
+                self._outbox.put(number, trained.message)
+            gathered = await self._exchange(number, trained.local_s)
+        held = () if copies is None else copies.held
+        gathered = replace(gathered, copies=held, exchanged=self._exchanged)
+        averaged = await mix(gathered, counts=not trained.is_cut_off)
+        if copies is not None:  # record which copies the learner holds now
+            copies.on_mixed(gathered.received, self._local.overlay.links)
+            for index in averaged.mixed.rejected:
+                copies.forget(tuple(gathered.received)[index])
+        if averaged.counts:
+            self._inbox.finish(number)
+        return averaged
 
-    def _completed(self, exchanged: Exchanged) -> Exchanged:
-        """The learner gets an exchange; its connection may be fast enough for a round again."""
+    async def finish_run(self) -> bool:
+        """Wait for the open exchange over several rounds. Returns whether one was added."""
+        self._inbox.close()
+        return bool(await self._add_exchanges(await self._edges.finish()))
+
+    # Internals.
+
+    async def _add_exchanges(self, completed: Sequence[Exchanged]) -> tuple[str, ...]:
+        """Add completed exchanges over several rounds to the model. Returns the peers of those that
+        the learner accepted."""
+        for exchanged in completed:
+            self._on_completed(exchanged)
+        added = []
+        for exchanged in completed:
+            command = Meet(exchanged.peer, exchanged.offer.version)
+            reply, _ = await self._learner.call(command, Met, [exchanged.mine, exchanged.theirs])
+            if reply.rejected:
+                detail = "in an exchange over several rounds"
+                self._local.trust.refuse(exchanged.peer, NOT_FINITE, detail)
+            else:
+                added.append(exchanged.peer)
+        return tuple(added)
+
+    def _on_completed(self, exchanged: Exchanged) -> None:
+        """An exchange is complete; its connection may be fast enough for a round again."""
         # In a round all partners share the connection, so it must be fast enough for all of them.
         neighbours = len(self._local.view.states())
         duration_s = exchanged.duration_s * neighbours
@@ -216,22 +245,9 @@ class RoundExchange:
             if exchanged.peer not in self._local.overlay.links:
                 self._copies.forget(exchanged.peer)
         if duration_s <= self._max_duration_s:
-            self._found_fast(exchanged.peer)
-        return exchanged
+            self._slow.forget(exchanged.peer)
 
-    async def finish_run(self) -> tuple[Exchanged, ...]:
-        """End the run: wait for the exchange over several rounds that is open."""
-        self._inbox.close()
-        return tuple(map(self._completed, await self._edges.finish()))
-
-    def offer(self, number: int, outgoing: Outgoing) -> None:
-        """After the local work: make this peer's message available."""
-        if self._copies is None:
-            self._outbox.put(number, outgoing)
-        else:
-            self._copies.put(number, outgoing.message)
-
-    async def exchange(self, number: int, local_s: float) -> Gathered:
+    async def _exchange(self, number: int, local_s: float) -> Gathered:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
         local training before."""
         row, partners, receivers = self._find_partners(number)
@@ -249,7 +265,7 @@ class RoundExchange:
         await self._gather(number, partners, local_s)
         received = self._arrived(number, partners)
         for peer in received:  # a slow connection over which a message arrived in time is fast
-            self._found_fast(peer)
+            self._slow.forget(peer)
         slow = tuple(p for p in partners if self._is_slow(p) and p not in received)
         degrees = {p: view.degree(p, number) for p in received}
         known = {p: len(partners) if degree is None else degree for p, degree in degrees.items()}
@@ -265,25 +281,7 @@ class RoundExchange:
             slow=slow,
             early_s=early_s,
             exchange_s=self._edges.duration_s(),
-            copies=() if self._copies is None else self._copies.held,
         )
-
-    def without_partners(self) -> Gathered:
-        """The result of a round that is done alone. No neighbour needs its message."""
-        self.on_model_replaced()
-        return Gathered(copies=() if self._copies is None else self._copies.held)
-
-    def settle(self, gathered: Gathered, mixed: Mixed) -> None:
-        """After mixing, record which copies the learner holds."""
-        if self._copies is None:
-            return
-        self._copies.on_mixed(gathered.received, self._local.overlay.links)
-        for peer in [tuple(gathered.received)[index] for index in mixed.rejected]:
-            self._copies.forget(peer)
-
-    def finish(self, number: int) -> None:
-        """Round `number` is mixed."""
-        self._inbox.finish(number)
 
     def _newest(self, peer: str) -> Blob | None:
         """The last message for a neighbour, whole."""
@@ -311,7 +309,7 @@ class RoundExchange:
     def _announce(self, number: int, receivers: tuple[str, ...]) -> None:
         """Tell all neighbours, because those without a part in this round also need its number."""
         for peer in self._local.overlay.links:
-            pair = NOTHING if peer not in receivers else SLOW if self._finds_slow(peer) else MIX
+            pair = NOTHING if peer not in receivers else SLOW if peer in self._slow else MIX
             note = Announce(self._run, number, pair, len(receivers), self.epoch)
             self._tell(peer, note)
 
@@ -321,7 +319,7 @@ class RoundExchange:
 
     def _pull(self, peer: str, note: Announce) -> None:
         """Fetch a neighbour's message unless one side finds the connection too slow."""
-        if note.pair == MIX and not self._finds_slow(peer):
+        if note.pair == MIX and peer not in self._slow:
             self._inbox.pull(peer, note.round)
 
     def _arrived(self, number: int, partners: Sequence[str]) -> dict[str, Received]:
@@ -378,7 +376,7 @@ class RoundExchange:
         transfer = self._inbox.transfer(peer)
         return (
             view.offers(peer, number)
-            and not self._finds_slow(peer)
+            and peer not in self._slow
             and not self._inbox.failed(peer, number)
             and not self._is_of_another_epoch(peer, number)
             and transfer is not None
@@ -399,7 +397,7 @@ class RoundExchange:
                 slow = True
                 self._inbox.forget(peer)  # the next try gets as much time as a first transfer
         if slow:
-            self._found_slow(peer, number)
+            self._slow.add(peer, number)
         self._inbox.give_up(peer, number)
         self._tell(peer, Passed(self._run, number, slow))
 
@@ -415,20 +413,6 @@ class RoundExchange:
             if t is not None and (t.fraction or t.ended_s is None)
         }
 
-    def _found_slow(self, peer: str, number: int) -> None:
-        """A transfer takes too long for round `number`: set the round of the next try."""
-        partner = self._partners[peer]
-        if not partner.is_slow:
-            partner.is_slow, partner.retry_after = True, 2 * partner.retry_after
-            partner.retry_at = number + partner.retry_after
-
-    def _found_fast(self, peer: str) -> None:
-        partner = self._partners[peer]
-        partner.is_slow, partner.retry_after = False, RETRY_ROUNDS // 2
-
-    def _finds_slow(self, peer: str) -> bool:
-        return self._partners[peer].is_slow
-
     def _is_slow(self, peer: str) -> bool:
         """Whether this peer or the other one finds their connection too slow for a round."""
-        return self._finds_slow(peer) or self._local.view.is_slow(peer)
+        return peer in self._slow or self._local.view.is_slow(peer)

@@ -5,8 +5,8 @@ Rules kept here:
 - a peer goes on to its next step when it is done with all partners of this one: each has fetched
   its model, or is ahead, or takes no part any more. So a model is needed for one step only;
 - models that hardly differ by their sketches are not sent;
-- partners still train their last rounds, or have slow connections. They are waited for while they
-  take part, up to a limit.
+- partners may still train their last rounds, or have slow connections. A step waits for them while
+  they take part, up to a limit.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ EXPECTED = (*ACTIVE_STATES, "starting", "bootstrapping")
 class Partner:
     """How far the exchanges with a neighbour are."""
 
-    has_mine: int = 0  # the last step of which it has this peer's model
-    has_come: int = 0  # the last step of which its model is here
-    failed: int = 0  # the last step of which its model could not be fetched
-    is_absent: bool = False  # it has been waited for in vain
+    has_mine: int = 0  # the last step in which it has fetched this peer's model
+    has_come: int = 0  # the last step in which its model has arrived
+    failed: int = 0  # the last step in which its model could not be fetched
+    is_absent: bool = False  # waiting for it has timed out
     model: Buffer = field(default_factory=bytearray)
 
 

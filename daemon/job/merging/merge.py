@@ -3,13 +3,12 @@
 Theory of operation. In each step, a peer averages with one partner of a graph whose period gives
 all peers their exact average. Then models are equal, and the next period only compares sketches. A
 lost exchange or a peer that has left shows there as a difference, and the graph is repeated. A peer
-that comes too late takes the model of those who have finished.
+that comes too late takes the model of the peers that have finished.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
 
 import trio
 
@@ -17,7 +16,8 @@ from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.neighbours import mixing_row
+from daemon.job.state.mixing_graph import mixing_row
+from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
@@ -54,7 +54,7 @@ class MergeAtEnd:
         ready: Configured,
         lies: bool,
     ) -> None:
-        """`lies` as in `Rounds`."""
+        """`lies`: this peer attacks its neighbours, for tests of robustness."""
         self._local, self._learner, self._job, self._lies = local, learner, job, lies
         self._is_exact, self._left_out = not job.robust.active, frozenset[str]()
         self._fragments = job.gossip.fragments
@@ -67,9 +67,10 @@ class MergeAtEnd:
             fragments=job.gossip.fragments,
         )
 
-    async def run(self, start_from: StartFrom) -> dict[str, Any] | None:
+    async def run(self, start_from: StartFrom) -> RoundResult | None:
         """Merge this peer's model with those of the others. `start_from` as in `Bootstrapper`.
-        Returns the metrics, None if there was nobody. Raises LearnerFailed, LearnerDied."""
+        Returns the metrics, None if no other peer took part. Raises LearnerFailed,
+        LearnerDied."""
         local, began, traffic = self._local, trio.current_time(), self._local.overlay.traffic()
         await self._links()
         first = step = self._begun(max(1, self.exchange.others_step)) * self._fragments
@@ -92,17 +93,18 @@ class MergeAtEnd:
             return None
         merged["equal"] = agrees
         seen, _ = await self._learner.call(Evaluate(), Evaluated)
-        return {
-            "accuracy_before": None,
-            "accuracy_after": seen.accuracy,
-            "test_loss": seen.test_loss,
-            "consensus_distance": 0.0 if agrees else distance,
-            "round_s": trio.current_time() - began,
-            "bytes_sent": local.overlay.traffic().data_sent - traffic.data_sent,
-            "bytes_received": local.overlay.traffic().data_received - traffic.data_received,
-            "missing": 0,
-            "merged": models,
-        }
+        return RoundResult(
+            local.progress.round,
+            accuracy_after=seen.accuracy,
+            test_loss=seen.test_loss,
+            reported=seen.figures or None,
+            consensus_distance=0.0 if agrees else distance,
+            round_s=trio.current_time() - began,
+            bytes_sent=local.overlay.traffic().data_sent - traffic.data_sent,
+            bytes_received=local.overlay.traffic().data_received - traffic.data_received,
+            missing=0,
+            merged=models,
+        )
 
     @property
     def _graph(self) -> Topology:
@@ -114,8 +116,8 @@ class MergeAtEnd:
         return overlay.graph.exact or overlay.graph.topology
 
     def _is_over(self, steps: int, quiet: int) -> bool:
-        """Whether the merge ends after so many steps, the last of them `quiet`: no partner had
-        another model than this peer."""
+        """Whether the merge ends after `steps` steps. In the last `quiet` of them, all partners had
+        the same model as this peer."""
         if not self._is_exact:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
@@ -171,8 +173,8 @@ class MergeAtEnd:
         return merged.distance
 
     async def _take_result(self, start_from: StartFrom) -> bool:
-        """Take the model of those who have finished, unless this peer has it. Returns whether it
-        has now."""
+        """Take the model of the peers that have finished, unless this peer has the same. Returns
+        whether it has that model afterwards."""
         local, number = self._local, self._local.progress.round
         finished = local.view.finished(local.train_state(), local.overlay.links)
         equal, others = self.exchange.compare(finished)

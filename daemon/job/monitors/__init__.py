@@ -1,1 +1,1 @@
-"""When a peer evaluates its model, and what the results say: better, worse, converged."""
+"""Evaluate the model, and watch the rounds' results: warnings, the best model, when to stop."""

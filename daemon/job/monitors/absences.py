@@ -1,7 +1,7 @@
 """Which training members have been away, and since when, also over restarts of this daemon.
 
-The member table forgets a dead member after a day; its owner wants to know who is missing for
-longer.
+The member table forgets a dead member after a day; this list keeps longer absences for the
+owner.
 """
 
 from __future__ import annotations

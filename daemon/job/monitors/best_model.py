@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import trio
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.round_result import RoundResult
+from gossipd.tasks.metrics import is_larger_better
 from learner.protocol.messages import Export, Exported
 
 FILE, STORED = "best.safetensors", "best_model"
@@ -24,15 +24,15 @@ FILE, STORED = "best.safetensors", "best_model"
 SHARE = 0.05
 
 
-def score(figures: Mapping[str, Any], by: str) -> float | None:
+def score(result: RoundResult, by: str) -> float | None:
     """How good a round's model is by the job's `training.best_by`: more is better. None if that was
     not measured."""
     name = by.removeprefix("-")
-    known = {"loss": figures.get("test_loss"), "accuracy": figures.get("accuracy_after")}
-    value = known[name] if name in known else (figures.get("reported") or {}).get(name)
+    known = {"loss": result.test_loss, "accuracy": result.accuracy_after}
+    value = known[name] if name in known else (result.reported or {}).get(name)
     if value is None or not math.isfinite(value):
         return None
-    return -float(value) if by == "loss" or by.startswith("-") else float(value)
+    return float(value) if is_larger_better(name) and not by.startswith("-") else -float(value)
 
 
 class BestModel:
@@ -49,9 +49,9 @@ class BestModel:
                 known["score"] = -known["test_loss"]
             local.progress.best = known
 
-    async def see(self, number: int, figures: Mapping[str, Any]) -> None:
-        """After round `number`: keep the model if it is the best one."""
-        progress, found = self._local.progress, score(figures, self._by)
+    async def see(self, result: RoundResult) -> None:
+        """After a round: keep the model if it is the best one."""
+        progress, found = self._local.progress, score(result, self._by)
         if found is None or trio.current_time() < self._next_at:
             return
         if progress.best is not None and found <= progress.best["score"]:
@@ -70,9 +70,9 @@ class BestModel:
         self._next_at = now + (now - began) / SHARE
         progress.best = {
             "run": progress.run,
-            "round": number,
+            "round": result.round,
             "score": found,
-            "test_loss": figures.get("test_loss"),
-            "accuracy": figures.get("accuracy_after"),
+            "test_loss": result.test_loss,
+            "accuracy": result.accuracy_after,
         }
         self._local.remember({STORED: json.dumps(progress.best)})

@@ -2,36 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
+from daemon.job.monitors.monitor import Verdict
+from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
 
 
 class Convergence:
-    """Counts the successive rounds that meet the job's thresholds."""
+    """Counts the successive rounds that meet the job's thresholds, from the learner's start on."""
 
-    def __init__(self, wanted: Training) -> None:
-        self._wanted = wanted
+    def __init__(self, wanted: Training, report: Callable[[str, dict[str, Any]], None]) -> None:
+        self._wanted, self._report = wanted, report
         self._rounds = 0
-        self._reported = False
 
-    def add(self, change: float | None, distance: float | None) -> None:
-        """Add a round: the model's relative `change`, and the relative `distance` to the
-        neighbours' models. None if unknown, for example without neighbours."""
-        wanted = self._wanted
+    def add(self, result: RoundResult) -> Verdict:
+        """Report convergence when it is reached, and stop if the job says so."""
+        wanted, change, distance = self._wanted, result.change, result.consensus_distance
         met = (
-            change is not None
+            not result.is_restored
+            and change is not None
             and distance is not None
             and change < wanted.converged_change
             and distance < wanted.converged_distance
         )
         self._rounds = self._rounds + 1 if met else 0
-        self._reported = self._reported and self.reached
-
-    @property
-    def reached(self) -> bool:
-        """Whether enough successive rounds met the thresholds."""
-        return self._rounds >= self._wanted.converged_rounds
-
-    def is_news(self) -> bool:
-        """Whether convergence is reached and was not reported before."""
-        news, self._reported = self.reached and not self._reported, self.reached
-        return news
+        if self._rounds == wanted.converged_rounds:
+            self._report("train.converged", {"round": result.round})
+        is_reached = self._rounds >= wanted.converged_rounds
+        return Verdict(stop=is_reached and wanted.on_converged == "stop")

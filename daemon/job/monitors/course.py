@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
+from daemon.job.monitors.monitor import Verdict
+from daemon.job.state.round_result import RoundResult
+
+WORSE = "worse"  # the kind of the warning
 WINDOW = 5
 # A fall of the accuracy counts from this fraction on, and from so many standard errors.
 LEAST_FALL, ERRORS = 0.02, 3.0
@@ -23,30 +25,23 @@ class Course:
     """The evaluations of one run on `samples` held-out samples."""
 
     samples: int
-    warning: str = ""
     best_round: int = 0
     _best: float = -math.inf  # accuracy, or negative loss
     _last: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=WINDOW))
 
-    def remember(self, rows: Sequence[Mapping[str, Any]]) -> None:
-        """Add the stored rounds of this run from before a restart, oldest first."""
-        for row in rows:
-            self.add(row["round"], row)
-
-    def add(self, number: int, figures: Mapping[str, Any]) -> bool:
-        """Add a round. Returns whether the warning begins with it."""
-        accuracy, loss = figures.get("accuracy_after"), figures.get("test_loss")
+    def add(self, result: RoundResult) -> Verdict:
+        """Warn while the last evaluations are worse than the best ones."""
+        accuracy, loss = result.accuracy_after, result.test_loss
         value = accuracy if accuracy is not None else None if loss is None else -loss
         if value is None or not math.isfinite(value):
-            return False
-        self._last.append((number, value))
+            return Verdict()
+        self._last.append((result.round, value))
         if len(self._last) < WINDOW:
-            return False
+            return Verdict()
         mean = sum(value for _, value in self._last) / WINDOW
         if mean > self._best:
             self._best, self.best_round = mean, self._last[WINDOW // 2][0]
-        before, self.warning = self.warning, self._fall(mean, is_accuracy=accuracy is not None)
-        return bool(self.warning) and not before
+        return Verdict({WORSE: self._fall(mean, is_accuracy=accuracy is not None)})
 
     def _fall(self, now: float, *, is_accuracy: bool) -> str:
         """What is worse than in the best rounds, or ''."""

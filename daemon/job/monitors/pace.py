@@ -2,7 +2,6 @@
 neighbours. Each warning has figures and says what to do.
 
 Without I/O. Rules kept here:
-- a warning stays until its reason ends, and is reported once each time it begins;
 - only successive rounds count, because single rounds are often slow or without partners;
 - a peer is alone only if it has, or had, other peers to mix with: the single peer of a network
   trains without a warning.
@@ -10,10 +9,10 @@ Without I/O. Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
 
+from daemon.job.monitors.monitor import Verdict
+from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several
@@ -32,27 +31,16 @@ ALONE, LINE, WORK = "alone", "slow line", "slow work"
 
 @dataclass(slots=True)
 class Pace:
-    """The warnings of one run, updated with the figures of each round."""
+    """Watches whether this peer keeps up with its neighbours."""
 
     job: Job
     message_bytes: int
     author: str = ""  # the name of the job's author, who can change it; '' for this peer's owner
     has_partners: bool = False  # whether the network has, or had in this run, other training peers
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
-    # By ALONE, LINE, WORK, and "device" for a GPU that is missing.
-    warnings: dict[str, str] = field(default_factory=dict)
     _late_rounds: int = 0
     _rounds_between: int = 0  # between the last two rounds with another peer's model
     _exchange_rounds: float = 0.0  # duration of an exchange over a slow connection
-
-    def remember(self, rows: Sequence[Mapping[str, Any]]) -> None:
-        """Add the stored rounds of this run from before a restart, oldest first. Rounds that an
-        earlier version stored may lack any of the figures."""
-        for row in rows:
-            self._count_alone(row)
-            if row.get("exchanged"):  # it took all rounds since the previous exchange
-                self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
-        self._warn(ALONE, self._alone_reason(rows[-1]) if rows and self.is_alone else "")
 
     @property
     def is_alone(self) -> bool:
@@ -60,42 +48,31 @@ class Pace:
         least = max(ALONE_ROUNDS, EXCHANGES * self._exchange_rounds)
         return self.has_partners and self.alone_rounds >= min(least, self.job.training.rounds)
 
-    def add(
-        self, figures: Mapping[str, Any], *, local_s: float, early_s: float, exchange_s: float
-    ) -> list[str]:
-        """Add a round. Returns the kinds of the warnings that begin with it.
-
-        `local_s` is the duration of this peer's local work. The neighbours finished theirs
-        `early_s` before this peer. An exchange over a slow connection takes `exchange_s`, 0 if
-        there is none."""
-        self._count_alone(figures)
-        self._exchange_rounds = exchange_s / (figures["round_s"] or 1.0)
+    def add(self, result: RoundResult) -> Verdict:
+        """Warn while this peer is alone, or its connection or its local training is slow."""
+        self._count_alone(result)
+        if result.is_restored:  # the times of the neighbours and the exchanges are not stored
+            if result.exchanged:  # it took all rounds since the previous exchange
+                self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
+            return Verdict({ALONE: self._alone_reason(result) if self.is_alone else ""})
+        local_s, early_s = result.local_s or 0.0, result.early_s
+        self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
         # Local work delays a round by at most its own duration; the connection causes the rest.
         late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
         self._late_rounds = self._late_rounds + 1 if late else 0
         reasons = {
-            ALONE: self._alone_reason(figures) if self.is_alone else "",
-            LINE: self._line_reason(figures, exchange_s),
+            ALONE: self._alone_reason(result) if self.is_alone else "",
+            LINE: self._line_reason(result),
             WORK: self._work_reason(local_s, early_s) if self._late_rounds >= LATE_ROUNDS else "",
         }
-        return [kind for kind, reason in reasons.items() if self._warn(kind, reason)]
+        return Verdict(reasons)
 
-    def _count_alone(self, figures: Mapping[str, Any]) -> None:
-        mixed = figures.get("mixed")
-        if mixed:
-            self.has_partners = True
+    def _count_alone(self, result: RoundResult) -> None:
+        self.has_partners |= result.has_others or bool(result.mixed)
+        if result.mixed:
             self._rounds_between, self.alone_rounds = self.alone_rounds, 0
-        elif mixed is not None:
+        elif result.mixed is not None:
             self.alone_rounds += 1
-
-    def _warn(self, kind: str, reason: str) -> bool:
-        """Set or remove a warning. Returns whether it is new."""
-        if not reason:
-            self.warnings.pop(kind, None)
-            return False
-        news = kind not in self.warnings
-        self.warnings[kind] = reason
-        return news
 
     @property
     def _use(self) -> str:
@@ -112,9 +89,9 @@ class Pace:
             return "robust rules"
         return "gossip.fragments" if self._has_fragments else self.job.algorithm.name
 
-    def _alone_reason(self, figures: Mapping[str, Any]) -> str:
+    def _alone_reason(self, result: RoundResult) -> str:
         text = f"ALONE: the last {self.alone_rounds} rounds mixed with no other peer"
-        neighbours, slow = figures.get("neighbours"), figures.get("slow")
+        neighbours, slow = result.neighbours, result.slow
         if neighbours == 0:
             return f"{text}; no neighbour trains this job: see gossipctl members and train status"
         if slow and slow == neighbours and not self.job.exchanges_over_rounds:
@@ -126,8 +103,8 @@ class Pace:
             )
         return f"{text}; their models do not arrive: see gossipctl events, and check the network"
 
-    def _line_reason(self, figures: Mapping[str, Any], exchange_s: float) -> str:
-        slow, neighbours = figures.get("slow") or 0, figures.get("neighbours") or 0
+    def _line_reason(self, result: RoundResult) -> str:
+        slow, neighbours, exchange_s = result.slow or 0, result.neighbours or 0, result.exchange_s
         if not slow or 2 * slow <= neighbours:
             return ""
         duration = f" takes {exchange_s:.0f} s" if exchange_s else " takes longer than a round"

@@ -54,7 +54,7 @@ class PlannedSteps(dict[str, PrivateSteps]):
 class LocalPeer:
     """One peer's state of training, for its neighbours and its owner."""
 
-    told_within_s = 0.5  # how long it takes until all know which part of the data this peer has
+    told_within_s = 0.5  # the time until all peers know which part of the data this peer claims
 
     def __init__(
         self,
@@ -74,13 +74,13 @@ class LocalPeer:
         self.rounds = RoundLog(store, self.report)
         self.sent, self.planned_steps = sent, planned_steps
         self.paused = False  # the owner has paused training
-        # By whom the job was paused or stopped for everybody, or '' (`daemon.job.posting.orders`).
+        # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
         # Whether the training scripts of all other members have ended, and how many members have
-        # left after that (`daemon.job.posting.left_out`). Nobody waits for them.
+        # left after that (`daemon.job.posting.left_out`). No peer waits for them.
         self.others_ended, self.ended_and_left = False, 0
-        self.left_out = frozenset[str]()  # the members whose models are not mixed, as they say
+        self.left_out = frozenset[str]()  # members that report that their models are not mixed
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
         self._shared_at = -SHARE_S
@@ -90,7 +90,7 @@ class LocalPeer:
 
     @property
     def pause(self) -> str:
-        """By whom training is paused here, '' if it is not."""
+        """Who has paused training here ("by …"), '' if it is not paused."""
         return "by this peer's owner" if self.paused else self.paused_for_all
 
     # Waiting for changes.
@@ -154,8 +154,7 @@ class LocalPeer:
         self.touch()
 
     def send(self, peer: str, note: Note) -> None:
-        """Send a message to a neighbour's session. Blocked neighbours get no messages about
-        jobs."""
+        """Send a message to a neighbour. Blocked neighbours get no messages about jobs."""
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
             return
         version = self.overlay.version_of(peer)
@@ -174,7 +173,8 @@ class LocalPeer:
         self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
 
     def _record(self, peer: str, note: Note, size: int) -> None:
-        """Enter a message into the record of what was sent, if it tells of the model or data."""
+        """Enter a message into the record of what was sent, if it reveals something about the
+        model or the data."""
         progress = self.progress
         match note:
             case Shared():

@@ -1,18 +1,20 @@
 """Convert the job's mixing graph for the overlay, and read a round's partners from the overlay's.
 
-The rounds of a run are numbered from 1, the graphs of a period from 0.
+The rounds of a run are numbered from 1, the graphs of a period from 0. The weight of a missing
+partner is added to the peer's own weight, so rows sum to 1.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
-from daemon.job.state.group import Graph
+from daemon.job.state.group import Graph, Group
 from learner.job.edges import parse_edge
 from learner.job.settings import Gossip
 from overlay.topology.mixing_graph import Choice, NamedEdge, Row
-from overlay.topology.mixing_matrix import metropolis_row, uniform_row
+from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
 
 Rows = Mapping[str, Row]
 
@@ -58,3 +60,39 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
             {index[o]: computed[o] if weight is None else weight for o, weight in row.items()}
         )
     return found
+
+
+def participants(overlay: Group) -> int:
+    """A digest of the peers that train and their incarnations, greater than 0."""
+    peers = sorted(f"{r.peer_id} {r.incarnation}" for r in overlay.members.live() if r.learner)
+    digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()
+    return 1 + int.from_bytes(digest)
+
+
+Rule = Callable[[int, Mapping[str, int]], dict[str, float]]
+ROWS: dict[str, Rule] = {
+    "metropolis": metropolis_row,
+    "uniform": uniform_row,
+    "push": push_row,
+}
+
+
+def mixing_row(
+    rule: str,
+    own_degree: int,
+    degrees: Mapping[str, int],
+    given: Mapping[str, float | None],
+) -> tuple[float, dict[str, float]]:
+    """This peer's own weight, and the weights of the peers whose messages arrived.
+
+    `degrees`: each peer's number of partners. `given`: the topology's own weights; where it has
+    none, the rule computes them. The own weight makes the sum 1; with the rule `push` it is the
+    share that this peer did not send.
+    """
+    row = ROWS[rule](own_degree, degrees)
+    if rule == "push":
+        return 1.0 / (1 + own_degree), row
+    for peer in row:
+        if (weight := given.get(peer)) is not None:
+            row[peer] = weight
+    return 1.0 - sum(row.values()), row

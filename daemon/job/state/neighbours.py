@@ -1,23 +1,20 @@
-"""What the neighbours reported about their training, and what follows from it: a round's partners
-and their weights.
+"""What the neighbours reported about their training, and what follows from it: a round's partners,
+and the neighbours that are ahead or can give a model.
 
 No tasks; the clock is an argument. Rules kept here:
 - each peer chooses its partners once per round and tells them. A message is mixed only if its
   sender chose the receiver and did not continue without it, so on undirected graphs the mixing
   matrix is symmetric wherever the messages of both directions arrived;
-- the weight of a missing partner is added to the peer's own weight, so rows sum to 1;
 - after a lost link, a neighbour's reports are valid for RETURN_S: the peers connect again at once,
   and their transfers go on.
 """
 
 from __future__ import annotations
 
-import hashlib
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 
-from daemon.job.state.group import Group
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
@@ -28,9 +25,8 @@ from daemon.job.state.messages import (
     Shared,
     TrainState,
 )
-from daemon.job.state.progress import leads
+from daemon.job.state.network_splits import leads
 from daemon.job.state.waiting import SILENT_S
-from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
 
 KEPT_ANNOUNCEMENTS = 4
 # A dial over a slow connection takes up to 3 s.
@@ -349,8 +345,8 @@ class View:
         return is_active and neighbour.progress(run) < number
 
     def leaders(self, mine: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
-        """The rounds of the neighbours whose round this peer takes up (see `progress`). `rounds`:
-        those of the job."""
+        """The rounds of the neighbours to whose round this peer jumps (`network_splits`).
+        `rounds`: those of the job."""
         found = {}
         for peer, neighbour in sorted(self._neighbours.items()):
             state, round = neighbour.state, neighbour.progress(mine.run)
@@ -362,8 +358,8 @@ class View:
                 continue  # its link was lost, or it has no model
             if not state.company and state.state == "finished alone":
                 continue  # version 12 runs ahead alone
-            # One that does not wait for this peer completes the round that it has announced. If
-            # this did not count, an equally fast peer would stay just out of its reach for ever.
+            # A neighbour that does not wait for this peer will complete its announced round. Count
+            # that round too, or an equally fast peer would never catch up with it.
             goes_on = neighbour.left_out == mine.round < round
             if leads(
                 round + goes_on, state.company, my_round=mine.round, my_size=mine.company,
@@ -386,13 +382,6 @@ class View:
         )
 
 
-def participants(overlay: Group) -> int:
-    """A digest of the peers that train and their incarnations, greater than 0."""
-    peers = sorted(f"{r.peer_id} {r.incarnation}" for r in overlay.members.live() if r.learner)
-    digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()
-    return 1 + int.from_bytes(digest)
-
-
 def tolerated_lead(period: int) -> int:
     """How many rounds a neighbour may be ahead before this peer counts as left behind.
 
@@ -401,32 +390,3 @@ def tolerated_lead(period: int) -> int:
     of announcements that are kept does no harm.
     """
     return min(period, KEPT_ANNOUNCEMENTS - 1)
-
-
-Rule = Callable[[int, Mapping[str, int]], dict[str, float]]
-ROWS: dict[str, Rule] = {
-    "metropolis": metropolis_row,
-    "uniform": uniform_row,
-    "push": push_row,
-}
-
-
-def mixing_row(
-    rule: str,
-    own_degree: int,
-    degrees: Mapping[str, int],
-    given: Mapping[str, float | None],
-) -> tuple[float, dict[str, float]]:
-    """This peer's own weight, and the weights of the peers whose messages arrived.
-
-    `degrees`: each peer's number of partners. `given`: the topology's own weights; where it has
-    none, the rule computes them. The own weight makes the sum 1; with the rule `push` it is the
-    share that this peer did not send.
-    """
-    row = ROWS[rule](own_degree, degrees)
-    if rule == "push":
-        return 1.0 / (1 + own_degree), row
-    for peer in row:
-        if (weight := given.get(peer)) is not None:
-            row[peer] = weight
-    return 1.0 - sum(row.values()), row

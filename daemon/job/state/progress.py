@@ -1,21 +1,13 @@
-"""This peer's progress in training, for the control API, the metrics and the neighbours; and whose
-round counts when peers are in different ones, because some were cut off from the others.
-
-Rules kept here:
-- a round counts only if this peer has partners in it, or a neighbour has completed it before. Who
-  is cut off trains on in its round, and so neither runs ahead of the others nor finishes their job;
-- a peer that never trained this job with others waits for none: its rounds count;
-- of two rounds, the higher one counts. But a small group that waits for few can run far ahead of a
-  large one. Then that of the large group counts, because more training stands behind it.
-"""
+"""This peer's progress in training, for the control API, the metrics and the neighbours."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from itertools import takewhile
 from typing import Any
+
+from daemon.job.state.round_result import IN_STATUS, RoundResult
 
 SMOOTHING = 0.05  # the share of the newest round
 
@@ -28,10 +20,10 @@ class Progress:
     is_ready: bool = False  # whether the learner has loaded its data and model
     state: str = "idle"
     reason: str = ""
-    told: str = ""  # the reason for others: learner.job.reasons
-    slow: str = ""  # the same, if this peer trains but is slow
+    told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
+    slow: str = ""  # why this peer is slow, in the same form
     worse: str = ""  # how much the model has got worse, '' if it has not
-    failing: str = ""  # "what; what to do" while the learner ends again and again (`failures`)
+    failing: str = ""  # "problem; remedy" while the learner fails repeatedly (`failures`)
     author: str = ""  # the name of the job's author, '' for this peer's owner
     round: int = 0
     rounds: int = 0
@@ -42,7 +34,7 @@ class Progress:
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     earlier: int = 0  # rounds in which earlier runs trained the model
-    company: float = 0.0  # how many peers have trained together lately (`size_after`)
+    company: float = 0.0  # how many peers have trained together lately (`network_splits`)
     was_joint: bool = False  # whether this peer has trained this run with others
     part: int | None = None
     samples: int = 0
@@ -58,12 +50,12 @@ class Progress:
     merged: dict[str, Any] | None = None
     best: dict[str, Any] | None = None  # round and figures of the best model (`best_model`)
     learner_pid: int | None = None
-    figures: dict[str, Any] = field(default_factory=dict)
+    figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     checkpoint_round: int | None = None
     checkpoint_error: str = ""
 
     ends_at: int = 0  # the round in which this peer would end (`daemon.job.monitors.early_end`)
-    last_round: int = 0  # the same for all, once it is decided
+    last_round: int = 0  # the round in which all peers end, once they have agreed
 
     def begin_run(self, run: str, author: str = "") -> None:
         """Another job begins: reset the figures of the last one."""
@@ -83,10 +75,23 @@ class Progress:
         self.figures = {}
         self.checkpoint_round, self.checkpoint_error = None, ""
 
-    def took(self, round_s: float) -> None:
-        """A round took so long."""
-        self.round_at = time.time()
+    def add(self, result: RoundResult) -> None:
+        """A round has ended. The metrics of the last evaluation stay until the next one."""
+        newest = {key: value for key, value in result.to_json().items() if value is not None}
+        if result.reported:
+            newest["reported"] = {**self.figures.get("reported", {}), **result.reported}
+        self.figures |= newest
+        self.round_at, round_s = time.time(), result.round_s or 0.0
         self.pace_s += (round_s - self.pace_s) * (SMOOTHING if self.pace_s else 1.0)
+
+    def on_evaluated(
+        self, accuracy: float | None, test_loss: float | None, others: Mapping[str, float] = {}
+    ) -> None:
+        """The model has changed outside a round, and was evaluated. `others` are further
+        metrics."""
+        self.figures |= {"accuracy_after": accuracy, "test_loss": test_loss}
+        if others:
+            self.figures["reported"] = {**self.figures.get("reported", {}), **others}
 
     @property
     def left_s(self) -> float | None:
@@ -120,64 +125,5 @@ class Progress:
             "learner_problem": self.failing,
             "checkpoint_round": self.checkpoint_round,
             "checkpoint_error": self.checkpoint_error,
-            **{name: self.figures.get(name) for name in FIGURES},
+            **{name: self.figures.get(name) for name in IN_STATUS},
         }
-
-
-FIGURES = (
-    "loss",
-    "accuracy_before",
-    "accuracy_after",
-    "test_loss",
-    "consensus_distance",
-    "change",
-    "reported",
-    "own_weight",
-    "weights",
-    "staleness",
-    "spectral_gap",
-    "neighbours",
-    "mixed",
-    "missing",
-    "slow",
-    "round_s",
-    "wait_s",
-    "bytes_sent",
-    "bytes_received",
-)
-
-
-# A group is small beside another that is larger by a third. It is far ahead if it has completed
-# more than this share of the job's rounds in addition.
-SMALL, FAR = 1.3, 0.05
-# The size of a group is a mean over about this time, or over some rounds if they are longer: when
-# groups meet, each still knows how large it was.
-MEAN_S, MOST_OF_A_ROUND = 60.0, 0.3
-
-
-def leads(
-    round: int, size: float, *, my_round: int, my_size: float, lead: float, rounds: int
-) -> bool:
-    """Whether a peer with `my_round` takes up `round` of a neighbour whose group has `size` peers.
-    They are partners if they are at most `lead` rounds apart. `rounds`: those of the job."""
-    ahead = round - my_round
-    if abs(ahead) <= lead:
-        return False
-    if not size:  # version 12 does not tell
-        return ahead > 0
-    is_far = abs(ahead) > FAR * rounds
-    if ahead > 0:
-        return not (is_far and my_size >= SMALL * size)
-    return is_far and size >= SMALL * my_size
-
-
-def size_after(size: float, members: int, round_s: float) -> float:
-    """The mean size of a peer's group after a round, with so many training `members`."""
-    return size + min(MOST_OF_A_ROUND, round_s / MEAN_S) * (members - size) if size else members
-
-
-def repeats(rows: Sequence[Mapping[str, Any]]) -> int:
-    """How often a cut off peer has done its round again, by a run's stored rounds, oldest first."""
-    rows = [row for row in rows if row.get("merged") is None]
-    same = takewhile(lambda row: row["round"] == rows[-1]["round"], reversed(rows))
-    return max(0, sum(1 for _ in same) - 1)

@@ -1,1 +1,1 @@
-"""Run the learner: its process, its supervisor, one run of a job, the first model of a new peer."""
+"""Train a job: the learner's supervisor, one run from its first model to its end, catching up."""

@@ -2,8 +2,7 @@
 
 Rules kept here:
 - a model's weight is its samples × (1 + the rounds that trained it, earlier runs included);
-- the peer waits for a model while it arrives, unless most other transfers are much faster. A donor
-  that sends nothing is skipped, and a donor with another layout is not asked;
+- a neighbour that gives its model is a donor. Donors with another layout are not asked;
 - while there are donors, the peer does not start from its initial model;
 - if b neighbours may be Byzantine, more than b must agree on a round or a layout, and more than 2b
   models are needed: the robust average removes the b largest and b smallest values;
@@ -18,26 +17,23 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 import trio
 
-from daemon.job.exchange.inbox import BYTES_PER_VALUE, MODEL, NEWEST, Refuse, Unfit, check_fit
+from daemon.job.exchange.downloads import ModelDownloads
+from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
+from daemon.job.exchange.modes import exchange_of
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.group import Group
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import DONOR_STATES, View
-from daemon.job.state.trust import WRONG_ROUND
-from daemon.job.state.waiting import Transfer, max_duration_s
 from daemon.job.training import preparation
 from learner.job import reasons
 from learner.job.settings import Job
-from learner.protocol.channel import Buffer
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
 from learner.protocol.tensors import MAX_BYTES, decode, differences
-from overlay.identity.ids import short
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
@@ -47,13 +43,6 @@ log = logging.getLogger("gossipd.train")
 STATES_S = 3.0
 # How long a peer without a trained model waits for neighbours that are loading theirs.
 LOADING_S = 120.0
-# A donor that sends nothing for this long is skipped. It may need some time to copy its model.
-SILENT_DONOR_S = 60.0
-# How often slow transfers are checked.
-CHECK_S = 1.0
-# With b possible Byzantine donors, the last b models may take this much longer than the others; if
-# too few models have arrived, as long again as the others took, if that is more.
-STRAGGLER_S = 5.0
 RETRY_S = 1.0
 TENSORS = "tensors"  # the stream with the names and shapes of a peer's tensors
 # How long a script waits for the weights of the member with the lowest id; it may have no script.
@@ -61,106 +50,6 @@ FIRST_WEIGHTS_S = 10.0
 # If Byzantine neighbours are possible and too few neighbours have a model, the peer starts with its
 # own model after this time, because the others may be waiting too.
 TOO_FEW_DONORS_S = 15.0
-
-
-@dataclass(frozen=True, slots=True)
-class Donation:
-    """One neighbour's model: float32 [dimension] as bytes, after `round` completed rounds."""
-
-    round: int
-    samples: int
-    model: Buffer
-
-    def weight(self, earlier: int) -> float:
-        """The weight in the average, if earlier runs trained the model for `earlier` rounds."""
-        return float(max(1, self.samples) * (1 + self.round + earlier))
-
-
-class ModelDownloads:
-    """Downloads the newest models of all `donors` at the same time."""
-
-    def __init__(
-        self,
-        overlay: Group,
-        donors: Sequence[str],
-        *,
-        run: str,
-        layout: str,
-        size_bytes: int,
-        rounds: int,
-        liars: int = 0,
-        refuse: Refuse = lambda peer, cause, detail: None,
-        fragment: int = 0,
-    ) -> None:
-        """Models of more than `rounds` completed rounds are refused. Up to `liars` donors may be
-        Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for all."""
-        self._overlay, self._run, self._refuse = overlay, run, refuse
-        self._layout, self._size_bytes, self._rounds = layout, size_bytes, rounds
-        self._liars = liars
-        self._stream = f"{MODEL} {fragment}" if fragment else MODEL
-        self._began = trio.current_time()
-        self._transfers = {peer: Transfer(self._began) for peer in donors}
-        self._donations: dict[str, Donation] = {}
-        self._scope = trio.CancelScope()  # ends when enough models have arrived
-
-    async def run(self) -> dict[str, Donation]:
-        """The models that arrived, by peer."""
-        with self._scope:
-            async with trio.open_nursery() as nursery:
-                for peer in list(self._transfers):
-                    nursery.start_soon(self._fetch, peer)
-                if not self._liars:  # otherwise `_update_deadline` limits the time
-                    nursery.start_soon(self._skip_slow_donors)
-        return self._donations
-
-    async def _fetch(self, peer: str) -> None:
-        transfer = self._transfers[peer]
-
-        def progress(received: int, size: int) -> None:
-            now = trio.current_time()
-            transfer.on_progress(received, size, now)
-            silence.deadline = now + SILENT_DONOR_S
-
-        with trio.move_on_after(SILENT_DONOR_S) as silence:
-            try:
-                offer, model = await self._overlay.fetch(
-                    peer, self._run, self._stream, NEWEST, check=self._check, progress=progress
-                )
-            except FetchFailed as error:
-                log.info("no model from %s: %s", short(peer), error)
-                if isinstance(error, Unfit):
-                    self._refuse(peer, error.cause, str(error))
-            else:
-                self._donations[peer] = Donation(offer.version, offer.weight, model)
-                transfer.ended_s = trio.current_time()
-        if peer not in self._donations:
-            del self._transfers[peer]
-        self._update_deadline()
-
-    def _check(self, offer: Offer) -> None:
-        check_fit(offer, self._layout, self._size_bytes)
-        if offer.version > self._rounds:
-            raise Unfit(WRONG_ROUND, f"a model of round {offer.version} of {self._rounds}")
-
-    def _update_deadline(self) -> None:
-        """Stop when no model is missing, and soon if only as many as may be Byzantine are."""
-        missing = len(self._transfers) - len(self._donations)
-        if not missing:
-            self._scope.cancel()
-        elif missing <= self._liars:
-            now = trio.current_time()
-            needed_s = now - self._began if len(self._donations) <= 2 * self._liars else 0.0
-            self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))
-
-    async def _skip_slow_donors(self) -> None:
-        """Stop when all missing models take much longer than most others."""
-        while True:
-            await trio.sleep(CHECK_S)
-            now = trio.current_time()
-            durations = {p: t.duration_s(now) for p, t in self._transfers.items()}
-            limit_s = max_duration_s(durations.values(), 0.0)
-            if all(p in self._donations or durations[p] > limit_s for p in self._transfers):
-                self._scope.cancel()
 
 
 class Bootstrapper:
@@ -182,7 +71,7 @@ class Bootstrapper:
         self._liars = job.robust.liars if job.robust.active else 0
         self._rounds, self._parts = job.training.rounds, model_parts(job)
         self._names_preparation = bool(job.data.preparation) or job.trains_script
-        self._is_async = job.training.mode == "async"
+        self._is_lockstep = exchange_of(job).lockstep
 
     async def wait_for_neighbours(self, mine: TrainState) -> None:
         """Wait a limited time until the neighbours have sent their states of training. A peer
@@ -246,7 +135,7 @@ class Bootstrapper:
 
     async def start(self, mine: TrainState) -> int | None:
         """Start from the average of the neighbours' trained models: if this peer has completed
-        rounds of this run, only of those whose round counts. Returns the round to continue at, None
+        rounds of this run, only of those of its `leaders`. Returns the round to continue at, None
         if there are no such neighbours.
 
         Donors whose models do not arrive are asked again. If b neighbours may be Byzantine, the
@@ -295,17 +184,17 @@ class Bootstrapper:
         return is_fetching or any(peer < overlay.my_id for peer in others)
 
     def leaders(self, mine: TrainState, *, lead: int) -> tuple[str, ...]:
-        """The neighbours whose round counts for this peer (`View.leaders`); empty if all of them
-        may be Byzantine. In async mode, slower peers are at earlier rounds, which is no reason to
-        go back."""
+        """The neighbours to whose round this peer has to jump (`View.leaders`); empty if all of
+        them may be Byzantine. In async mode, slower peers are at earlier rounds, which is no reason
+        to go back."""
         leaders = self._local.view.leaders(mine, lead=lead, rounds=self._rounds)
-        if self._is_async:
+        if not self._is_lockstep:
             leaders = {peer: round for peer, round in leaders.items() if round > mine.round}
         return tuple(leaders) if len(leaders) > self._liars else ()
 
     def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
-        """Continue at the round of these neighbours, and return it. They have continued since their
-        models of round `at_least`."""
+        """Continue at the round of these neighbours, and return it. The models that they sent are
+        of round `at_least`, and they may have continued since."""
         view, progress = self._local.view, self._local.progress
         rounds = sorted((view.round_of(peer) for peer in leaders), reverse=True)
         progress.round = max(at_least, rounds[self._liars])
@@ -328,7 +217,7 @@ class Bootstrapper:
         results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
         progress = self._local.progress
         progress.earlier = command.earlier
-        progress.figures |= {"accuracy_after": reply.accuracy, "test_loss": reply.test_loss}
+        progress.on_evaluated(reply.accuracy, reply.test_loss)
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)
         return round
@@ -374,7 +263,7 @@ class Bootstrapper:
 
 def model_parts(job: Job) -> tuple[int, ...]:
     """The parts in which a job's models are fetched: the numbers of the fragments, or 0 for whole
-    models. Without the layers that stay at home, a model is one fragment."""
+    models. With `model.personal`, the shared layers are one fragment."""
     count = job.gossip.fragments
     return tuple(range(1, count + 1)) if count > 1 or job.model.personal else (0,)
 

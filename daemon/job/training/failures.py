@@ -1,4 +1,4 @@
-"""Notice a learner that ends again and again, so that its restarts do not hide the problem.
+"""Notice a learner that fails repeatedly, so that its restarts do not hide the problem.
 
 Rules kept here:
 - REPEATS failures of one run without a recovery between them are a problem for the owner;
@@ -18,7 +18,7 @@ from daemon.job.state.local_peer import LocalPeer
 
 REPEATS = 3
 LOOK_S = 2.0
-LONGEST_PROOF_S = 3600.0  # a learner that gets on need not live longer than this to have recovered
+LONGEST_PROOF_S = 3600.0  # a learner that makes progress has recovered after this time at most
 WORKING = ("starting", "bootstrapping", "training")
 MEMORY = (
     "the system kills a process when memory is used up: give gossipd more (the limit of its"

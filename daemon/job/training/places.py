@@ -1,8 +1,8 @@
 """Which of this peer's jobs have a learner now: as many as `learner.jobs_at_once` allows. The
-others take turns.
+others take turns. The right to have a learner is called a place.
 
 Rules kept here:
-- all peers give the turns by the clock and in the same order, so that the partners of a job train
+- all peers assign the turns by the clock and in the same order, so that the partners of a job train
   it at the same time;
 - a job with a higher priority goes first;
 - a finished job keeps its learner, which has the model for others, until another job needs the

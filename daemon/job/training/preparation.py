@@ -1,10 +1,10 @@
-"""By which version of the preparation (`gossipd.inputs.preparation`) a run reads this peer's data.
+"""Choose the version of the data preparation (`gossipd.inputs.preparation`) for a run.
 
 Rules kept here:
-- a job that names a version has it. Any other run keeps the version with which it began here;
+- a job that names a version uses it. Any other run keeps the version with which it began here;
 - for a run of an earlier release, what that release stored tells the version. If it does not, and
   the version matters for this peer's data, the owner is asked;
-- a new run takes the version of the model that it goes on with. A peer without a model takes that
+- a new run takes the version of the model that it continues. A peer without a model takes that
   of its neighbours, which may be unable to change theirs.
 """
 
@@ -116,7 +116,7 @@ def change(store: JobStore, run: str, version: int) -> NoReturn:
 
 def of_neighbours(mine: TrainState, states: Iterable[TrainState], *, liars: int) -> int:
     """The version that a peer without a trained model takes over from its neighbours, or UNKNOWN
-    if it keeps its own. A neighbour counts unless it has the default only for lack of a reason."""
+    if it keeps its own. Untrained neighbours that merely use the default do not count."""
     found = [
         state.preparation
         for state in states

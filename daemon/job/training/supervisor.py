@@ -1,4 +1,4 @@
-"""Run the network's job in a learner process, and restart the learner after a failure.
+"""Run a job in a learner process, and restart the learner after a failure.
 
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
@@ -12,42 +12,33 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from pathlib import Path
 from typing import Any
 
 import trio
 
 from daemon.config.settings import Config
-from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import LENIENT
 from daemon.job.training.checkpoint_folders import (
-    SavedRun,
-    checkpoint_dir,
     drop_older_checkpoints,
-    earlier_runs,
     saved_runs,
     trained_before,
 )
-from daemon.job.training.data_part import PartImpossible, claim_part, configured_part
+from daemon.job.training.configuration import Configuration
+from daemon.job.training.data_part import PartImpossible
 from daemon.job.training.failures import Failures
 from daemon.job.training.places import Places
 from daemon.job.training.preparation import Choice
-from daemon.job.training.round import TOGETHER
 from daemon.job.training.run import Run
 from learner.job import reasons
-from learner.job.settings import Job
 from learner.protocol.confinement import Reach
-from learner.protocol.messages import Configure, Configured, ScriptTold, TellScript, Working
-from learner.schema import SchemaError
+from learner.protocol.messages import Configured, ScriptTold, TellScript, Working
 
 StartLearner = Callable[[Reach | None], AbstractAsyncContextManager[Learner]]
 
@@ -58,7 +49,6 @@ MAX_RESTART_S = 60.0
 STABLE_S = 120.0
 # Errors that a restart does not solve: a user must change the job or this peer's configuration.
 PERMANENT = ("job", "layout", "checkpoint")
-COMPARED = "compared_run"  # in the store: the run whose peers compare what their inputs are
 FINISHED = ("finished", "finished alone")
 IN_TURN = "another job of this peer has its turn (learner.jobs_at_once)"
 APPROVE = "look at it and approve it with: gossipctl job approve"
@@ -78,21 +68,21 @@ class Supervisor:
         attachments: Attachments,
         places: Places,
     ) -> None:
-        """`start_learner` opens a new learner that ends with its block, confined to a reach if it
-        gets one."""
+        """`start_learner` opens a new learner that ends with its block, confined to the files of
+        its `Reach` if it gets one."""
         self.current: Run | None = None
         self._local = local
         self._board = board
         self._config = config
         self._store = local.store
         self._start_learner = start_learner
-        self._attachments = attachments
+        self._configuration = Configuration(local, board, config, attachments)
         self._places = places
-        self._rests = ""  # a finished run that has given its place to another job
+        self._rests = ""  # a finished run whose learner was ended to make room for another job
         self.script = ScriptProcess(local, board, config)
         self._stopped = False
         self._is_configured = False  # whether the learner could load the job
-        self._failing_run = ""  # which the learner could not load; it is tried again
+        self._failing_run = ""  # a run that the learner could not load, while it is retried
         self._failures = Failures(local, config.data_dir / "learner.log")
         self._job_scope: trio.CancelScope | None = None
 
@@ -112,8 +102,8 @@ class Supervisor:
             self.restart()
 
     async def obey(self) -> None:
-        """End the learner whenever the job is stopped for everybody, and start it again when it
-        goes on; and end it when its turn is over. Runs until cancelled."""
+        """End the learner when the job is stopped at all peers or another job has its turn, and
+        start it again when the job continues. Runs until cancelled."""
         local, was_stopped = self._local, ""
         while True:
             if local.progress.state in FINISHED:
@@ -175,7 +165,8 @@ class Supervisor:
                     continue
                 if (lived_s := trio.current_time() - began) > STABLE_S:
                     wait_s = FIRST_RESTART_S
-                # A job that cannot be loaded and a missing script have states that last anyway.
+                # Not counted as repeated failures: a job that cannot be loaded and a missing
+                # script, because the state shows both until they are solved.
                 is_failing = isinstance(error, LearnerFailed) and not self._is_configured
                 is_script = isinstance(error, LearnerFailed) and error.kind == "script"
                 if is_script or (is_failing and not self._failures.have_begun):
@@ -261,50 +252,30 @@ class Supervisor:
     async def _run_learner(self, posted: PostedJob) -> None:
         """Run one learner on a job; ends with LearnerDied, LearnerFailed or cancellation, or
         returns if the run begins anew."""
-        local, progress = self._local, self._local.progress
+        local, progress, configuration = self._local, self._local.progress, self._configuration
         runs = await self._store.in_thread(saved_runs, self._config.data_dir)
-        on_private = await self._remember_private_data(posted)
-        continuable = [run for run in runs if self._may_go_on(posted, run, on_private)]
+        continuable = await configuration.continuable(posted, runs)
         progress.earlier = trained_before(posted.job, continuable, run=posted.run)
         choice = await self._store.in_thread(Choice, self._store, posted, continuable)
         if self._failing_run != posted.run:  # else the reason stays until the job can be loaded
             local.enter("starting")  # the neighbours wait for a peer that loads a trained model
         try:
-            reach = reach_of(self._config, posted.job, self._folder(posted))
+            reach = reach_of(self._config, posted.job, configuration.folder(posted))
             async with self._start_learner(reach) as learner, trio.open_nursery() as nursery:
                 nursery.start_soon(_watch, learner)
                 nursery.start_soon(self._failures.await_recovery)
                 progress.learner_pid = learner.pid
                 try:
                     self._is_configured = False
-                    command = await self._configuration(posted, continuable, choice.version)
+                    command = await configuration.command(posted, continuable, choice.version)
                     ready, tensors = await learner.call(
                         command, Configured, between=self._await_script
                     )
                     self._is_configured = True
-                    ready = await self._prepared(ready, choice)
-                    if ready.device and not ready.device_warning:
-                        local.remember({"device": ready.device})
-                    local.enter("starting")  # a training script is there
-                    progress.facts = await self._facts(posted.run, ready)
-                    if ready.notes and ready.notes != progress.notes:
-                        local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
-                    progress.notes = ready.notes
-                    history = await self._history(posted.run) if ready.round else []
-                    self.current = Run(
-                        local,
-                        posted,
-                        learner,
-                        nursery,
-                        ready=ready,
-                        folder=self._folder(posted),
-                        tensors=tensors,
-                        history=history,
-                        was_joint=await self._was_joint(ready.continues or posted.run, history),
-                        lies=bool(self._config.lie.attack),
-                        await_script=self._await_script,
-                        owner=self._config.privacy,
+                    start = await configuration.start(
+                        posted, ready, tensors, choice=choice, await_script=self._await_script
                     )
+                    self.current = Run(local, learner, nursery, start)
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Only now: if the newest checkpoint is damaged, the learner loads an older one.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
@@ -316,39 +287,9 @@ class Supervisor:
         finally:
             progress.learner_pid = None
 
-    async def _prepared(self, ready: Configured, choice: Choice) -> Configured:
-        """The learner's reply, once its data are prepared as the run needs. Raises
-        LearnerFailed."""
-        notes = await self._store.in_thread(choice.confirm, ready)
-        progress = self._local.progress
-        progress.preparation = choice.version
-        progress.depends_on_preparation = ready.depends_on_preparation
-        return dataclasses.replace(ready, notes=(*ready.notes, *notes))
-
     async def _await_script(self, working: Working) -> None:
         """The learner waits for a training script."""
         self.script.needed(working.no_script)
-
-    async def _history(self, run: str) -> list[dict[str, Any]]:
-        """The newest stored metrics of a run, oldest first."""
-        store = self._store
-        return await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
-
-    async def _facts(self, run: str, ready: Configured) -> str:
-        """What neighbours compare of this peer's data. A run that began with a version that did not
-        compare them goes on."""
-        if not ready.facts:
-            return ""
-        if not ready.round:
-            await self._store.in_thread(self._store.put, {COMPARED: run})
-            return ready.facts
-        is_compared = await self._store.in_thread(self._store.get, COMPARED) == run
-        return ready.facts if is_compared else f"{LENIENT}{ready.facts}"
-
-    async def _was_joint(self, run: str, history: list[dict[str, Any]]) -> bool:
-        """Whether this peer has trained a run with others; earlier versions only stored rounds."""
-        known = await self._store.in_thread(self._store.get, TOGETHER)
-        return run in known.split() or any(row.get("mixed") for row in history)
 
     async def _wait_for_user(self, error: BaseException) -> None:
         """Report that the job cannot run here, and wait until it is stopped or replaced."""
@@ -359,99 +300,6 @@ class Supervisor:
         self._local.report("train.failed", {"kind": kind, "reason": str(error)})
         self._places.want(self._config.job, None)
         await trio.sleep_forever()
-
-    # The learner's configuration.
-
-    def _folder(self, posted: PostedJob) -> Path:
-        """Where the run's checkpoints are."""
-        return checkpoint_dir(self._config.data_dir, posted.run)
-
-    async def _configuration(
-        self, posted: PostedJob, runs: list[SavedRun], preparation: int
-    ) -> Configure:
-        config = self._config
-        try:
-            job = await self._attachments.whole(
-                posted.job, lambda reason: self._local.enter("starting", reason)
-            )
-        except SchemaError as error:
-            raise LearnerFailed("job", str(error)) from None
-        job = job.prepared_by(preparation)
-        if config.data.source:
-            # This peer's own data set is not partitioned.
-            job = dataclasses.replace(
-                job, partition=dataclasses.replace(job.partition, kind="none")
-            )
-        is_large = bool(posted.job.data.attached)
-        part = await self._part_of(job)
-        self._local.progress.part = part
-        # With thousands of columns it takes long, and heartbeats must go on.
-        text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
-        return Configure(
-            job=text,
-            source=config.data.source,
-            data_dir=str(config.datasets),
-            part=part or 0,
-            checkpoint_dir=str(self._folder(posted)),
-            resume=True,
-            threads=config.learner.threads_of_each,
-            device=config.learner.device,
-            last_device=await self._store.in_thread(self._store.get, "device"),
-            lie=config.lie.attack,
-            accomplices=self._accomplices(),
-            posted=posted.text,
-            earlier=earlier_runs(posted.job, runs, run=posted.run),
-            script_socket=str(config.script_socket),
-            own=config.own_table,
-        )
-
-    async def _remember_private_data(self, posted: PostedJob) -> list[str]:
-        """The runs that trained on private data, this one included: later, this peer's data source
-        may be another one."""
-        store = self._store
-        known = (await store.in_thread(store.get, "private_runs")).split()
-        if self._board.private_data(posted.job) and posted.run not in known:
-            known.append(posted.run)
-            await store.in_thread(store.put, {"private_runs": " ".join(known)})
-        return known
-
-    def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
-        """Whether a job may begin with the model of a saved run, which it then sends. A private job
-        goes on from private ones only, and a job that the owner did not approve from none that was
-        trained on private data."""
-        board = self._board
-        is_trusted = board.approve == "never" or board.is_approved(posted)
-        if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):
-            return True
-        if (before := saved.job) is None:
-            return False
-        if posted.job.privacy.active and not before.privacy.active:
-            return False
-        by_script = before.trains_script and not posted.job.trains_script
-        return is_trusted or not (
-            by_script or saved.run in on_private or board.private_data(before)
-        )
-
-    def _accomplices(self) -> tuple[str, ...]:
-        """The ids of the other attackers, which are configured by id or name (live members
-        only)."""
-        named = self._config.lie.accomplices
-        live = self._local.overlay.members.live()
-        return tuple(r.peer_id for r in live if r.peer_id in named or r.name in named)
-
-    async def _part_of(self, job: Job) -> int | None:
-        """This peer's part of the data set, None if the data set is not partitioned."""
-        if job.partition.kind == "none":
-            return None
-        own = configured_part(self._config.own_part, job.partition)
-        remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
-        local = self._local
-        part = await claim_part(
-            local.overlay, job.partition, own, remembered, within_s=local.told_within_s
-        )
-        if own is None:
-            self._local.remember({"part": str(part)})
-        return part
 
 
 def _told(error: LearnerFailed) -> str:

@@ -157,5 +157,5 @@ async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job
         for number in range(1000):
             exchange_of(one).on_note(IDS[1], Paired(one.progress.run, number))
         await one.until(lambda: len(asked) == MAX_STEPS)
-        gathered = await exchange_of(one).exchange(one.progress.round + 1, 0.0)
+        gathered = await exchange_of(one)._gather(one.progress.round + 1, 0.0)
         assert gathered.steps == (bytearray(4),) * MAX_STEPS

@@ -8,8 +8,10 @@ import trio
 
 from daemon.events import EventLog
 from daemon.job.exchange.edges import ANSWER, ASK
+from daemon.job.exchange.interface import Averaged, Setup, Trained
 from daemon.job.exchange.outbox import Outgoing
-from daemon.job.exchange.rounds import LATE_ROUNDS, RETRY_ROUNDS, RoundExchange
+from daemon.job.exchange.rounds import LATE_ROUNDS, RoundExchange
+from daemon.job.exchange.slow_lines import RETRY_ROUNDS
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, TrainState
 from daemon.job.state.waiting import FIRST_GAP_S, MIN_WAIT_S, STALL_GAPS, STALL_S
@@ -64,6 +66,16 @@ class Local(LocalPeer):
         return offer, bytearray(4 * VALUES)
 
 
+async def gathered_in(exchange, number):
+    """What the exchange gives the learner to mix in round `number`."""
+
+    async def mix(gathered, *, counts):
+        return Averaged(gathered, None, counts, None)
+
+    trained = Trained(number, Outgoing(bytearray(4 * VALUES)), 0.0, is_cut_off=False)
+    return (await exchange.average(trained, mix)).gathered
+
+
 class Rounds:
     """Runs the rounds of one exchange."""
 
@@ -78,12 +90,10 @@ class Rounds:
             at = TrainState(RUN, "training", self.number - 1, LAYOUT, "a model", 100)
             self.local.view.on_state(peer, at)
             self.local.view.on_announce(peer, Announce(RUN, self.number, MIX, 4))
-        self.exchange.begin(self.number)
+        await self.exchange.before_training(self.number)
         self.local.progress.round = self.number - 1
-        self.exchange.offer(self.number, Outgoing(bytearray(4 * VALUES)))
-        gathered = await self.exchange.exchange(self.number, 0.0)
+        gathered = await gathered_in(self.exchange, self.number)
         assert gathered.partners == tuple(PEERS)
-        self.exchange.finish(self.number)
         return gathered.waited_s, "".join(sorted(peer[0] for peer in gathered.received))
 
 
@@ -100,7 +110,7 @@ def opened(clock):
         async with trio.open_nursery() as nursery:
             yield Rounds(
                 local,
-                RoundExchange(local, nursery, run=RUN, job=job, ready=ready, take_model=None),
+                RoundExchange(Setup(local, None, nursery, RUN, job, ready, take_model=None)),
             )
             nursery.cancel_scope.cancel()
 
@@ -183,7 +193,7 @@ async def test_taking_up_a_later_round_is_no_reason_to_try_slow_connections_agai
     async with opened(0) as rounds:
         await rounds.play(a=10, b=10, c=10, d=100)
         rounds.number += 50
-        rounds.exchange.skip(50)
+        rounds.exchange.on_rounds_skipped(50)
         assert (await rounds.play(a=10, b=10, c=10, d=10))[1] == "abc"
 
 
@@ -240,7 +250,7 @@ async def test_a_peer_that_restarts_in_a_round_is_mixed_with_its_new_message(ope
         local.overlay.fetch = fetch
         for neighbour in PEERS:
             local.view.on_state(neighbour, TrainState(RUN, "training", 0, LAYOUT, "m", 100))
-        exchange.begin(1)
+        await exchange.before_training(1)
         announce([peer])
         await trio.sleep(1)
         local.view.on_lost(peer)
@@ -251,8 +261,7 @@ async def test_a_peer_that_restarts_in_a_round_is_mixed_with_its_new_message(ope
         has_restarted = True
         announce(PEERS)
         await trio.sleep(1)
-        exchange.offer(1, Outgoing(bytearray(4 * VALUES)))
-        gathered = await exchange.exchange(1, 0.0)
+        gathered = await gathered_in(exchange, 1)
         assert gathered.received[peer].vectors == bytearray([True])
 
 

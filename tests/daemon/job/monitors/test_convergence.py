@@ -1,16 +1,24 @@
+import dataclasses
+
 import pytest
 
 from daemon.job.monitors.convergence import Convergence
+from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
 
-WANTED = Training(converged_change=0.01, converged_distance=0.1, converged_rounds=3)
+WANTED = Training(
+    converged_change=0.01, converged_distance=0.1, converged_rounds=3, on_converged="stop"
+)
 
 
-def after(*rounds):
-    convergence = Convergence(WANTED)
-    for change, distance in rounds:
-        convergence.add(change, distance)
-    return convergence
+def after(rounds, wanted=WANTED, **more):
+    """Whether training stops after these rounds, and the rounds in which it reports convergence."""
+    reported = []
+    convergence = Convergence(wanted, lambda kind, data: reported.append(data["round"]))
+    for number, (change, distance) in enumerate(rounds, 1):
+        result = RoundResult(number, change=change, consensus_distance=distance, **more)
+        verdict = convergence.add(result)
+    return verdict.stop, reported
 
 
 @pytest.mark.parametrize(
@@ -25,21 +33,22 @@ def after(*rounds):
     ],
 )
 def test_enough_successive_rounds_must_meet_both_thresholds(rounds, reached):
-    assert after(*rounds).reached is reached
+    assert after(rounds)[0] is reached
 
 
 def test_convergence_is_reported_once_until_it_is_lost():
-    convergence = after(*[(0.005, 0.05)] * 3)
-    assert convergence.is_news()
-    assert not convergence.is_news()
-    convergence.add(0.5, 0.05)
-    for _ in range(3):
-        convergence.add(0.005, 0.05)
-    assert convergence.is_news()
+    rounds = [*[(0.005, 0.05)] * 4, (0.5, 0.05), *[(0.005, 0.05)] * 3]
+    assert after(rounds) == (True, [3, 8])
+
+
+def test_only_a_job_that_says_so_stops():
+    wanted = dataclasses.replace(WANTED, on_converged=Training().on_converged)
+    assert after([(0.005, 0.05)] * 3, wanted) == (False, [3])
+
+
+def test_rounds_from_before_a_restart_do_not_count():
+    assert after([(0.005, 0.05)] * 5, is_restored=True) == (False, [])
 
 
 def test_without_thresholds_nothing_converges():
-    convergence = Convergence(Training())
-    for _ in range(10):
-        convergence.add(0.0, 0.0)
-    assert not convergence.reached
+    assert after([(0.0, 0.0)] * 10, Training(on_converged="stop")) == (False, [])

@@ -4,11 +4,25 @@ import random
 
 import pytest
 
-from daemon.job.monitors.course import WINDOW, Course
+from daemon.job.monitors.course import WINDOW, WORSE, Course
+from daemon.job.state.round_result import RoundResult
+
+
+class Watched:
+    """A Course, with its current warning."""
+
+    def __init__(self, samples):
+        self.course, self.warning = Course(samples), ""
+
+    def add(self, number, figures):
+        """Returns whether the warning begins with this round."""
+        before, verdict = self.warning, self.course.add(RoundResult(number, **figures))
+        self.warning = verdict.warnings.get(WORSE, before)
+        return bool(self.warning) and not before
 
 
 def run(values, samples=1000, key="accuracy_after"):
-    course = Course(samples)
+    course = Watched(samples)
     began = [n for n, value in enumerate(values, 1) if course.add(n, {key: value})]
     return course, began
 
@@ -45,7 +59,8 @@ def test_rounds_without_an_evaluation_and_infinite_losses_say_nothing():
 
 
 def test_a_restart_remembers_the_best_round():
-    course = Course(1000)
-    course.remember([{"round": n, "accuracy_after": 0.9} for n in range(1, 9)])
+    course = Watched(1000)
+    for n in range(1, 9):
+        course.add(n, {"accuracy_after": 0.9, "is_restored": True})
     assert not any(course.add(n, {"accuracy_after": 0.8}) for n in range(9, 9 + 1))
     assert any(course.add(n, {"accuracy_after": 0.8}) for n in range(10, 14))

@@ -9,6 +9,7 @@ from daemon.advice.headline import headline
 from daemon.job.monitors.best_model import score
 from daemon.job.monitors.early_end import LEAST_ROUNDS, Patience
 from daemon.job.state.progress import Progress
+from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
 
 
@@ -50,9 +51,9 @@ def test_patience_begins_anew_with_a_lower_loss():
     local = SimpleNamespace(progress=progress)
     patience = Patience(local, Training(patience=3), can_evaluate=True)
     for number, loss in enumerate([0.9, 0.5, None, 0.6, 0.7], 1):
-        patience.add(number, {"test_loss": loss})
+        patience.add(RoundResult(number, test_loss=loss))
     assert progress.ends_at == 5 + LEAST_ROUNDS
-    patience.add(6, {"test_loss": 0.4})
+    patience.add(RoundResult(6, test_loss=0.4))
     assert not progress.ends_at
 
 
@@ -68,5 +69,5 @@ def test_without_held_out_samples_a_peer_leaves_it_to_the_others():
 )
 def test_a_job_names_the_figure_that_counts(by, expected):
     figures = {"test_loss": 0.4, "accuracy_after": 0.9, "reported": {"dice": 0.7, "wer": 0.2}}
-    assert score(figures, by) == expected
-    assert score({"test_loss": None, "accuracy_after": None, "reported": None}, by) is None
+    assert score(RoundResult(**figures), by) == expected
+    assert score(RoundResult(), by) is None

@@ -1,6 +1,7 @@
 import pytest
 
 from daemon.job.monitors.pace import ALONE, ALONE_ROUNDS, LINE, WORK, Pace
+from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Algorithm, Gossip, Job, Training
 
 
@@ -8,16 +9,33 @@ def figures(**changes):
     return {"neighbours": 3, "mixed": 3, "slow": 0, "round_s": 10.0, **changes}
 
 
+class Watched(Pace):
+    """A Pace, with its current warnings."""
+
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        self.warnings = {}
+
+    def begun(self, result):
+        """The kinds of the warnings that begin with this round."""
+        before, now = self.warnings, self.warnings | self.add(result).warnings
+        self.warnings = {kind: reason for kind, reason in now.items() if reason}
+        return [kind for kind in self.warnings if kind not in before]
+
+    def remember(self, rows):
+        for number, row in enumerate(rows, 1):
+            self.begun(RoundResult.from_json({"round": number, **row}))
+
+
 def play(pace, rounds, **changes):
     """The warnings that begin in the given number of rounds."""
-    times = {"local_s": 4.0, "early_s": 0.0, "exchange_s": 0.0}
-    times |= {key: changes.pop(key) for key in times.keys() & changes.keys()}
-    return [kind for _ in range(rounds) for kind in pace.add(figures(**changes), **times)]
+    result = RoundResult(**figures(**{"local_s": 4.0, **changes}))
+    return [kind for _ in range(rounds) for kind in pace.begun(result)]
 
 
 @pytest.fixture
 def pace():
-    return Pace(Job(training=Training(rounds=100)), 45_000_000, has_partners=True)
+    return Watched(Job(training=Training(rounds=100)), 45_000_000, has_partners=True)
 
 
 def test_a_normal_run_has_no_warnings(pace):
@@ -43,18 +61,18 @@ def test_rounds_without_another_peer_give_one_warning_until_one_mixes(pace, seen
 
 
 def test_a_short_job_without_other_peers_was_trained_alone():
-    pace = Pace(Job(training=Training(rounds=2)), 4, has_partners=True)
+    pace = Watched(Job(training=Training(rounds=2)), 4, has_partners=True)
     assert play(pace, 2, mixed=0) == [ALONE]
 
 
 def test_the_single_peer_of_a_network_is_not_alone():
-    pace = Pace(Job(training=Training(rounds=10)), 4)
+    pace = Watched(Job(training=Training(rounds=10)), 4)
     assert play(pace, 10, mixed=0, neighbours=0) == []
     assert not pace.is_alone
 
 
 def test_a_peer_is_alone_after_all_others_have_left():
-    pace = Pace(Job(training=Training(rounds=100)), 4)
+    pace = Watched(Job(training=Training(rounds=100)), 4)
     assert play(pace, 1) == []
     assert play(pace, ALONE_ROUNDS, mixed=0, neighbours=0) == [ALONE]
 
@@ -67,7 +85,7 @@ def test_a_peer_is_not_alone_between_two_exchanges_over_several_rounds(pace):
 
 def test_the_warning_names_an_algorithm_that_cannot_exchange_over_several_rounds():
     job = Job(algorithm=Algorithm("gt"), training=Training(rounds=100))
-    pace = Pace(job, 45_000_000, has_partners=True)
+    pace = Watched(job, 45_000_000, has_partners=True)
     assert play(pace, 5, mixed=0, slow=3) == [LINE, ALONE]
     assert "gt cannot exchange over several" in pace.warnings[ALONE]
     assert "with gt it does not mix with them" in pace.warnings[LINE]
@@ -106,7 +124,7 @@ def test_stored_rounds_that_do_not_say_who_was_mixed_give_no_warning(pace):
 
 def test_fragments_on_slow_connections_have_their_own_advice():
     job = Job(gossip=Gossip(fragments=4), training=Training(rounds=100))
-    pace = Pace(job, 45_000_000, has_partners=True)
+    pace = Watched(job, 45_000_000, has_partners=True)
     assert play(pace, 5, mixed=0, slow=3) == [LINE, ALONE]
     for warning in (LINE, ALONE):
         assert "more gossip.fragments" in pace.warnings[warning]

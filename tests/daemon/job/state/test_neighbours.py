@@ -5,11 +5,11 @@ import numpy as np
 import pytest
 
 from daemon.job.state.messages import MIX, NOTHING, SLOW, STATES, Announce, Passed, TrainState
+from daemon.job.state.mixing_graph import mixing_row
 from daemon.job.state.neighbours import (
     KEPT_ANNOUNCEMENTS,
     DuplicateAnnouncement,
     View,
-    mixing_row,
     tolerated_lead,
 )
 from daemon.job.state.waiting import SILENT_S

@@ -1,6 +1,7 @@
 import pytest
 
-from daemon.job.state.progress import leads, repeats, size_after
+from daemon.job.state.network_splits import leads, repeats, size_after
+from daemon.job.state.round_result import RoundResult
 
 
 @pytest.mark.parametrize(
@@ -36,4 +37,4 @@ def test_the_size_of_a_group_follows_slowly():
 
 @pytest.mark.parametrize(("numbers", "times"), [((), 0), ((1, 2), 0), ((5, 6, 6, 6), 2)])
 def test_a_round_that_was_done_again_is_counted(numbers, times):
-    assert repeats([{"round": number} for number in numbers]) == times
+    assert repeats([RoundResult(number) for number in numbers]) == times

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.job.training.checkpoints import MAX_LOST_S, Checkpoints
+from daemon.job.round.checkpoints import MAX_LOST_S, Checkpoints
 from learner.job.settings import Job, Model, Training
 from learner.protocol.messages import CheckpointSaved
 

@@ -1,4 +1,4 @@
-"""Notice neighbours that do the same work twice: same data, same seed, same order.
+"""Notice neighbours that duplicate this peer's training: same data, same seed, same order.
 
 Their weights are equal before they are mixed. Then a second peer adds nothing, and both owners
 believe that they train together.

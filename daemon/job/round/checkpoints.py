@@ -24,7 +24,7 @@ class Checkpoints:
     def __init__(self, local: LocalPeer, learner: Learner, *, job: Job) -> None:
         self._local, self._learner, self._job = local, learner, job
         self._due_at = trio.current_time() + MAX_LOST_S
-        self._is_postponed = False  # until the script works
+        self._is_postponed = False  # until the script has begun its next round
 
     def is_due(self, completed: int | None = None) -> bool:
         """Whether to save now, after `completed` rounds or (None) in the middle of a round."""

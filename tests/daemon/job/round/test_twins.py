@@ -1,4 +1,4 @@
-from daemon.job.training.twins import Twins
+from daemon.job.round.twins import Twins
 
 MINE, EQUAL, OTHER = bytearray(5000), memoryview(bytes(5000)), bytes(4999) + b"x"
 

@@ -1,0 +1,132 @@
+"""Download the newest models of several neighbours (the donors), for example to join a run.
+
+A download waits for a model while its bytes arrive, unless most other transfers are much faster. A
+donor that sends nothing is skipped.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import trio
+
+from daemon.job.exchange.inbox import MODEL, NEWEST, Refuse, Unfit, check_fit
+from daemon.job.state.group import Group
+from daemon.job.state.trust import WRONG_ROUND
+from daemon.job.state.waiting import Transfer, max_duration_s
+from learner.protocol.channel import Buffer
+from overlay.identity.ids import short
+from overlay.transfer.data_link import FetchFailed
+from overlay.wire.messages import Offer
+
+log = logging.getLogger("gossipd.train")
+
+# A donor that sends nothing for this long is skipped. It may need some time to copy its model.
+SILENT_DONOR_S = 60.0
+# How often slow transfers are checked.
+CHECK_S = 1.0
+# With b possible Byzantine donors, the last b models may take this much longer than the others; if
+# too few models have arrived, as long again as the others took, if that is more.
+STRAGGLER_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Donation:
+    """One neighbour's model: float32 [dimension] as bytes, after `round` completed rounds."""
+
+    round: int
+    samples: int
+    model: Buffer
+
+    def weight(self, earlier: int) -> float:
+        """The weight in the average, if earlier runs trained the model for `earlier` rounds."""
+        return float(max(1, self.samples) * (1 + self.round + earlier))
+
+
+class ModelDownloads:
+    """Downloads the newest models of all `donors` at the same time."""
+
+    def __init__(
+        self,
+        overlay: Group,
+        donors: Sequence[str],
+        *,
+        run: str,
+        layout: str,
+        size_bytes: int,
+        rounds: int,
+        liars: int = 0,
+        refuse: Refuse = lambda peer, cause, detail: None,
+        fragment: int = 0,
+    ) -> None:
+        """Models of more than `rounds` completed rounds are refused. Up to `liars` donors may be
+        Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for all."""
+        self._overlay, self._run, self._refuse = overlay, run, refuse
+        self._layout, self._size_bytes, self._rounds = layout, size_bytes, rounds
+        self._liars = liars
+        self._stream = f"{MODEL} {fragment}" if fragment else MODEL
+        self._began = trio.current_time()
+        self._transfers = {peer: Transfer(self._began) for peer in donors}
+        self._donations: dict[str, Donation] = {}
+        self._scope = trio.CancelScope()  # ends when enough models have arrived
+
+    async def run(self) -> dict[str, Donation]:
+        """The models that arrived, by peer."""
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                for peer in list(self._transfers):
+                    nursery.start_soon(self._fetch, peer)
+                if not self._liars:  # otherwise `_update_deadline` limits the time
+                    nursery.start_soon(self._skip_slow_donors)
+        return self._donations
+
+    async def _fetch(self, peer: str) -> None:
+        transfer = self._transfers[peer]
+
+        def progress(received: int, size: int) -> None:
+            now = trio.current_time()
+            transfer.on_progress(received, size, now)
+            silence.deadline = now + SILENT_DONOR_S
+
+        with trio.move_on_after(SILENT_DONOR_S) as silence:
+            try:
+                offer, model = await self._overlay.fetch(
+                    peer, self._run, self._stream, NEWEST, check=self._check, progress=progress
+                )
+            except FetchFailed as error:
+                log.info("no model from %s: %s", short(peer), error)
+                if isinstance(error, Unfit):
+                    self._refuse(peer, error.cause, str(error))
+            else:
+                self._donations[peer] = Donation(offer.version, offer.weight, model)
+                transfer.ended_s = trio.current_time()
+        if peer not in self._donations:
+            del self._transfers[peer]
+        self._update_deadline()
+
+    def _check(self, offer: Offer) -> None:
+        check_fit(offer, self._layout, self._size_bytes)
+        if offer.version > self._rounds:
+            raise Unfit(WRONG_ROUND, f"a model of round {offer.version} of {self._rounds}")
+
+    def _update_deadline(self) -> None:
+        """Stop when no model is missing, and soon if only as many as may be Byzantine are."""
+        missing = len(self._transfers) - len(self._donations)
+        if not missing:
+            self._scope.cancel()
+        elif missing <= self._liars:
+            now = trio.current_time()
+            needed_s = now - self._began if len(self._donations) <= 2 * self._liars else 0.0
+            self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))
+
+    async def _skip_slow_donors(self) -> None:
+        """Stop when all missing models take much longer than most others."""
+        while True:
+            await trio.sleep(CHECK_S)
+            now = trio.current_time()
+            durations = {p: t.duration_s(now) for p, t in self._transfers.items()}
+            limit_s = max_duration_s(durations.values(), 0.0)
+            if all(p in self._donations or durations[p] > limit_s for p in self._transfers):
+                self._scope.cancel()

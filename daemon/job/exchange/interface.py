@@ -1,0 +1,123 @@
+"""What a run needs of an exchange. A new exchange is a class and a row in `modes`.
+
+A round calls `before_training`, trains, and calls `average`. The exchange decides everything in
+between: what it offers, what it fetches and waits for, and in how many phases. It can send its own
+commands to the learner between the phases.
+
+Every exchange keeps these rules:
+- it tells its neighbours about each round, by `Announce` or `LocalPeer.send_state`. Otherwise they
+  take this peer to be behind, and it is no longer their partner;
+- it limits its own waiting. While `average` runs, this peer reports that it is working;
+- `average` calls `mix` exactly once, because this completes the round in the learner.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar, Protocol
+
+import trio
+
+from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.outbox import Outgoing, TakeModel
+from daemon.job.processes.learner_process import Learner
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import Note
+from learner.job.settings import Job
+from learner.protocol.messages import Configured, Mixed
+from overlay.transfer.data_link import Blob
+from overlay.wire.messages import Want
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """What an exchange is built from."""
+
+    local: LocalPeer
+    learner: Learner
+    nursery: trio.Nursery  # for transfers in the background; it ends with the learner
+    run: str
+    job: Job
+    ready: Configured  # the learner's reply to Configure
+    take_model: TakeModel
+
+
+@dataclass(frozen=True, slots=True)
+class Trained:
+    """The result of a round's local training."""
+
+    round: int
+    message: Outgoing | None  # None in async jobs, where the message follows the mixing
+    local_s: float
+    is_cut_off: bool  # this peer has lost its partners: it sends nothing, and repeats the round
+
+
+@dataclass(frozen=True, slots=True)
+class Averaged:
+    """The result of a round's mixing."""
+
+    gathered: Gathered  # without the bytes of the messages
+    mixed: Mixed  # the learner's reply
+    counts: bool
+    message: Outgoing | None  # in async jobs, the next message for the neighbours
+
+
+class Mixer(Protocol):
+    """Gives a round's messages to the learner."""
+
+    async def __call__(self, gathered: Gathered, *, counts: bool) -> Averaged:
+        """Mix them into the model. Unless the round `counts`, it is repeated with new batches.
+        Raises LearnerFailed, LearnerDied."""
+
+
+class Exchange(Protocol):
+    """The exchanges of one run."""
+
+    # Whether neighbours are in the same round. If so, a peer that falls behind catches up.
+    lockstep: ClassVar[bool]
+    epoch: int  # a digest of the participating peers, set by `before_training`
+
+    def __init__(self, setup: Setup) -> None: ...
+
+    @property
+    def lead(self) -> int:
+        """How many rounds a neighbour may be ahead before this peer counts as left behind."""
+
+    # The steps. Each may raise LearnerFailed or LearnerDied.
+
+    async def before_training(self, number: int) -> bool:
+        """Begin round `number`. Returns whether the participating peers have changed since the last
+        round."""
+
+    async def average(self, trained: Trained, mix: Mixer) -> Averaged:
+        """Exchange this round's messages with the neighbours, and return the result of `mix`."""
+
+    async def finish_run(self) -> bool:
+        """After the last round, complete what is open. Returns whether this changed the model."""
+
+    # Changes at this peer, between two rounds.
+
+    def on_model_replaced(self) -> None:
+        """This peer's earlier messages no longer belong to its model."""
+
+    def on_rounds_skipped(self, rounds: int) -> None:
+        """This peer has jumped ahead by so many rounds."""
+
+    # Messages and requests from neighbours, at any time.
+
+    async def provide(self, peer: str, want: Want) -> Blob:
+        """The blob that a neighbour requests, also the model for a joining peer. Raises
+        FetchFailed."""
+
+    def on_note(self, peer: str, note: Note) -> None:
+        """A neighbour's message about this run. Kinds that the exchange does not use are
+        ignored."""
+
+    def on_linked(self, peer: str) -> None:
+        """There is a new link to a neighbour, which may have missed messages."""
+
+    def on_lost(self, peer: str) -> None:
+        """A neighbour has left, was blocked, or is no longer a neighbour."""
+
+    def on_restarted(self, peer: str) -> None:
+        """A neighbour's learner has restarted."""

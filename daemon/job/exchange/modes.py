@@ -1,0 +1,16 @@
+"""Which exchange a job uses."""
+
+from __future__ import annotations
+
+from daemon.job.exchange.async_rounds import AsyncExchange
+from daemon.job.exchange.interface import Exchange
+from daemon.job.exchange.rounds import RoundExchange
+from learner.job.settings import Job
+
+# By `training.mode`.
+EXCHANGES: dict[str, type[Exchange]] = {"sync": RoundExchange, "async": AsyncExchange}
+
+
+def exchange_of(job: Job) -> type[Exchange]:
+    """The class of a job's exchange."""
+    return EXCHANGES[job.training.mode]

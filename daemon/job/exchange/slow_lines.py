@@ -1,0 +1,52 @@
+"""The connections that this peer has found too slow for a round, and when it tries them again.
+
+Without I/O. A try costs bandwidth but no time, because a round does not wait for this connection
+alone.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+# A slow connection is tried again after this many rounds, then after twice as many each time.
+RETRY_ROUNDS = 10
+
+
+@dataclass(slots=True)
+class Line:
+    """A connection that was slow when it was last used."""
+
+    is_slow: bool = False  # False while it is tried again
+    retry_after: int = RETRY_ROUNDS // 2  # rounds
+    retry_at: int = 0
+
+
+class SlowLines:
+    """The slow connections of one run; `peer in lines` tells whether a neighbour's is one."""
+
+    def __init__(self) -> None:
+        self._lines: dict[str, Line] = {}
+
+    def __contains__(self, peer: str) -> bool:
+        return peer in self._lines and self._lines[peer].is_slow
+
+    def add(self, peer: str, number: int) -> None:
+        """A transfer takes too long for round `number`: set the round of the next try."""
+        line = self._lines.setdefault(peer, Line())
+        if not line.is_slow:
+            line.is_slow, line.retry_after = True, 2 * line.retry_after
+            line.retry_at = number + line.retry_after
+
+    def forget(self, peer: str) -> None:
+        """A neighbour's connection was fast enough, or the neighbour has left."""
+        self._lines.pop(peer, None)
+
+    def retry(self, number: int) -> None:
+        """Round `number` begins: try the connections again whose time has come."""
+        for line in self._lines.values():
+            line.is_slow = line.is_slow and number < line.retry_at
+
+    def postpone(self, rounds: int) -> None:
+        """Move all tries by so many rounds."""
+        for line in self._lines.values():
+            line.retry_at += rounds

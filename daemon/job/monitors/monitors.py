@@ -1,0 +1,128 @@
+"""All monitors of one run, and the warnings that the owner sees.
+
+A warning stays until its reason ends. It is reported as an event once each time it begins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from daemon.job.monitors.convergence import Convergence
+from daemon.job.monitors.course import WORSE, Course
+from daemon.job.monitors.early_end import Patience
+from daemon.job.monitors.monitor import Monitor
+from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.round_result import RoundResult
+from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
+from learner.job.settings import Job
+from learner.protocol.messages import Configured
+
+# What the job's author is told about a slow peer, by the kind of its warning.
+SLOW = {LINE: SLOW_LINE, WORK: SLOW_WORK}
+
+
+class Monitors:
+    """Gives each round's result to every monitor, and keeps their warnings in `Progress`."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        *,
+        job: Job,
+        ready: Configured,
+        history: Sequence[RoundResult],
+        privacy_warning: Callable[[], str],
+    ) -> None:
+        """`history`: the run's last stored rounds, oldest first."""
+        self._local, self._privacy_warning = local, privacy_warning
+        self._warnings: dict[str, str] = {}  # by kind
+        self.stop = False  # whether a monitor has ended the training
+        self._pace = Pace(
+            job, ready.message_bytes, local.progress.author, has_partners=local.others() > 0
+        )
+        can_evaluate = job.trains_script or ready.test_samples > 0
+        self._monitors: list[Monitor] = [
+            Course(ready.test_samples),
+            self._pace,
+            Patience(local, job.training, can_evaluate=can_evaluate),
+            Convergence(job.training, local.report),
+        ]
+        for result in history:
+            self._add(result)
+        if ready.device_warning:
+            self.warn("device", ready.device_warning)
+        self._show()
+
+    def add(self, result: RoundResult) -> None:
+        """A round has ended."""
+        self._add(result)
+        self._show()
+
+    def _add(self, result: RoundResult) -> None:
+        self.stop = False
+        for monitor in self._monitors:
+            verdict = monitor.add(result)
+            self.stop |= verdict.stop
+            for kind, reason in verdict.warnings.items():
+                if not reason:
+                    self.end_warning(kind)
+                    continue
+                if kind not in self._warnings and not result.is_restored:
+                    self._report(kind, reason, result.round)
+                self._warnings[kind] = reason
+
+    # Warnings that do not come from a round's result. The status has them after the next round.
+
+    def warn(self, kind: str, reason: str) -> bool:
+        """Set a warning, and report it if its text is new. Returns whether it is."""
+        if self._warnings.get(kind) == reason:
+            return False
+        self._warnings[kind] = reason
+        self._report(kind, reason, self._local.progress.round)
+        return True
+
+    def end_warning(self, kind: str) -> None:
+        """The reason for a warning is gone."""
+        self._warnings.pop(kind, None)
+
+    # Whether the run ends without the other peers.
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the last rounds mixed with no other peer, although there are some."""
+        return self._pace.is_alone
+
+    @property
+    def alone_rounds(self) -> int:
+        """How many of the last rounds mixed with no other peer."""
+        return self._pace.alone_rounds
+
+    @property
+    def alone_warning(self) -> str:
+        """Why this peer is alone, '' if it is not."""
+        return self._warnings.get(ALONE, "")
+
+    def forget_rounds_alone(self) -> None:
+        """The end of the run has shown that the other peers were there."""
+        self._pace.alone_rounds = 0
+
+    def on_merged(self) -> None:
+        """The merge has mixed this peer's model with the others, even if no round did."""
+        self.forget_rounds_alone()
+        self.end_warning(ALONE)
+        self._show()
+
+    def _report(self, kind: str, reason: str, number: int) -> None:
+        self._local.report("train.warning", {"kind": kind, "round": number, "reason": reason})
+
+    def _show(self) -> None:
+        progress = self._local.progress
+        progress.worse = self._warnings.get(WORSE, "")
+        others = [reason for kind, reason in self._warnings.items() if kind != WORSE]
+        progress.warnings = [*filter(None, [self._privacy_warning(), progress.worse, *others])]
+        progress.alone_rounds = self.alone_rounds
+        slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
+        if progress.slow != slow:
+            progress.slow = slow
+            self._local.touch()

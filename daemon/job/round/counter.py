@@ -1,0 +1,72 @@
+"""Whether a round counts, or has to be repeated because this peer is cut off from its partners.
+
+`daemon.job.state.network_splits` has the rules.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from daemon.job.exchange.interface import Exchange
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.network_splits import TOGETHER, repeats, size_after
+from daemon.job.state.round_result import RoundResult
+
+KEPT_RUNS = 20  # under TOGETHER
+
+
+class RoundCounter:
+    """Counts the rounds of one run in `Progress.round`."""
+
+    def __init__(
+        self, local: LocalPeer, exchange: Exchange, *, rounds: int, history: Sequence[RoundResult]
+    ) -> None:
+        """`rounds`: those of the job. `history`: the run's last stored rounds, oldest first."""
+        self._local, self._exchange, self._rounds = local, exchange, rounds
+        self.repeats = repeats(history)  # how often the current round has been repeated
+
+    def partners(self) -> tuple[str, ...]:
+        """The neighbours that train this run with this peer. In async mode, a peer that was cut off
+        first jumps to the round of the others."""
+        local, exchange = self._local, self._exchange
+        mine, linked = local.train_state(), local.overlay.links.keys()
+        if exchange.lockstep:
+            return local.view.partners(mine, linked, lead=exchange.lead)
+        leaders = self.leaders() if self.repeats else {}
+        ahead = {peer for peer, round in leaders.items() if round > mine.round}
+        return local.view.partners(mine, linked - ahead, lead=math.inf)
+
+    def leaders(self) -> dict[str, int]:
+        """The neighbours to whose round this peer has to jump, with their rounds."""
+        mine = self._local.train_state()
+        return self._local.view.leaders(mine, lead=self._exchange.lead, rounds=self._rounds)
+
+    def counts(self, partners: Sequence[str]) -> bool:
+        """Whether the current round counts. If there are leaders, this peer jumps to their round
+        instead."""
+        mine, view = self._local.train_state(), self._local.view
+        if partners or not self._local.progress.was_joint:
+            return True
+        return view.progress(mine.run) > mine.round and not self.leaders()
+
+    def end_round(self, number: int, *, counts: bool) -> None:
+        """Round `number` is mixed."""
+        if counts:
+            self._local.progress.round, self.repeats = number, 0
+        else:
+            self.repeats += 1
+
+    def continue_at(self, number: int) -> None:
+        """Continue after round `number`, which other peers have completed."""
+        self.end_round(number, counts=True)
+        self._exchange.on_model_replaced()
+
+    def remember_company(self, partners: Sequence[str], round_s: float) -> None:
+        """Record with how many others this peer trains."""
+        local, progress = self._local, self._local.progress
+        progress.company = size_after(progress.company, local.trainers(), round_s)
+        if partners and not progress.was_joint:
+            progress.was_joint = True
+            runs = [*local.store.get(TOGETHER).split(), progress.run][-KEPT_RUNS:]
+            local.remember({TOGETHER: " ".join(runs)})

@@ -1,0 +1,214 @@
+"""One round of a run: local training, exchange with the neighbours, mixing, evaluation.
+
+The exchange owns the steps between training and mixing (`daemon.job.exchange.interface`). The
+unmixed model is evaluated meanwhile, so the neighbours do not wait for that.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import repeat
+
+import trio
+
+from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
+from daemon.job.exchange.outbox import Outgoing
+from daemon.job.monitors.evaluator import Evaluator
+from daemon.job.privacy.leak_meter import LeakMeter
+from daemon.job.privacy.ledger import Ledger
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from daemon.job.round.counter import RoundCounter
+from daemon.job.round.spectral_gap import SpectralGap
+from daemon.job.round.twins import TWINS, Twins
+from daemon.job.round.work import Work
+from daemon.job.state.round_result import RoundResult
+from daemon.job.state.trust import NOT_FINITE, Trust
+from learner.job.settings import Job, Robust
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import LocalDone, Mix, Mixed, RunLocal
+from learner.protocol.shared_memory import Payload
+
+
+class Rounds:
+    """Runs the rounds of one run, one after the other."""
+
+    def __init__(
+        self,
+        setup: Setup,
+        exchange: Exchange,
+        *,
+        work: Work,
+        counter: RoundCounter,
+        ledger: Ledger,
+        lies: bool,
+    ) -> None:
+        """`ledger` says which rounds train. `lies`: this peer attacks its neighbours, for tests of
+        robustness."""
+        local, learner, job, ready = setup.local, setup.learner, setup.job, setup.ready
+        self._local, self._job, self._size_bytes = local, job, ready.message_bytes
+        self._exchange, self._work, self._counter = exchange, work, counter
+        self._ledger, self._lies = ledger, lies
+        self._lie_to: tuple[str, ...] = ()  # in this round
+        self._leaks = LeakMeter(local, learner, run=setup.run, job=job, ready=ready)
+        self._evaluator = Evaluator(local, learner, job.training, ready)
+        self._spectral_gap = SpectralGap(setup.nursery)
+        self._twins = Twins()
+
+    async def run(self, number: int) -> RoundResult:
+        """Run round `number`. It is complete only if it counts (`RoundCounter`). Raises
+        LearnerFailed or LearnerDied."""
+        local, work, counter = self._local, self._work, self._counter
+        started, traffic = trio.current_time(), local.overlay.traffic()
+        restart = await self._exchange.before_training(number)
+        self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
+        rests = await self._ledger.rests(number, has_ended=bool(work.ended))
+        done, vectors = await work.train(RunLocal(number, restart, self._lie_to, rests))
+        if done.steps:
+            await self._ledger.on_steps()
+        self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)
+        partners = counter.partners()
+        trained = Trained(
+            number, self._outgoing(vectors), done.seconds, is_cut_off=not counter.counts(partners)
+        )
+        measures_leaks = not rests and self._leaks.is_due(number)
+        own = vectors if self._job.trains_script and done.steps else None
+        averaged = await self._average(trained, own, measures_leaks=measures_leaks)
+        del vectors, trained, own  # a large message needs no memory during the evaluation
+        if measures_leaks:
+            await self._leaks.end(number)
+        counter.remember_company(partners, trio.current_time() - started)
+        await self._evaluator.after_mixing()
+        return replace(
+            self._result(number, done, averaged),
+            round_s=trio.current_time() - started,
+            bytes_sent=local.overlay.traffic().data_sent - traffic.data_sent,
+            bytes_received=local.overlay.traffic().data_received - traffic.data_received,
+        )
+
+    async def finish(self) -> bool:
+        """After the last round, complete the open exchanges. Returns whether another peer's model
+        was added."""
+        if has_changed := await self._exchange.finish_run():
+            seen = await self._evaluator.evaluate()
+            self._local.progress.on_evaluated(seen.accuracy, seen.test_loss, seen.figures)
+        return has_changed
+
+    async def _average(
+        self, trained: Trained, own: Buffer | None, *, measures_leaks: bool
+    ) -> Averaged:
+        """Run the exchange, and measure the unmixed model meanwhile. `own` is this peer's message,
+        if the neighbours' messages are to be compared with it (`twins`)."""
+        measured = trio.Event()
+
+        async def measure() -> None:
+            async with trio.open_nursery() as nursery:
+                if measures_leaks:
+                    nursery.start_soon(self._leaks.begin)
+                nursery.start_soon(self._evaluator.before_mixing)
+            measured.set()
+
+        async def mix(gathered: Gathered, *, counts: bool) -> Averaged:
+            with self._work.exchanging(False):
+                await measured.wait()
+                if own is not None:
+                    await self._look_for_twins(own, gathered)
+                return await self._mix(trained.round, gathered, counts=counts)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(measure)
+            try:
+                with self._work.exchanging():
+                    averaged = await self._exchange.average(trained, mix)
+            except (LearnerFailed, LearnerDied) as error:
+                failure = error
+            else:
+                # At once, so that no message from a neighbour meets a half-finished round.
+                self._counter.end_round(trained.round, counts=averaged.counts)
+                return averaged
+        raise failure  # outside the nursery, which would wrap it in an ExceptionGroup
+
+    async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
+        payload: list[Payload] = [r.vectors for r in gathered.received.values()]
+        command = Mix(
+            number,
+            gathered.own_weight,
+            tuple(gathered.weights[peer] for peer in gathered.received),
+            len(gathered.steps),
+            senders=tuple(gathered.received),
+            sizes=tuple(memoryview(vectors).nbytes for vectors in payload),
+            copies=gathered.copies,
+            counts=counts,
+            judged=self._evaluator.whom_to_judge(gathered.received),
+        )
+        payload += [*gathered.earlier, *gathered.steps]
+        mixed, vectors = await self._work.call(command, Mixed, payload)
+        return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
+
+    def _outgoing(self, vectors: Buffer) -> Outgoing | None:
+        return Outgoing.split(vectors, self._size_bytes, self._lie_to) if vectors else None
+
+    async def _look_for_twins(self, vectors: Buffer, gathered: Gathered) -> None:
+        mine = gathered.earlier or repeat(vectors)
+        theirs = ((peer, one.vectors) for peer, one in gathered.received.items())
+        if (twin := self._twins.compare(zip(mine, theirs, strict=False))) is not None:
+            await self._work.warn("twins", TWINS.format(self._local.name_of(twin)))
+
+    def _result(self, number: int, done: LocalDone, averaged: Averaged) -> RoundResult:
+        """The metrics of a round's training, exchange, mixing and evaluations."""
+        local, job, gathered, mixed = self._local, self._job, averaged.gathered, averaged.mixed
+        before, after = self._evaluator.results
+        own_weight, weights = final_weights(job, gathered, mixed)
+        ages, graph = gathered.ages.values(), local.overlay.graph
+        return RoundResult(
+            number,
+            neighbours=len(gathered.partners),
+            mixed=len(gathered.received) + len(gathered.steps) + len(gathered.exchanged),
+            missing=gathered.missing,
+            slow=len(gathered.slow),
+            wait_s=gathered.waited_s,
+            own_weight=own_weight,
+            weights={peer: round(weight, 6) for peer, weight in weights.items()},
+            staleness=sum(ages) / len(ages) if ages else None,
+            loss=done.loss if done.loss is not None else mixed.loss,
+            accuracy_before=before.accuracy if before else None,
+            accuracy_after=after.accuracy if after else None,
+            test_loss=after.test_loss if after else None,
+            reported={**done.figures, **(after.figures if after else {})} or None,
+            consensus_distance=mixed.distance,
+            change=mixed.change,
+            dropped=update_trust(local.trust, job.robust, gathered, mixed),
+            exchanged=list(gathered.exchanged),
+            spectral_gap=self._spectral_gap.newest(graph, job.gossip.mixing, self._exchange.epoch),
+            local_s=done.seconds,
+            mix_s=mixed.seconds,
+            early_s=gathered.early_s,
+            exchange_s=gathered.exchange_s,
+            has_others=local.others() > 0,
+        )
+
+
+def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, dict[str, float]]:
+    """This peer's own mixing weight and those of its partners. A robust rule or the algorithm (by
+    ages, by losses) may have changed those of `gathered`."""
+    if mixed.weights is None or job.traits.pushes:
+        return gathered.own_weight, gathered.weights
+    used = dict(zip(gathered.received, mixed.weights, strict=True))
+    return 1.0 - sum(used.values()), used
+
+
+def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed) -> int | None:
+    """Record in `trust` whose messages were refused or were rejected by a robust rule. Returns how
+    many the rule rejected, None if no rule rejects whole messages."""
+    senders = tuple(gathered.received)
+    refused = [senders[index] for index in mixed.rejected]
+    for peer in refused:
+        trust.refuse(peer, NOT_FINITE, f"in round {mixed.round}")
+    if not robust.active:
+        return None
+    trust.check_tolerance(len(gathered.partners), robust.liars)
+    if mixed.weights is None:
+        return None
+    used = dict(zip(senders, mixed.weights, strict=True))
+    trust.add_round({p: gathered.weights[p] for p in used if p not in refused}, used)
+    return sum(not weight for weight in used.values())

@@ -1,0 +1,129 @@
+"""The learner's long commands, and what the daemon does between their batches.
+
+The learner pauses between batches. There the owner can pause training, checkpoints are saved, and
+other commands are answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TypeVar
+
+import trio
+
+from daemon.job.monitors.monitors import Monitors
+from daemon.job.processes.learner_process import Learner
+from daemon.job.round.checkpoints import Checkpoints
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.waiting import REPORT_S
+from learner.job.reasons import ENDED
+from learner.job.settings import Job
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import (
+    Command,
+    LocalDone,
+    Reply,
+    RunLocal,
+    ScriptTold,
+    TellScript,
+    Working,
+)
+from learner.protocol.shared_memory import Payload
+
+R = TypeVar("R", bound=Reply)
+
+# If the learner has finished no batch for this long, this peer no longer reports that it is
+# working, and its neighbours continue without it. One batch of a large model may take minutes.
+STUCK_S = 600.0
+# After this time without a step, the owner of a training script is told.
+NO_STEP_S = 60.0
+NO_STEP = (
+    "the training script has done no step for a minute; it has to call peer.step() after each"
+    " optimizer step"
+)
+SCRIPT_ENDED = "the training script has ended in round {} of {}; its last model is mixed"
+
+
+class Work:
+    """The long commands of one run."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        learner: Learner,
+        checkpoints: Checkpoints,
+        monitors: Monitors,
+        *,
+        job: Job,
+    ) -> None:
+        self._local, self._learner, self._job = local, learner, job
+        self._checkpoints, self._monitors = checkpoints, monitors
+        self.ended = ""  # says in which round the training script has ended, '' if it has not
+        self._moved_at, self._done_before = trio.current_time(), 0
+        self._is_exchanging = False
+
+    async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
+        """Do a round's local training. Raises LearnerFailed, LearnerDied."""
+        done, vectors = await self.call(command, LocalDone)
+        if not done.ended:
+            self.ended = ""
+        elif not self.ended:
+            self.ended = SCRIPT_ENDED.format(command.round, self._job.training.rounds)
+        return done, vectors
+
+    async def call(
+        self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
+    ) -> tuple[R, Buffer]:
+        """Send a command for long work, which pauses between batches."""
+        self._moved_at = trio.current_time()
+        return await self._learner.call(command, answer, payload, between=self._between_batches)
+
+    @contextmanager
+    def exchanging(self, is_exchanging: bool = True) -> Iterator[None]:
+        """During an exchange, this peer counts as working although its learner is idle. The
+        exchange has its own time limits."""
+        before, self._is_exchanging = self._is_exchanging, is_exchanging
+        try:
+            yield
+        finally:
+            self._is_exchanging = before
+
+    async def report(self) -> None:
+        """During long rounds, tell the neighbours regularly that this peer is working."""
+        while True:
+            await trio.sleep(REPORT_S)
+            is_working = self._is_exchanging or trio.current_time() - self._moved_at < STUCK_S
+            if self._local.progress.state == "training" and is_working:
+                self._local.send_state()
+
+    async def warn(self, kind: str, reason: str) -> None:
+        """Give the owner a warning that is new, also in the training script's terminal."""
+        if self._monitors.warn(kind, reason):
+            await self._learner.call(TellScript("say", reason), ScriptTold)
+
+    def enter_training(self, reason: str = "") -> None:
+        """Enter the state `training`; if the training script has ended, that is the reason."""
+        self._local.enter("training", self.ended or reason, ENDED if self.ended else "")
+
+    async def _between_batches(self, working: Working) -> None:
+        local = self._local
+        local.progress.step, local.progress.steps = working.done, working.steps
+        if local.pause:
+            await self._pause()
+        is_idle = self._job.trains_script and trio.current_time() - self._moved_at > NO_STEP_S
+        self.enter_training(NO_STEP if is_idle else "")
+        if working.done != self._done_before:  # a training script can be stuck in a step
+            self._moved_at, self._done_before = trio.current_time(), working.done
+        if self._checkpoints.is_due():
+            await self._checkpoints.save()
+
+    async def _pause(self) -> None:
+        """Wait until the owner continues; a training script waits as well."""
+        if self._job.trains_script:
+            await self._learner.call(TellScript("pause"), ScriptTold)
+        while pause := self._local.pause:
+            self._local.enter("paused", pause)
+            await self._local.changed()
+        if self._job.trains_script:
+            await self._learner.call(TellScript("resume"), ScriptTold)

@@ -1,0 +1,53 @@
+"""Which round a peer continues with after a network split. Without I/O.
+
+Rules kept here and in `daemon.job.round.counter`:
+- a round counts only if this peer has partners in it, or a neighbour has already completed it. A
+  peer that is cut off repeats its round, so it neither runs ahead of the others nor ends their job;
+- a peer that has never trained this job with others does not wait for them: all its rounds count;
+- when two groups meet, the one that is behind jumps to the higher round. One exception: a small
+  group that is far ahead returns to the round of the large one, whose model has seen more data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+
+from daemon.job.state.round_result import RoundResult
+
+# In the store: the last runs that this peer has trained with others.
+TOGETHER = "together"
+# A group is small if the other one is SMALL times as large. It is far ahead if its lead is more
+# than the share FAR of the job's rounds.
+SMALL, FAR = 1.3, 0.05
+# The size of a group is a mean over about this time, or over some rounds if they are longer: when
+# groups meet, each still knows how large it was.
+MEAN_S, MOST_OF_A_ROUND = 60.0, 0.3
+
+
+def leads(
+    round: int, size: float, *, my_round: int, my_size: float, lead: float, rounds: int
+) -> bool:
+    """Whether a peer with `my_round` jumps to `round` of a neighbour whose group has `size` peers.
+    They are partners if they are at most `lead` rounds apart. `rounds`: those of the job."""
+    ahead = round - my_round
+    if abs(ahead) <= lead:
+        return False
+    if not size:  # protocol version 12 does not report it
+        return ahead > 0
+    is_far = abs(ahead) > FAR * rounds
+    if ahead > 0:
+        return not (is_far and my_size >= SMALL * size)
+    return is_far and size >= SMALL * my_size
+
+
+def size_after(size: float, members: int, round_s: float) -> float:
+    """The mean size of a peer's group after a round, with so many training `members`."""
+    return size + min(MOST_OF_A_ROUND, round_s / MEAN_S) * (members - size) if size else members
+
+
+def repeats(history: Sequence[RoundResult]) -> int:
+    """How often a peer that is cut off has repeated its round. `history`: oldest first."""
+    numbers = [result.round for result in history if result.merged is None]
+    same = takewhile(lambda number: number == numbers[-1], reversed(numbers))
+    return max(0, sum(1 for _ in same) - 1)

@@ -1,0 +1,91 @@
+"""The result of a round: what the monitors take, the store keeps and the API reports.
+
+A field's name is its key in stored rows and in the event `train.round`, so no field may be renamed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class RoundResult:
+    """None means that a metric was not measured, or that an earlier release did not store it.
+    Accuracies are fractions."""
+
+    round: int = 0
+
+    neighbours: int | None = None  # the partners of the round
+    mixed: int | None = None  # how many models of other peers were mixed in
+    missing: int | None = None  # partners whose messages did not arrive in time
+    slow: int | None = None  # partners whose connections are too slow for a round
+    wait_s: float | None = None
+    own_weight: float | None = None
+    weights: Mapping[str, float] | None = None  # by peer
+    staleness: float | None = None  # async: the mean age of the mixed messages, in rounds
+    loss: float | None = None  # of the training steps
+    accuracy_before: float | None = None  # on held-out samples, before the mixing
+    accuracy_after: float | None = None
+    test_loss: float | None = None
+    reported: Mapping[str, float] | None = None  # the task's other metrics, or a script's
+    consensus_distance: float | None = None
+    change: float | None = None  # of the model, relative
+    dropped: int | None = None  # how many models the robust rule rejected
+    exchanged: list[str] | None = None  # the peers of completed exchanges over several rounds
+    # In the result of the merge, how many models were exchanged. Other rounds store it as null,
+    # because the key tells which release trained a run (`daemon.job.training.preparation`).
+    merged: int | None = None
+    spectral_gap: float | None = None
+    local_s: float | None = None
+    mix_s: float | None = None
+    round_s: float | None = None
+    bytes_sent: int | None = None
+    bytes_received: int | None = None
+
+    # Only for the monitors; these are not stored.
+    early_s: float = 0.0  # how much earlier half of the partners finished their local training
+    exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
+    has_others: bool = False  # whether the network has other peers that train
+    is_restored: bool = False  # read from the store after a restart
+
+    @classmethod
+    def from_json(cls, row: Mapping[str, Any]) -> RoundResult:
+        """Read a stored row of any release."""
+        metrics: dict[str, Any] = {key: row.get(key) for key in STORED}
+        return cls(row["round"], is_restored=True, **metrics)
+
+    def to_json(self) -> dict[str, Any]:
+        """The metrics as they are stored and reported, without the number of the round."""
+        is_merge_only = self.merged is not None and self.neighbours is None
+        row = {key: getattr(self, key) for key in (OF_MERGE if is_merge_only else STORED)}
+        if self.dropped is None:
+            row.pop("dropped", None)
+        return row
+
+    def after(self, last: RoundResult) -> RoundResult:
+        """The result of the merge, completed with the other metrics of the `last` round."""
+        kept = {key: getattr(last, key) for key in STORED if key not in OF_MERGE}
+        kept["reported"] = {**(last.reported or {}), **(self.reported or {})} or None
+        return RoundResult(self.round, **kept, **{key: getattr(self, key) for key in OF_MERGE})
+
+
+_NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored")
+STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
+# The status shows the newest value of these.
+IN_STATUS = tuple(
+    key for key in STORED if key not in ("dropped", "exchanged", "merged", "local_s", "mix_s")
+)
+# What the merge measures. The row of a peer that joined during the merge has no other keys.
+OF_MERGE = (
+    "accuracy_before",
+    "accuracy_after",
+    "test_loss",
+    "consensus_distance",
+    "round_s",
+    "bytes_sent",
+    "bytes_received",
+    "missing",
+    "merged",
+)

@@ -1,0 +1,89 @@
+"""Where a peer starts, and how it catches up with the others after it was away.
+
+Rules kept here:
+- a peer without a trained model starts from the average of its neighbours' models (`bootstrap`);
+- a peer that was away jumps to the round of the others (`daemon.job.state.network_splits`). If the
+  algorithm can mix models that have trained apart, the peer keeps its own model. Then no model is
+  fetched, and what each peer has learnt counts as much as before.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.round.counter import RoundCounter
+from daemon.job.state.messages import TrainState
+from daemon.job.state.neighbours import ACTIVE_STATES
+from daemon.job.training.bootstrap import Bootstrapper
+
+# A peer that failed to catch up with its neighbours trains on its own model this long, then
+# retries.
+RETRY_S = 30.0
+
+
+class CatchUp:
+    """Brings one run to the round of its neighbours."""
+
+    def __init__(
+        self, setup: Setup, exchange: Exchange, counter: RoundCounter, bootstrapper: Bootstrapper
+    ) -> None:
+        self._local, self._job = setup.local, setup.job
+        self._exchange, self._counter, self._bootstrapper = exchange, counter, bootstrapper
+        self._retry_at = 0.0
+
+    async def start(self, mine: TrainState) -> None:
+        """Choose the first model and round: the neighbours' average, or this peer's own model."""
+        bootstrapper = self._bootstrapper
+        if (round := bootstrapper.round_of_less_trained(mine)) is None:
+            leaders = bootstrapper.leaders(mine, lead=1) if mine.round else ()
+            if leaders and self._keeps_model(leaders):
+                self._rejoin(leaders)
+                return
+            round = await bootstrapper.start(mine)
+        if round is not None:
+            self._counter.continue_at(round)
+        elif not mine.trained and self._job.trains_script:
+            await bootstrapper.start_together()
+
+    def leaders(self) -> tuple[str, ...]:
+        """The neighbours to whose round this peer has to jump now. In async mode, rounds differ
+        anyway, and only a peer that was cut off jumps."""
+        if not (self._exchange.lockstep or self._counter.repeats):
+            return ()
+        if trio.current_time() < self._retry_at:
+            return ()
+        return self._bootstrapper.leaders(self._local.train_state(), lead=self._exchange.lead)
+
+    async def follow(self, leaders: tuple[str, ...]) -> bool:
+        """Continue at the round of the `leaders`, with this peer's model or from theirs. Returns
+        False if theirs did not arrive."""
+        local = self._local
+        if self._keeps_model(leaders):
+            self._rejoin(leaders)
+            return True
+        local.report("train.behind", {"round": local.progress.round})
+        if (round := await self._bootstrapper.start_from(leaders)) is None:
+            self._retry_at = trio.current_time() + RETRY_S
+            local.enter("training")
+            return False
+        self._counter.continue_at(round)
+        return True
+
+    def _keeps_model(self, leaders: tuple[str, ...]) -> bool:
+        """Whether the next rounds can mix this peer's model with those of the `leaders`: it has
+        trained with others before, and there are rounds left."""
+        states = [self._local.view.state(peer) for peer in leaders]
+        return (
+            self._job.exchanges_over_rounds
+            and self._local.progress.was_joint
+            and any(state is not None and state.state in ACTIVE_STATES for state in states)
+        )
+
+    def _rejoin(self, leaders: tuple[str, ...]) -> None:
+        """Jump to the round of the `leaders` with this peer's own model."""
+        before = self._local.progress.round
+        self._counter.continue_at(self._bootstrapper.take_up_round(leaders))
+        self._exchange.on_rounds_skipped(self._local.progress.round - before)
+        self._local.report("train.rejoined", {"round": self._local.progress.round, "from": before})
+        self._local.send_state()

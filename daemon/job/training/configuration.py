@@ -1,0 +1,208 @@
+"""What a new learner is told, and what its run starts from: the job, this peer's part of the data,
+the earlier runs that it may continue, and the stored rounds.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+
+import trio
+
+from daemon.config.settings import Config
+from daemon.job.monitors.pace import REMEMBERED_ROUNDS
+from daemon.job.posting.attachments import Attachments
+from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.processes.learner_process import Between, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import LENIENT
+from daemon.job.state.network_splits import TOGETHER
+from daemon.job.state.round_result import RoundResult
+from daemon.job.training.checkpoint_folders import (
+    SavedRun,
+    checkpoint_dir,
+    earlier_runs,
+)
+from daemon.job.training.data_part import claim_part, configured_part
+from daemon.job.training.loop import Start
+from daemon.job.training.preparation import Choice
+from learner.job.settings import Job
+from learner.protocol.messages import Configure, Configured
+from learner.protocol.shared_memory import Payload
+from learner.schema import SchemaError
+
+COMPARED = "compared_run"  # in the store: the run in which peers compare their models' inputs
+
+
+class Configuration:
+    """Configures the learners of one job at this peer."""
+
+    def __init__(
+        self, local: LocalPeer, board: JobBoard, config: Config, attachments: Attachments
+    ) -> None:
+        self._local, self._board, self._config = local, board, config
+        self._store, self._attachments = local.store, attachments
+
+    def folder(self, posted: PostedJob) -> Path:
+        """Where the run's checkpoints are."""
+        return checkpoint_dir(self._config.data_dir, posted.run)
+
+    # Before the learner loads the job.
+
+    async def continuable(self, posted: PostedJob, runs: list[SavedRun]) -> list[SavedRun]:
+        """The saved runs whose model a job may start from."""
+        on_private = await self._remember_private_data(posted)
+        return [run for run in runs if self._may_go_on(posted, run, on_private)]
+
+    async def command(self, posted: PostedJob, runs: list[SavedRun], preparation: int) -> Configure:
+        """The command that loads a job, which may continue one of `runs`. Raises LearnerFailed,
+        PartImpossible."""
+        config = self._config
+        try:
+            job = await self._attachments.whole(
+                posted.job, lambda reason: self._local.enter("starting", reason)
+            )
+        except SchemaError as error:
+            raise LearnerFailed("job", str(error)) from None
+        job = job.prepared_by(preparation)
+        if config.data.source:
+            # This peer's own data set is not partitioned.
+            job = dataclasses.replace(
+                job, partition=dataclasses.replace(job.partition, kind="none")
+            )
+        is_large = bool(posted.job.data.attached)
+        part = await self._part_of(job)
+        self._local.progress.part = part
+        # Encoding thousands of columns takes long, and must not delay the heartbeats.
+        text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
+        return Configure(
+            job=text,
+            source=config.data.source,
+            data_dir=str(config.datasets),
+            part=part or 0,
+            checkpoint_dir=str(self.folder(posted)),
+            resume=True,
+            threads=config.learner.threads_of_each,
+            device=config.learner.device,
+            last_device=await self._store.in_thread(self._store.get, "device"),
+            lie=config.lie.attack,
+            accomplices=self._accomplices(),
+            posted=posted.text,
+            earlier=earlier_runs(posted.job, runs, run=posted.run),
+            script_socket=str(config.script_socket),
+            own=config.own_table,
+        )
+
+    async def _remember_private_data(self, posted: PostedJob) -> list[str]:
+        """The runs that trained on private data, this one included: later, this peer's data source
+        may be another one."""
+        store = self._store
+        known = (await store.in_thread(store.get, "private_runs")).split()
+        if self._board.private_data(posted.job) and posted.run not in known:
+            known.append(posted.run)
+            await store.in_thread(store.put, {"private_runs": " ".join(known)})
+        return known
+
+    def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
+        """Whether a job may start from the model of a saved run, and so send it to other peers. A
+        differentially private job continues only such jobs. A job that the owner did not approve
+        continues no run that was trained on private data."""
+        board = self._board
+        is_trusted = board.approve == "never" or board.is_approved(posted)
+        if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):
+            return True
+        if (before := saved.job) is None:
+            return False
+        if posted.job.privacy.active and not before.privacy.active:
+            return False
+        by_script = before.trains_script and not posted.job.trains_script
+        return is_trusted or not (
+            by_script or saved.run in on_private or board.private_data(before)
+        )
+
+    def _accomplices(self) -> tuple[str, ...]:
+        """The ids of the other attackers, which are configured by id or name (live members
+        only)."""
+        named = self._config.lie.accomplices
+        live = self._local.overlay.members.live()
+        return tuple(r.peer_id for r in live if r.peer_id in named or r.name in named)
+
+    async def _part_of(self, job: Job) -> int | None:
+        """This peer's part of the data set, None if the data set is not partitioned."""
+        if job.partition.kind == "none":
+            return None
+        own = configured_part(self._config.own_part, job.partition)
+        remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
+        local = self._local
+        part = await claim_part(
+            local.overlay, job.partition, own, remembered, within_s=local.told_within_s
+        )
+        if own is None:
+            self._local.remember({"part": str(part)})
+        return part
+
+    # After it has loaded the job.
+
+    async def start(
+        self,
+        posted: PostedJob,
+        ready: Configured,
+        tensors: Payload,
+        *,
+        choice: Choice,
+        await_script: Between,
+    ) -> Start:
+        """Take over the learner's reply (`ready`, `tensors`), and read what is stored about the
+        run. Raises LearnerFailed."""
+        local, progress = self._local, self._local.progress
+        ready = await self._prepared(ready, choice)
+        if ready.device and not ready.device_warning:
+            local.remember({"device": ready.device})
+        local.enter("starting")  # leave the state "no script"
+        progress.facts = await self._facts(posted.run, ready)
+        if ready.notes and ready.notes != progress.notes:
+            local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
+        progress.notes = ready.notes
+        history = await self._history(posted.run) if ready.round else []
+        return Start(
+            posted,
+            ready,
+            tensors,
+            folder=self.folder(posted),
+            history=history,
+            was_joint=await self._was_joint(ready.continues or posted.run, history),
+            lies=bool(self._config.lie.attack),
+            owner=self._config.privacy,
+            await_script=await_script,
+        )
+
+    async def _prepared(self, ready: Configured, choice: Choice) -> Configured:
+        """The learner's reply, once its data are prepared as the run needs. Raises
+        LearnerFailed."""
+        notes = await self._store.in_thread(choice.confirm, ready)
+        progress = self._local.progress
+        progress.preparation = choice.version
+        progress.depends_on_preparation = ready.depends_on_preparation
+        return dataclasses.replace(ready, notes=(*ready.notes, *notes))
+
+    async def _history(self, run: str) -> list[RoundResult]:
+        """The newest stored metrics of a run, oldest first."""
+        store = self._store
+        rows = await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
+        return [RoundResult.from_json(row) for row in rows]
+
+    async def _facts(self, run: str, ready: Configured) -> str:
+        """The digest of the model's inputs, which neighbours compare with theirs. In a run that an
+        earlier release began without this comparison, a difference is tolerated."""
+        if not ready.facts:
+            return ""
+        if not ready.round:
+            await self._store.in_thread(self._store.put, {COMPARED: run})
+            return ready.facts
+        is_compared = await self._store.in_thread(self._store.get, COMPARED) == run
+        return ready.facts if is_compared else f"{LENIENT}{ready.facts}"
+
+    async def _was_joint(self, run: str, history: list[RoundResult]) -> bool:
+        """Whether this peer has trained a run with others; earlier versions only stored rounds."""
+        known = await self._store.in_thread(self._store.get, TOGETHER)
+        return run in known.split() or any(result.mixed for result in history)

@@ -1,0 +1,337 @@
+"""The loop of a run: wait until training may go on, catch up, do a round, record it; then the end.
+
+Rules kept here:
+- a joining peer is `bootstrapping` until it has the average: it neither sends messages nor is it
+  mixed;
+- below `min_peers`, training waits and continues automatically when enough peers are present;
+- a peer that should have mixed with others and did not reports this at the end.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.config.settings import PrivacySettings
+from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.merging.merge import MergeAtEnd
+from daemon.job.monitors.best_model import BestModel
+from daemon.job.monitors.monitors import Monitors
+from daemon.job.posting.board import PostedJob
+from daemon.job.privacy.ledger import Ledger
+from daemon.job.processes.learner_process import (
+    Between,
+    LearnerFailed,
+)
+from daemon.job.round.checkpoints import Checkpoints
+from daemon.job.round.counter import RoundCounter
+from daemon.job.round.rounds import Rounds
+from daemon.job.round.work import Work
+from daemon.job.state.round_result import RoundResult
+from daemon.job.training import preparation
+from daemon.job.training.bootstrap import (
+    Bootstrapper,
+    of_other_layout,
+)
+from daemon.job.training.catch_up import CatchUp
+from learner.job.reasons import ENDED
+from learner.protocol.messages import (
+    AwaitScript,
+    Configured,
+    ScriptAttached,
+    ScriptTold,
+    TellScript,
+)
+from learner.protocol.shared_memory import Payload
+
+# Rounds without a partner after which a training script's layers are compared with the others'.
+MISSED_ROUNDS = 2
+PREPARATION = "preparation"  # a kind of warning
+OTHER_LAYERS = (
+    "this peer's script trains other layers than that of {}, so their models are not mixed."
+    " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
+)
+# A peer that continues a run waits at most this long for the first links. Without them it would do
+# short rounds alone.
+FIRST_LINK_S = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """What a run starts from."""
+
+    posted: PostedJob
+    ready: Configured  # the learner's reply to Configure
+    tensors: Payload  # the payload of that reply: the names and shapes of the model's tensors
+    folder: Path  # of the run's checkpoints
+    history: Sequence[RoundResult]  # the run's last stored rounds, oldest first
+    was_joint: bool  # whether this peer has trained the model with others
+    lies: bool  # this peer attacks its neighbours, for tests of robustness
+    owner: PrivacySettings  # the owner's limits over all jobs
+    await_script: Between  # called regularly while the learner waits for a training script
+
+
+class Loop:
+    """Trains the rounds of one run."""
+
+    def __init__(
+        self,
+        setup: Setup,
+        start: Start,
+        *,
+        exchange: Exchange,
+        merging: MergeAtEnd,
+        checkpoints: Checkpoints,
+        ledger: Ledger,
+        round_lock: trio.Lock,
+    ) -> None:
+        """`round_lock` is held during each round and during the merge."""
+        local, learner, job, ready = setup.local, setup.learner, setup.job, start.ready
+        self._local, self._learner, self._nursery = local, learner, setup.nursery
+        self._run, self._job, self._ready = setup.run, job, ready
+        self._exchange, self._merging, self._checkpoints = exchange, merging, checkpoints
+        self._ledger, self._round_lock, self._await_script = ledger, round_lock, start.await_script
+        self._links_until = trio.current_time() + FIRST_LINK_S if start.was_joint else -math.inf
+        history = start.history
+        self._last = history[-1] if history else RoundResult()
+        self._best = BestModel(local, learner, start.folder, job.training.best_by)
+        self._monitors = Monitors(
+            local, job=job, ready=ready, history=history, privacy_warning=lambda: ledger.warning
+        )
+        self._work = work = Work(local, learner, checkpoints, self._monitors, job=job)
+        self._counter = counter = RoundCounter(
+            local, exchange, rounds=job.training.rounds, history=history
+        )
+        self._rounds = Rounds(
+            setup, exchange, work=work, counter=counter, ledger=ledger, lies=start.lies
+        )
+        self._bootstrapper = Bootstrapper(
+            local, learner, run=setup.run, job=job, ready=ready, tensors=start.tensors
+        )
+        self._catch_up = CatchUp(setup, exchange, counter, self._bootstrapper)
+
+    async def train(self) -> None:
+        """See `Run.train`."""
+        local, progress = self._local, self._local.progress
+        self._nursery.start_soon(self._work.report)
+        await self._begin()
+        reason = self._why_already_finished()
+        while not self._is_over():
+            await self._wait_until_ready()
+            await self._check_layout()
+            if leaders := self._catch_up.leaders():
+                if max(map(local.view.round_of, leaders)) < progress.round:
+                    await self._checkpoints.save()
+                    return
+                if await self._catch_up.follow(leaders):
+                    continue
+            before = progress.round
+            if (result := await self._round(before + 1)) is not None:
+                completed = progress.round if progress.round > before else None
+                await self._best.see(result)
+                await self._checkpoints.end_round(completed)
+        self._ledger.release()
+        await self._end(reason)
+        await self._until_others_return()
+
+    async def _begin(self) -> None:
+        mine = self._local.train_state()
+        async with self._layout_errors():
+            await self._bootstrapper.wait_for_neighbours(mine)
+        await self._catch_up.start(mine)
+        if self._ready.continues:
+            await self._checkpoints.save()  # from now on this run does not need the earlier one
+
+    # A round.
+
+    async def _wait_until_ready(self) -> None:
+        """Wait while training is paused, fewer than `min_peers` peers are present, or an external
+        topology has no graph for them; then enter the state `training`."""
+        local, wanted, graph = self._local, self._job.peers_needed, self._local.overlay.graph
+        while True:
+            unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
+            present, problem = local.trainers(), graph.topology.problem
+            if pause := local.pause:
+                local.enter("paused", pause)
+            elif unsure:
+                local.enter("failed", unsure)
+            elif problem:
+                if local.progress.reason != problem:
+                    local.report("train.failed", {"kind": "job", "reason": problem})
+                local.enter("failed", problem)
+            elif present == 1 and (conflict := local.version_conflict()):
+                # A model that it trained alone would replace theirs after the upgrade.
+                local.enter("waiting", conflict)
+            elif present < wanted:
+                local.enter("waiting", f"{present} of at least {wanted} peers are here")
+            elif self._expects_links(present):
+                local.enter("waiting", "the links to the other peers are not up yet")
+                with trio.move_on_at(self._links_until):
+                    await local.changed()
+                continue
+            else:
+                break
+            await local.changed()
+        self._work.enter_training()
+
+    def _expects_links(self, present: int) -> bool:
+        """Whether this peer has just started, and none of the others has reported its state."""
+        is_new = trio.current_time() < self._links_until
+        return is_new and present > 1 and not self._local.view.states()
+
+    async def _check_layout(self) -> None:
+        """In the first round, peers may have begun at the same time with different models. Later, a
+        training script may have unfrozen layers that the others do not train."""
+        local = self._local
+        await self._warn_of_preparation()
+        if local.progress.round == 0:
+            async with self._layout_errors():
+                await self._bootstrapper.check_layout(local.train_state())
+        elif self._job.trains_script and self._counter.repeats >= MISSED_ROUNDS:
+            mine, me = local.train_state(), local.overlay.my_id
+            if (other := of_other_layout(local.view, mine, me)) is not None:
+                await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
+
+    async def _warn_of_preparation(self) -> None:
+        """Warn while a neighbour prepares its data with another version of the preparation."""
+        local, mine = self._local, self._local.train_state()
+        others = local.view.prepare_otherwise(mine) if mine.trained else {}
+        if (peer := next(iter(others), None)) is None:
+            self._monitors.end_warning(PREPARATION)
+            return
+        found = preparation.difference(local.name_of(peer), others[peer], mine.preparation)
+        await self._work.warn(PREPARATION, "; ".join(found))
+
+    @asynccontextmanager
+    async def _layout_errors(self) -> AsyncIterator[None]:
+        """Refuse a training script whose model is not the network's; its owner can start another
+        one. Without a script, the job or this peer's data must change."""
+        try:
+            yield
+        except LearnerFailed as error:
+            if not self._job.trains_script:
+                raise
+            await self._learner.call(TellScript("refuse", str(error)), ScriptTold)
+            raise LearnerFailed("script", str(error)) from None
+
+    async def _round(self, number: int) -> RoundResult | None:
+        """Run and record round `number`. Returns None if it has to be repeated, because the
+        training script has ended; another one is attached then."""
+        try:
+            async with self._round_lock:
+                result = await self._rounds.run(number)
+                self._record(result)
+                self._monitors.add(result)
+        except LearnerFailed as error:
+            if error.kind != "script":
+                raise
+            await self._learner.call(AwaitScript(), ScriptAttached, between=self._await_script)
+            self._ledger.replan()  # another script may be private in another way
+            return None
+        return result
+
+    def _record(self, result: RoundResult) -> None:
+        """Show, report and store a result."""
+        local, row, self._last = self._local, result.to_json(), result
+        local.progress.add(result)
+        if not self._job.privacy.active:  # a loss on the records reveals something about them
+            local.share_metrics()
+        local.events.add("train.round", {"round": result.round, **row})
+        local.rounds.add(self._run, result.round, row)
+
+    # The end.
+
+    def _why_already_finished(self) -> str:
+        """Why a new job has no rounds left to train, '' if it has some."""
+        earlier, rounds = self._ready.continues, self._job.training.rounds
+        if not earlier or self._local.progress.round < rounds:
+            return ""
+        return (
+            f"run {earlier} has trained the {rounds} rounds of this job already; to continue,"
+            " submit it with more training.rounds, or again with gossipctl job submit FILE --fresh"
+        )
+
+    def _is_over(self) -> bool:
+        """Whether training ends. Rounds that this peer repeated alone count here."""
+        done = self._local.progress.round + self._counter.repeats
+        is_over = done >= self._job.training.rounds or self._ends_early
+        return is_over or self._monitors.stop or self._have_scripts_ended
+
+    @property
+    def _ends_early(self) -> bool:
+        """Whether no peer's model has got better for long (`monitors.early_end`). In async jobs
+        peers are in different rounds, so each ends at once."""
+        progress = self._local.progress
+        is_last = progress.round >= progress.last_round or not self._exchange.lockstep
+        return is_last and progress.last_round > 0
+
+    @property
+    def _have_scripts_ended(self) -> bool:
+        """Whether the training scripts of all peers have ended."""
+        return bool(self._work.ended) and self._local.others_ended
+
+    async def _end(self, reason: str) -> None:
+        """After the last round: complete the open exchanges, merge, save, and report the end."""
+        job, progress = self._job, self._local.progress
+        if self._ends_early:
+            reason = f"no model has got better for {job.training.patience} rounds"
+        if self._have_scripts_ended:
+            reason = f"all training scripts have ended, after {progress.round} rounds"
+        if self._ends_early or self._have_scripts_ended:  # all peers have agreed on this end
+            self._counter.repeats = 0
+            self._monitors.forget_rounds_alone()
+        if await self._rounds.finish():
+            self._monitors.forget_rounds_alone()
+        is_ordered = self._local.merges_for_all and not job.training.merge
+        if job.merges or (job.can_merge and is_ordered):
+            await self._merge()
+        await self._checkpoints.save()
+        if job.trains_script:
+            done = reason or f"{progress.round} of {job.training.rounds} rounds are done"
+            await self._learner.call(TellScript("finish", done), ScriptTold)
+        self._report_end(reason)
+
+    async def _merge(self) -> None:
+        """Merge the peers' models, and record the last round again with the new metrics."""
+        async with self._round_lock:
+            merged = await self._merging.run(self._bootstrapper.start_from)
+        if merged is not None:
+            self._counter.repeats = 0
+            self._monitors.on_merged()
+            self._record(merged.after(self._last))
+            await self._best.see(merged)
+
+    def _report_end(self, reason: str) -> None:
+        """Report that the job is finished, and whether this peer was alone at the end."""
+        local, monitors, number = self._local, self._monitors, self._local.progress.round
+        if monitors.is_alone or self._counter.repeats:
+            reason = monitors.alone_warning or "the other peers were away at the end"
+            local.enter("finished alone", reason)
+            data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": reason}
+            local.report("train.finished_alone", data)
+        else:
+            local.enter("finished", reason, ENDED if self._work.ended else "")
+            local.report("train.finished", {"round": number, "reason": reason})
+
+    async def _until_others_return(self) -> None:
+        """After a job that this peer finished alone, wait until it can go on with others. A
+        training script has ended, so it does not go on."""
+        local, rounds = self._local, self._job.training.rounds
+        is_over = self._monitors.stop or self._ends_early or local.progress.round >= rounds
+        if self._job.trains_script or is_over:
+            await trio.sleep_forever()
+        met = self._finished_alone()
+        while not self._counter.partners() and self._finished_alone() <= met:
+            if self._counter.leaders():
+                return
+            await local.changed()
+
+    def _finished_alone(self) -> set[str]:
+        """The neighbours that have finished this job alone as well."""
+        states = self._local.view.states().items()
+        return {p for p, s in states if (s.run, s.state) == (self._run, "finished alone")}
