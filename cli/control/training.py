@@ -114,7 +114,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
 
 
 def reported(figures: dict[str, Any]) -> str:
-    """What a training script has reported."""
+    """The task's metrics, or what a training script has reported."""
     return ", ".join(f"{k} {number(v)}" for k, v in (figures.get("reported") or {}).items())
 
 
@@ -134,7 +134,10 @@ def _best(best: dict[str, Any]) -> str:
     loss = number(best["test_loss"])
     figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "")
     found = ", ".join(filter(None, (f"round {best['round']}", figure)))
-    return f"{found} (lowest loss; gossipctl model export --best FILE)"
+    # Older daemons have no score: they always choose by the loss.
+    is_by_loss = "score" not in best or -best["score"] == best["test_loss"]
+    why = "lowest loss" if is_by_loss else "best by training.best_by"
+    return f"{found} ({why}; gossipctl model export --best FILE)"
 
 
 def _merge(merged: dict[str, Any]) -> str:
