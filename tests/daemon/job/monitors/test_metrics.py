@@ -1,0 +1,52 @@
+"""A metric that only this file defines reaches everything that shows a job's figures."""
+
+import dataclasses
+
+import pytest
+
+import gossipd
+from cli.control.training import progress
+from cli.report.document import Table
+from cli.report.facts import Facts
+from cli.report.results import charts, results
+from cli.tables import number
+from daemon.api.prometheus import render
+from gossipd.tasks import metrics
+
+
+@pytest.mark.parametrize(("larger_is_better", "by"), [(True, "confidence"), (False, "-confidence")])
+async def test_a_new_metric_is_shown_and_chooses_the_best_model(
+    peers, small_job, tmp_path, monkeypatch, larger_is_better, by
+):
+    monkeypatch.setattr(metrics, "METRICS", {})
+
+    @metrics.metric("class", larger_is_better=larger_is_better)
+    def confidence(outputs, y):
+        return outputs.softmax(1).amax(1).median()
+
+    training = dataclasses.replace(small_job.training, best_by=by)
+    async with peers() as start:
+        peer = await start("a", job=dataclasses.replace(small_job, training=training))
+        await peer.until_state("finished")
+        status, job = await peer.call("train.status"), await peer.call("job.show")
+        rounds = (await peer.call("metrics.get"))["history"]
+        evaluation = await peer.call("model.evaluate")
+        exposition = render(peer.node)
+
+    values = {row["round"]: row["reported"]["confidence"] for row in rounds if row["reported"]}
+    assert len(set(values.values())) > 2
+    best, last = (max if larger_is_better else min)(values, key=values.get), values[max(values)]
+    assert status["best"]["round"] == best
+    (kept,) = tmp_path.glob("a/checkpoints/*/best.safetensors")
+    assert gossipd.load(kept).facts["figures"]["confidence"] == values[best]
+
+    shown = dict(progress(status))
+    assert shown["reported"] == f"confidence {number(last)}"
+    assert "(best by training.best_by;" in shown["best model"]
+    by_loss = status["best"] | {"score": -status["best"]["test_loss"]}
+    assert "(lowest loss;" in dict(progress(status | {"best": by_loss}))["best model"]
+    assert f'gossipd_reported{{name="confidence"}} {last}' in exposition
+    facts = Facts(job["run"], "", job, {}, rounds, evaluation=evaluation)
+    (table,) = [block for block in results(facts) if isinstance(block, Table)]
+    assert table.rows[-1][:2] == ("confidence", number(last))
+    assert charts(facts)[-1].title == "confidence"
