@@ -24,6 +24,7 @@ from learner.job.references import call, is_code_reference
 from learner.schema import as_table, section, setting
 
 MODELS = ("linear", "mlp", "cnn", "values", "script")
+_PREDICTED = [f"{name} ({task.predicts})" for name, task in tasks.TASKS.items()]
 AUGMENTATIONS = ("flip", "crop", "brightness")
 TOPOLOGIES = (
     "expander", "complete", "ring", "star", "torus", "random-regular", "erdos-renyi", "exponential",
@@ -121,8 +122,7 @@ class Data:
     )
     target: str = setting(
         tasks.DEFAULT,
-        "what the model predicts for a sample: "
-        + ", ".join(f"{name} ({task.predicts})" for name, task in tasks.TASKS.items()),
+        f"what the model predicts for a sample: {', '.join(_PREDICTED[:-1])} or {_PREDICTED[-1]}",
         choices=tasks.TASKS.keys(),
     )
     download: bool = setting(False, "allow torchvision to download a data set that is not on disk")
