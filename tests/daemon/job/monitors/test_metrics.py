@@ -14,7 +14,9 @@ from daemon.api.prometheus import render
 from gossipd.tasks import metrics
 
 
-@pytest.mark.parametrize(("larger_is_better", "by"), [(True, "confidence"), (False, "-confidence")])
+@pytest.mark.parametrize(
+    ("larger_is_better", "by"), [(True, "confidence"), (False, "confidence"), (True, "-confidence")]
+)
 async def test_a_new_metric_is_shown_and_chooses_the_best_model(
     peers, small_job, tmp_path, monkeypatch, larger_is_better, by
 ):
@@ -35,7 +37,8 @@ async def test_a_new_metric_is_shown_and_chooses_the_best_model(
 
     values = {row["round"]: row["reported"]["confidence"] for row in rounds if row["reported"]}
     assert len(set(values.values())) > 2
-    best, last = (max if larger_is_better else min)(values, key=values.get), values[max(values)]
+    choose = max if larger_is_better and not by.startswith("-") else min
+    best, last = choose(values, key=values.get), values[max(values)]
     assert status["best"]["round"] == best
     (kept,) = tmp_path.glob("a/checkpoints/*/best.safetensors")
     assert gossipd.load(kept).facts["figures"]["confidence"] == values[best]
