@@ -65,7 +65,8 @@ async def keep_record(job: LocalJob) -> None:
             record["sites"] = table(job)
             if event.kind in TOLD:
                 _note_event(record, event, job)
-            if (text := json.dumps(record)) != before:
+            # A write that fails reports a full disk again, so the next other event writes this one.
+            if (text := json.dumps(record)) != before and event.kind != "disk.full":
                 job.local.remember({_key(run): text})
 
 
