@@ -38,8 +38,11 @@ test: types
 types: $(INSTALLED)
 	$(BIN)/mypy
 
+# Real daemons run apart from the tests that compute: they notice within a second that another
+# daemon does not answer.
 test-all: test $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 -m "long and not alone" -rs
+	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs --ignore tests/system
+	$(BIN)/python -m pytest -n 3 --dist loadfile -m "long and not alone" -rs tests/system
 	$(BIN)/python -m pytest -m alone -rs
 
 # The reference in docs/, from the code.

@@ -1,5 +1,5 @@
-"""The daemon process: configuration, control API, store, and the session that connects the overlay
-to the learner process.
+"""The daemon process: configuration, control API, store, and the jobs, which connect the overlay to
+the learner processes.
 
 It does not import torch: from `learner` it uses only the packages without torch (job, protocol) and
 schema. `main` creates all parts.

@@ -43,6 +43,14 @@ def pytest_collection():
         gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """The tests of a file in `releases` share what they have observed, so one worker gets them."""
+    for item in items:
+        if item.path.parent.name in ("releases", "deploy"):
+            item.add_marker(pytest.mark.xdist_group(item.path.stem))
+
+
 class Progress:
     """A line for each tenth of the tests, in place of a dot for each that passes."""
 

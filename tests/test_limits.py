@@ -94,6 +94,7 @@ def test_texts_and_comments_do_not_count_as_nesting(form):
     assert toml_files.parse_toml(text, source="a.toml") == tomllib.loads(text)
 
 
+@pytest.mark.long
 def test_the_job_with_the_most_columns_is_within_the_limits_of_toml():
     line = '"g{}" = {{kind = "number", typical = 0.5, spread = 1.5}}\n'
     assert toml_files._excess("".join(map(line.format, range(80_000)))) is None

@@ -593,6 +593,7 @@ def commands_of(parser, words=()):
 COMMANDS_WITH_PARSERS = dict(commands_of(gossipctl.parser()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", COMMANDS_WITH_PARSERS, ids=" ".join)
 def test_the_help_of_every_command_has_examples_that_are_valid(words):
     _, _, examples = COMMANDS_WITH_PARSERS[words].format_help().partition("examples:\n")

@@ -201,6 +201,7 @@ def test_the_laboratory_gets_its_own_arguments(run, monkeypatch):
     assert environment["PYTHONIOENCODING"].endswith(":backslashreplace")
 
 
+@pytest.mark.long
 @pytest.mark.process
 @pytest.mark.parametrize("line", ["start --help", "restore 東.tar --data-dir {}", "lab show 東"])
 def test_gossipd_prints_on_a_terminal_that_lacks_characters(line, tmp_path):

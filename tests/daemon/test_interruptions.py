@@ -55,6 +55,7 @@ async def test_a_temporary_error_does_not_stop_a_peer(peers, endless, error):
         assert not one.saw("train.failed")
 
 
+@pytest.mark.long
 async def test_an_error_of_one_peer_does_not_stop_the_others(peers, endless):
     async with peers() as start:
         two = [await start("a", job=training(endless, min_peers=2)), await start("b")]
@@ -103,6 +104,7 @@ async def test_missing_data_is_looked_for_again(peers, endless):
 # In the middle of a round.
 
 
+@pytest.mark.long
 async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1)
@@ -133,6 +135,7 @@ async def test_a_client_that_disconnects_does_not_interrupt_a_stop(peers, endles
         await one.until_state("stopped")
 
 
+@pytest.mark.long
 async def test_a_pause_interrupts_a_long_round_between_two_batches(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)
@@ -148,6 +151,7 @@ async def test_a_pause_interrupts_a_long_round_between_two_batches(peers, endles
         assert sum(isinstance(c, RunLocal) for c in one.learner.commands) >= 1
 
 
+@pytest.mark.long
 async def test_commands_and_joining_peers_do_not_wait_for_the_end_of_a_long_round(peers, endless):
     async with peers() as start:
         old = [await start("a", job=training(endless, min_peers=1)), await start("b")]
@@ -165,6 +169,7 @@ async def test_commands_and_joining_peers_do_not_wait_for_the_end_of_a_long_roun
         assert len(new.saw("train.bootstrapped")[0]["neighbours"]) == 2
 
 
+@pytest.mark.long
 async def test_neighbours_wait_for_a_slower_peer_in_a_long_round(peers, endless):
     """Its work takes longer than SILENT_S, but it reports that it is working."""
     async with peers() as start:
@@ -184,6 +189,7 @@ def rows_of(peer):
     return peer.store.rounds(peer.job.board.posted.run, since=0, limit=99)
 
 
+@pytest.mark.long
 async def test_neighbours_do_not_wait_for_ever_for_a_learner_that_hangs(peers, endless):
     async with peers() as start:
         two = [await start(name) for name in "ab"]

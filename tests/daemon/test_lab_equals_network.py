@@ -75,6 +75,7 @@ def in_the_lab(job, names, network, *, merges=False):
     return lab.x
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "algorithm",
     [
@@ -91,6 +92,7 @@ async def test_a_job_gives_the_same_models_live_and_in_the_laboratory(peers, alg
     assert difference < 1e-5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "topology"),
     [
@@ -108,6 +110,7 @@ async def test_other_graphs_give_the_same_models(peers, algorithm, topology):
     assert float((models - expected).norm() / expected.norm()) < 1e-5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "gossip"),
     [
@@ -127,6 +130,7 @@ async def test_a_merge_gives_all_peers_the_average(peers, algorithm, gossip):
     assert float((before - expected).norm() / expected.norm()) > 1e-3
 
 
+@pytest.mark.long
 async def test_a_merge_with_a_robust_rule_uses_it(peers):
     job = dataclasses.replace(job_of("dpsgd", topology="complete"), robust=Robust(liars=1))
     job = merging(job)
@@ -139,6 +143,7 @@ def merging(job):
     return dataclasses.replace(job, training=dataclasses.replace(job.training, merge="end"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", ["nna", long("clipped-gossip")])
 async def test_robust_rules_give_the_same_models(peers, rule):
     """All four peers are honest, but the rule still rejects or clips models."""
@@ -150,6 +155,7 @@ async def test_robust_rules_give_the_same_models(peers, rule):
     assert float((models - plain).norm() / plain.norm()) > 1e-3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wire", [long("bf16"), long("int8"), long("topk"), "sparse"])
 async def test_shortened_messages_give_the_same_models(peers, wire):
     job = job_of("qg-dsgdm", wire=wire)
@@ -159,6 +165,7 @@ async def test_shortened_messages_give_the_same_models(peers, wire):
     assert float((models - expected).norm() / expected.norm()) < 1e-3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("algorithm", "part"), [("dpsgd", "head"), ("qg-dsgdm", "adapters")])
 async def test_a_part_of_a_model_is_trained_and_sent(peers, algorithm, part):
     job = job_of(algorithm)
@@ -172,6 +179,7 @@ async def test_a_part_of_a_model_is_trained_and_sent(peers, algorithm, part):
     assert torch.equal(models[:, trained:], initial[trained:].expand(4, -1))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "gossip"),
     [("qg-dsgdm", {}), ("gt-atc", {}), long("dpsgd", {"wire": "int8"}), long("d2", {})],
@@ -188,6 +196,7 @@ async def test_personal_layers_stay_at_home_also_in_the_merge(peers, algorithm, 
     assert float((heads - heads.mean(0)).norm(dim=1).min() / heads.norm()) > 0.01
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("algorithm", "wire"), [long("dpsgd", "fp32"), ("qg-dsgdm", "bf16")])
 async def test_fragments_give_the_same_models(peers, algorithm, wire):
     job = job_of(algorithm, wire=wire, fragments=3)
@@ -197,6 +206,7 @@ async def test_fragments_give_the_same_models(peers, algorithm, wire):
     assert float((models - expected).norm() / expected.norm()) < bound
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("algorithm", [long("gt"), long("gt-atc"), "gtadam"])
 async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients(peers, algorithm):
     job = job_of(algorithm, topology="complete")
@@ -219,6 +229,7 @@ async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients
         assert float((trackers - gradients).norm() / gradients.norm()) < 1e-4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "robust", "gossip"),
     [

@@ -8,6 +8,7 @@ import torch
 from learner.job.settings import Algorithm, Gossip, Model
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "model", "gossip"),
     [

@@ -162,6 +162,7 @@ LOOPS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("loop", "delay"), [*((loop, 0) for loop in LOOPS), ("after each step", 2)]
 )

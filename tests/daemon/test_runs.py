@@ -41,6 +41,7 @@ async def test_the_same_training_with_more_rounds_continues(peers, small_job):
         assert one.saw("train.continued") == [told]
 
 
+@pytest.mark.long
 async def test_continuing_is_bit_identical_to_an_uninterrupted_run(peers, small_job):
     """The states of the optimizer, the batches and the algorithm continue too."""
     async with peers() as start:
@@ -91,6 +92,7 @@ async def test_a_checkpoint_folder_that_was_moved_away_is_not_continued(peers, s
         assert await submitted(one, training(small_job, rounds=7)) == list(range(1, 8))
 
 
+@pytest.mark.long
 async def test_a_job_with_fewer_rounds_than_were_trained_is_finished(peers, small_job):
     async with peers() as start:
         one, two = await start_all(start, 2, small_job)
@@ -104,6 +106,7 @@ async def test_a_job_with_fewer_rounds_than_were_trained_is_finished(peers, smal
         assert not one.saw("link.down")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "change", [{"optimizer": Optimizer(lr=0.0)}, {"seed": 7, "optimizer": Optimizer(lr=0.0)}]
 )
@@ -120,6 +123,7 @@ async def test_another_job_with_the_same_model_starts_with_its_weights(peers, sm
         assert one.saw("train.continued")[0]["round"] == 0
 
 
+@pytest.mark.long
 async def test_another_model_starts_from_its_initial_weights_and_later_finds_its_own(
     peers, small_job
 ):
@@ -213,6 +217,7 @@ async def test_a_damaged_checkpoint_is_listed_and_can_be_deleted(peers, small_jo
 # Beside others.
 
 
+@pytest.mark.long
 async def test_a_joining_peer_takes_a_trained_model_at_round_0(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -233,6 +238,7 @@ async def test_a_joining_peer_takes_a_trained_model_at_round_0(peers, small_job)
         assert two.local.train_state().trained == one.local.train_state().trained == 10
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("algorithm", ["qg-dsgdm", "gt-atc"])
 async def test_peers_continue_together_when_a_running_job_gets_more_rounds(
     peers, small_job, algorithm
@@ -253,6 +259,7 @@ async def test_peers_continue_together_when_a_running_job_gets_more_rounds(
         assert distance(three[0], three[2]) < 1e-4
 
 
+@pytest.mark.long
 async def test_a_peer_without_a_checkpoint_waits_for_neighbours_that_load_theirs(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -272,6 +279,7 @@ async def test_a_peer_without_a_checkpoint_waits_for_neighbours_that_load_theirs
             assert float((peer.model() - model).norm()) < 1e-5
 
 
+@pytest.mark.long
 async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, small_job):
     """The peer was away when the others started the job from initial weights."""
     async with peers() as start:

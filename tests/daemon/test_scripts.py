@@ -42,6 +42,7 @@ async def test_scripts_start_from_the_weights_of_one_peer_and_stay_together(peer
         assert len(one.saw("train.bootstrapped") + two.saw("train.bootstrapped")) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delay", [0, 1])
 async def test_scripts_train_without_waiting_for_each_other(peers, delay):
     """One may be a round ahead when they exchange the difference."""
@@ -59,6 +60,7 @@ async def test_scripts_train_without_waiting_for_each_other(peers, delay):
         assert sum(values) == pytest.approx(2 * (100 - 60), abs=2 * delay)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fragments", [1, 3])
 async def test_a_late_script_starts_from_its_neighbours_model(peers, fragments):
     async with peers() as start:
@@ -107,6 +109,7 @@ async def test_of_two_models_that_begin_together_one_has_to_change(peers):
         assert kept.ended().model["w"].tolist() == right[0].ended().model["w"].tolist()
 
 
+@pytest.mark.long
 async def test_robust_rules_mix_the_models_of_scripts(peers):
     """Nobody's first weights are taken; the rule then leaves out the model that is far from the
     others."""
@@ -122,6 +125,7 @@ async def test_robust_rules_mix_the_models_of_scripts(peers):
         assert [s.ended().model["w"][0].item() for s in scripts[:3]] == [8, 8, 8]
 
 
+@pytest.mark.long
 async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -189,6 +193,7 @@ def with_frozen_layer():
     return model
 
 
+@pytest.mark.long
 async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")

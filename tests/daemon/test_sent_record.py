@@ -3,6 +3,7 @@
 import dataclasses
 import typing
 
+import pytest
 import torch
 
 from cli.report.privacy import KINDS
@@ -36,6 +37,7 @@ async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_r
         assert (entry.peer, entry.last_round) == (b.id, 3)
 
 
+@pytest.mark.long
 async def test_figures_in_messages_are_on_record_at_their_author_only(peers, small_job):
     training = Training(rounds=4, local_steps=2, min_peers=3, evaluate_every=1, merge="end")
     async with peers() as start:

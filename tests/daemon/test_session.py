@@ -68,6 +68,7 @@ async def linked(*peers):
 # Training together.
 
 
+@pytest.mark.long
 async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, small_job):
     async with peers() as start:
         three = await start_all(start, 3, training(small_job, rounds=12))
@@ -83,6 +84,7 @@ async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, s
         assert distance(three[0], three[2]) < 1e-5
 
 
+@pytest.mark.long
 async def test_lockstep_waits_for_the_slowest_peer(peers, small_job):
     async with peers() as start:
         two = await start_all(start, 2, small_job)
@@ -94,6 +96,7 @@ async def test_lockstep_waits_for_the_slowest_peer(peers, small_job):
         assert all(row["missing"] == 0 and row["wait_s"] > 1 for row in rows)
 
 
+@pytest.mark.long
 async def test_async_training_does_not_wait(peers, small_job):
     async with peers() as start:
         job = training(small_job, mode="async", rounds=8)
@@ -118,6 +121,7 @@ WEIGHTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("topology", [*WEIGHTS, "static", "base-k", "random-matching"])
 async def test_one_sync_round_equals_w_times_x(peers, small_job, topology):
     """With learning rate 0 a round only mixes: X ← W X."""
@@ -170,6 +174,7 @@ async def test_one_sync_round_equals_w_times_x(peers, small_job, topology):
 # Joining.
 
 
+@pytest.mark.long
 async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=40)
@@ -222,6 +227,7 @@ async def test_the_networks_job_replaces_a_joining_peers_own_job(peers, small_jo
         assert old.job.board.posted.job.name == "digits"
 
 
+@pytest.mark.long
 async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers, small_job):
     async with peers() as start:
         quick, slow = await start_all(
@@ -243,6 +249,7 @@ async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers,
 # Below min_peers, paused, stopped.
 
 
+@pytest.mark.long
 async def test_below_min_peers_training_waits_and_continues_automatically(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, min_peers=2))
@@ -255,6 +262,7 @@ async def test_below_min_peers_training_waits_and_continues_automatically(peers,
             await peer.until_state("finished")
 
 
+@pytest.mark.long
 async def test_a_peer_that_leaves_stops_the_others_only_below_min_peers(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=100_000)
@@ -270,6 +278,7 @@ async def test_a_peer_that_leaves_stops_the_others_only_below_min_peers(peers, s
         assert three.saw("train.bootstrapped")
 
 
+@pytest.mark.long
 async def test_a_peer_that_leaves_during_training_does_not_delay_the_others(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=100_000, checkpoint_every=10_000, evaluate_every=20)
@@ -333,6 +342,7 @@ async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
 # Failing.
 
 
+@pytest.mark.long
 async def test_a_dead_learner_restarts_from_its_checkpoint_and_links_stay(peers, small_job):
     async with peers() as start:
         two = await start_all(start, 2, training(small_job, rounds=30))

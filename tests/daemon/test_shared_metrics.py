@@ -7,6 +7,7 @@ import pytest
 from learner.job.settings import Training
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("allowed", [True, False])
 async def test_the_owner_decides_whether_neighbours_see_the_accuracy(peers, small_job, allowed):
     job = dataclasses.replace(

@@ -125,6 +125,7 @@ async def live_through(peers, kind, seed):
         assert apart < (3 * EQUAL[merging_job(job).gossip.wire] if job.merges else 0.2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["sync", "async"])
 async def test_training_heals_after_each_event(peers, kind):
     await live_through(peers, kind, 0)

@@ -1,11 +1,13 @@
 """A member that enrols others answers an applicant once, or ends the connection."""
 
+import pytest
 from hypothesis import given
 
 from overlay.enrolment.protocol import ENROL, Apply, Granted
 from tests.fuzz.inputs import TARGETS, check, inputs, quick
 
 
+@pytest.mark.long
 @quick
 @given(inputs("enrolment"))
 def test_whatever_an_applicant_says(data):

@@ -54,6 +54,7 @@ def test_what_a_script_names_is_compared_as_words(value, words):
     assert facts({}, x=value) == {"x": words}
 
 
+@pytest.mark.long
 def test_long_lists_are_compared_by_a_digest():
     vocabulary = {f"word{number}": number for number in range(50_000)}
     (word,) = facts({}, tokenizer=vocabulary)["tokenizer"]

@@ -121,6 +121,7 @@ def test_a_message_is_vectors_followed_by_scalars(name, few_samples):
 # All peers at once must equal separate peers.
 
 
+@pytest.mark.long
 @each
 def test_stacked_peers_equal_separate_peers(name, few_samples):
     whole, peers = scattered(together(name, few_samples)), scattered(apart(name, few_samples))

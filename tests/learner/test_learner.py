@@ -433,6 +433,7 @@ def test_an_import_of_another_model_changes_nothing(ready, small_job, tmp_path, 
     assert torch.equal(model_of(learner), model_of(twin))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("buffers", ["average", "keep"])
 def test_all_buffers_are_imported(ready, small_job, tmp_path, buffers):
     job = dataclasses.replace(
@@ -454,6 +455,7 @@ def test_all_buffers_are_imported(ready, small_job, tmp_path, buffers):
     assert all(torch.equal(again[name], tensor) for name, tensor in changed.items())
 
 
+@pytest.mark.long
 def test_a_failed_import_does_not_change_buffers(ready, small_job, tmp_path, monkeypatch):
     job = dataclasses.replace(
         small_job, model=Model("torchvision:mnasnet0_5", buffers="keep"), partition=Partition()
@@ -508,6 +510,7 @@ def test_learners_equal_the_laboratory(ready, small_job, name):
     torch.testing.assert_close(models, laboratory.x, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("between", [False, True])
 @pytest.mark.parametrize("name", LOCKSTEP)
 def test_a_resumed_algorithm_has_its_state(ready, configure, small_job, name, between):

@@ -22,6 +22,7 @@ def largest_tensor(work):
     return max(event.self_cpu_memory_usage for event in seen.events())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command", [messages.Evaluate(), messages.Judge(), messages.OfferMerge(1)], ids=repr
 )
@@ -38,6 +39,7 @@ def test_with_fragments_looking_at_a_model_does_not_copy_it(ready, small_job, co
     assert largest_tensor(lambda: ask(command)) < 2 * VALUES
 
 
+@pytest.mark.long
 def test_frozen_weights_get_their_mark_without_a_copy():
     layout, x = SimpleNamespace(trained=VALUES, fixed=VALUES), torch.ones(VALUES)
     x[::2] = 3

@@ -29,6 +29,7 @@ def ask(sock, message, payload=b""):
     return channel.receive(sock)
 
 
+@pytest.mark.long
 def test_a_worker_process_trains_and_mixes_and_exits_when_its_channel_closes(
     process, configure, small_job
 ):

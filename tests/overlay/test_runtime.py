@@ -205,6 +205,7 @@ def test_a_single_peer_may_change_its_network(run_cluster, memory, id_of):
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_peers_that_all_join_each_other_found_one_network_and_are_told_its_id(run_cluster, memory):
     async def scenario(cluster):
         peers = [await cluster.start(number, network_id="") for number in range(5)]
@@ -221,6 +222,7 @@ def test_peers_that_all_join_each_other_found_one_network_and_are_told_its_id(ru
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_peers_that_join_each_other_in_a_chain_found_one_network(run_cluster, memory):
     async def scenario(cluster):
         peers = [await cluster.start(number, network_id="") for number in range(8)]
@@ -233,6 +235,7 @@ def test_peers_that_join_each_other_in_a_chain_found_one_network(run_cluster, me
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_no_network_is_founded_before_all_seeds_answered(run_cluster, memory):
     async def scenario(cluster):
         peers = [await cluster.start(number, network_id="") for number in range(3)]
@@ -249,6 +252,7 @@ def test_no_network_is_founded_before_all_seeds_answered(run_cluster, memory):
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_a_busy_seed_accepts_new_peers_later(run_cluster, member, memory, monkeypatch):
     async def scenario(cluster):
         seed, *_ = await cluster.grow(12)
@@ -718,6 +722,7 @@ def test_all_peers_learn_that_a_member_left(run_cluster, memory):
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_a_killed_peer_is_dead_for_all_within_a_second(run_cluster, memory):
     async def scenario(cluster):
         peers = await cluster.grow(8)
@@ -1079,6 +1084,7 @@ FLOODS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("message", FLOODS, ids=lambda message: type(message).__name__)
 def test_a_flooding_peer_loses_its_link_and_is_told_the_reason(
     run_cluster, member, memory, message
@@ -1167,6 +1173,7 @@ def test_a_peer_with_a_penalty_is_not_dialled(run_cluster, member, memory):
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_too_many_wants_end_the_link_with_the_reason(run_cluster, member):
     async def scenario(cluster):
         one, _ = await cluster.grow(2)
@@ -1343,6 +1350,7 @@ def test_an_address_in_use_is_an_os_error(run, member, memory):
     run(main, jump=False, limit_s=10)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("hashed_at_once")
 @pytest.mark.parametrize("lost", ["data link", "both links"])
 def test_a_transfer_goes_on_after_a_lost_link(run_cluster, lost):

@@ -45,6 +45,7 @@ def in_a_process(line, *, hash_seed):
     return result.stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "line",
     [

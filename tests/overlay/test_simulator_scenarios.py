@@ -32,6 +32,7 @@ def simulated(scenario, *, peers=24, seed=1, latency="lan", loss=0.0, **options)
 # Scenarios.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "latest_s"),
     # refused at once; silent at most 3.5 s, then 0.5 s to ask, 0.8 s to refute (4.8 s at most)
@@ -50,6 +51,7 @@ def test_all_survivors_detect_the_killed_peers_in_time_and_no_others(
     assert report["healed_s"] == report["full_degree_s"]
 
 
+@pytest.mark.long
 def test_the_network_recovers_after_churn_and_knows_all_new_peers():
     report = simulated("churn", peers=40, duration_s=20.0, joins=1.0, leaves=0.5)
     assert report["false_deaths"] == 0, report
@@ -59,6 +61,7 @@ def test_the_network_recovers_after_churn_and_knows_all_new_peers():
     assert report["events"]["member.left"] > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("peers", "groups"), [(2, 2), (7, 3), (30, 2)])
 def test_a_partition_is_detected_and_the_network_recovers(peers, groups):
     report = simulated("partition", peers=peers, groups=groups, duration_s=20.0)
@@ -74,6 +77,7 @@ def test_a_partition_may_have_more_groups_than_peers():
     assert report["healed_s"] <= 15.0, report
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", ["slow", "flap"])
 @pytest.mark.parametrize("peers", [2, 12, 40])
 def test_only_interrupted_peers_are_declared_dead(scenario, peers):
@@ -83,6 +87,7 @@ def test_only_interrupted_peers_are_declared_dead(scenario, peers):
     assert report["healed_s"] <= 15.0, report
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("scenario", "seed"),
     [
@@ -106,6 +111,7 @@ def test_packet_loss_causes_no_false_deaths():
 # Reports.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", ["kill", "churn", "partition", "slow", "flap"])
 def test_reports_are_complete_and_reproducible(scenario):
     def report(seed):

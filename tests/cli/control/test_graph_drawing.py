@@ -27,6 +27,7 @@ def test_dot_of_a_one_way_graph_has_arrows(topology_answer):
     assert text.count(" -> ") == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("directed", [False, True])
 def test_a_picture_is_drawn(topology_answer, tmp_path, directed):
     pytest.importorskip("matplotlib")

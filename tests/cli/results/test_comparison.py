@@ -72,6 +72,7 @@ def test_the_table_of_sites_says_whose_figures_are_private():
     assert sites({"sites": []}).endswith("gossipctl compare")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("figures", "said"),
     [

@@ -69,6 +69,7 @@ def test_a_file_of_an_earlier_version_says_what_it_knows():
     assert about(old).split("\n") == ["model    mlp", "classes  a, b", "input    3"]
 
 
+@pytest.mark.long
 def test_predict_needs_neither_a_daemon_nor_python(ctl, tmp_path):
     facts = '{"model":{"name":"linear","options":{}},"target":"class","shape":[2],"outputs":2}'
     weights = {"1.weight": torch.tensor([[1.0, 0], [0, 1]]), "1.bias": torch.zeros(2)}
@@ -81,6 +82,7 @@ def test_predict_needs_neither_a_daemon_nor_python(ctl, tmp_path):
     assert len(output.read_text().split()) > 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["none.safetensors", "text.safetensors"])
 def test_a_file_that_is_no_model_is_an_error_in_words(ctl, tmp_path, name):
     (tmp_path / "text.safetensors").write_text("hello")

@@ -332,6 +332,7 @@ def test_any_bytes_get_a_valid_answer(body):
     check_responses(trio.run(answer, body, METHODS))
 
 
+@pytest.mark.long
 @given(JSON | NEARLY | st.lists(NEARLY | JSON, max_size=4))
 def test_any_json_gets_a_valid_answer(value):
     check_responses(trio.run(answer, json.dumps(value), METHODS))

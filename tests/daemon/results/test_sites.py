@@ -22,6 +22,7 @@ async def names(peer):
     return [site["name"] for site in (await peer.call("model.sites"))["sites"]]
 
 
+@pytest.mark.long
 async def test_others_see_figures_from_when_they_are_shown_until_they_are_taken_back(
     peers, small_job
 ):
@@ -46,6 +47,7 @@ async def test_others_see_figures_from_when_they_are_shown_until_they_are_taken_
         assert await names(a) == []
 
 
+@pytest.mark.long
 async def test_made_up_figures_are_refused_here_and_ignored_from_others(peers, small_job):
     async with peers() as start:
         a, bob = await start("a", job=small_job), await start("bob")

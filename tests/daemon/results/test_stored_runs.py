@@ -98,6 +98,7 @@ async def test_the_current_model_is_there_while_training_is_stopped(two_jobs, tm
         assert (await call("model.evaluate"))["round"] == a.progress.checkpoint_round
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "method", ["metrics.get", "job.show", "model.evaluate", "model.export", "model.export best"]
 )

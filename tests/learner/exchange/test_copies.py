@@ -88,6 +88,7 @@ def either(ready, small_job, request):
     return Peers(ready, job_of(small_job, request.param))
 
 
+@pytest.mark.long
 def test_the_sum_of_all_models_stays_the_same_while_they_approach_each_other(either):
     before, spread = either.total(), float((either.model("a") - either.model("b")).norm())
     for _ in range(80):
@@ -96,6 +97,7 @@ def test_the_sum_of_all_models_stays_the_same_while_they_approach_each_other(eit
     assert float((either.model("a") - either.model("b")).norm()) < 0.1 * spread
 
 
+@pytest.mark.long
 def test_missed_rounds_new_links_and_new_models_preserve_the_sum(either):
     either.play()
     before = either.total()

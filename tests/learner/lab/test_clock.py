@@ -72,6 +72,7 @@ def test_over_a_one_way_edge_only_the_receiver_gets_a_step(make_values, asynchro
     assert peers.x.flatten().tolist() == [2, 8]
 
 
+@pytest.mark.long
 def test_asynchronous_peers_reach_consensus(make_values, asynchronous):
     start = [float(number) for number in range(8)]
     for topology in ("expander", "one-peer-exponential", "base-k"):
@@ -97,6 +98,7 @@ def test_asynchronous_runs_are_deterministic(make_job, asynchronous, name):
     assert peers.present == list(range(6))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "ad-psgd", "qg-dsgdm"])
 def test_the_sum_of_all_models_is_preserved_with_a_slow_peer(make_job, asynchronous, name):
     job = make_job(algorithm=name, optimizer={"lr": 0.0}, training={"mode": "async"})
@@ -113,6 +115,7 @@ def test_the_sum_of_all_models_is_preserved_with_a_slow_peer(make_job, asynchron
     assert float((peers.x - peers.x.mean(0)).norm()) < 0.01 * float(start.norm())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["noloco", "gossip-learning", "gossip-nesterov"])
 def test_every_algorithm_learns(make_job, asynchronous, name):
     """What a round makes anew is averaged as it was sent: only models have lasting differences."""

@@ -80,6 +80,7 @@ def digits(**robust):
     return job_from_table({**DIGITS, "robust": robust}, source="test")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("who", [{"each": 3}, {"peers": (0, 4)}])
 def test_sign_flipping_breaks_the_plain_mean_and_not_a_robust_rule(who):
     liars = Liars("SignFlipping:scale=3", **who)
@@ -91,6 +92,7 @@ def test_sign_flipping_breaks_the_plain_mean_and_not_a_robust_rule(who):
     assert robust.accuracy > honest.accuracy - 0.1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("attack", ["ALittleIsEnough", "Dissensus", "Spectral", "Gaussian:sigma=9"])
 @pytest.mark.parametrize("rule", ["clipped-gossip", "clipped-sum", "ios", "median"])
 def test_robust_rules_train_under_other_attacks(attack, rule):
@@ -361,6 +363,7 @@ def test_the_weight_of_added_attackers_is_part_of_the_own_weight(make_job, topol
             assert left == pytest.approx(1 / (1 + degrees[peer] + added))
 
 
+@pytest.mark.long
 def test_an_experiment_varies_attacks_and_rules(tmp_path):
     path = tmp_path / "experiment.toml"
     path.write_text(

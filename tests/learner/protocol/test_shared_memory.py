@@ -1,3 +1,4 @@
+import gc
 import os
 
 import pytest
@@ -34,6 +35,7 @@ def test_memory_returns_to_the_pool_with_its_last_view():
 
 
 def test_a_pool_keeps_what_was_in_use_at_the_same_time_and_nothing_after_its_end():
+    gc.collect()  # what earlier tests have left must not be closed while this one counts
     before = open_files()
     pool = Pool()
     with pool.opened():

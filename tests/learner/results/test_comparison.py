@@ -39,6 +39,7 @@ def load(job):
     return data.load(job.data, "", "", job.seed)
 
 
+@pytest.mark.long
 def test_an_owner_of_half_of_the_classes_sees_what_joining_has_brought(tmp_path):
     found = compared(gathered(tmp_path, JOB, joint_model(JOB)), limit_s=60)
     assert found["all"]["alone"]["mean"] < 0.55
@@ -77,6 +78,7 @@ def test_a_scripts_model_is_not_compared(tmp_path):
         compared(gathered(tmp_path, job, torch.zeros(1)), limit_s=60)
 
 
+@pytest.mark.long
 def test_before_the_first_joint_round_it_is_a_first_trial(tmp_path):
     found = compared(gathered(tmp_path, JOB, joint_model(JOB), round=0), limit_s=60)
     assert found["all"].keys() == {"alone"}

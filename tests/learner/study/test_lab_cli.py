@@ -51,6 +51,7 @@ def call(capsys):
     return run
 
 
+@pytest.mark.long
 def test_an_experiment_prints_its_table_and_writes_its_files(write, call, tmp_path):
     path = write("seeds = [1, 2]", '[grid]\n"optimizer.lr" = [0.05, 0.1]')
     out = tmp_path / "results"
@@ -91,6 +92,7 @@ def test_a_run_that_diverged_is_shown_as_such(write, call):
     assert (result["table"][0]["diverged"], result["table"][0]["test_loss"]) == (1, None)
 
 
+@pytest.mark.long
 def test_a_consensus_job_has_no_accuracies(call, tmp_path):
     path = tmp_path / "values.toml"
     path.write_text(
@@ -137,6 +139,7 @@ def test_an_invalid_number_of_workers_or_threads_is_refused(
     assert words in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_a_split_is_shown_and_drawn(write, call, tmp_path):
     write()
     job, png = tmp_path / "job.toml", tmp_path / "split.png"

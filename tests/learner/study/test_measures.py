@@ -17,6 +17,7 @@ def measured(evaluator, outcome):
     return measure_clients(evaluator, outcome.snapshots[-1])
 
 
+@pytest.mark.long
 def test_curvature_equals_that_of_the_dense_hessian(evaluator, outcome):
     model, (x, y) = outcome.snapshots[-1].local[1], evaluator.samples("peer:1", 100)
 
@@ -34,6 +35,7 @@ def test_curvature_equals_that_of_the_dense_hessian(evaluator, outcome):
     assert found.error < 0.2 * found.value
 
 
+@pytest.mark.long
 def test_every_client_has_every_measure(measured):
     alone = {name for name, values in measured.items() if len(values) == 1}
     assert alone == {"diversity", "barrier of layer 1", "barrier of layer 3"}

@@ -61,6 +61,7 @@ def figures(folder):
     return repr(sorted(found.items()))
 
 
+@pytest.mark.long
 def test_nothing_is_computed_twice_unless_asked(file, call):
     file.write_text(EXPERIMENT.replace("ROUNDS", "2").replace("[1, 2]", "[1]"))
     first = call("run", file, "--workers", 1, "--quiet")
@@ -72,6 +73,7 @@ def test_nothing_is_computed_twice_unless_asked(file, call):
     assert min(run.ended for run in results.runs()) > max(ended)
 
 
+@pytest.mark.long
 def test_the_commands_for_stored_runs(file, call, tmp_path):
     file.write_text(MEASURED.replace("ROUNDS", "2").replace("[1, 2]", "[1]"))
     call("run", file, "--workers", 1, "--quiet")
@@ -97,6 +99,7 @@ def test_the_commands_for_stored_runs(file, call, tmp_path):
     assert not list((tmp_path / "lab-results" / "models").iterdir())
 
 
+@pytest.mark.long
 def test_each_stored_round_can_be_measured(file, call, tmp_path):
     one = MEASURED.replace("ROUNDS", "2").replace("[1, 2]", "[1]").replace(', "federated"', "")
     file.write_text('snapshots = 2\nmeasured = "stored"\n' + one)
@@ -109,6 +112,7 @@ def test_each_stored_round_can_be_measured(file, call, tmp_path):
     assert "Measures over the rounds" in (tmp_path / "report.html").read_text()
 
 
+@pytest.mark.long
 def test_the_line_between_models_of_two_runs(file, call, tmp_path, capsys):
     file.write_text("snapshots = 2\n" + EXPERIMENT.replace("ROUNDS", "2"))
     call("run", file, "--workers", 1, "--quiet")
@@ -124,6 +128,7 @@ def test_the_line_between_models_of_two_runs(file, call, tmp_path, capsys):
         assert why in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_a_run_of_another_version_hides_no_other_run(file, call, tmp_path, capsys):
     call("run", file, "--workers", 1, "--quiet")
     with (
@@ -137,6 +142,7 @@ def test_a_run_of_another_version_hides_no_other_run(file, call, tmp_path, capsy
     assert "run 2 is not shown: gossipd" in seen.err
 
 
+@pytest.mark.long
 def test_unknown_runs_are_named_in_the_error(file, capsys, tmp_path):
     assert main(["list"]) == 1
     assert "there are no results in lab-results" in capsys.readouterr().err

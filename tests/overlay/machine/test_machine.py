@@ -151,6 +151,7 @@ def test_a_change_of_topology_is_followed_by_the_links(grown):
 # Crashes.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (3, 1), (4, 2), (8, 3), (16, 4), (30, 5)])
 def test_a_kill_is_known_to_every_survivor_within_a_second(grown, count, seed):
     world = grown(count, seed=seed)
@@ -271,6 +272,7 @@ def test_a_peer_that_forgot_its_incarnation_outlives_its_older_life(grown):
 # Partitions.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (6, 1), (16, 2)])
 def test_halves_that_were_cut_for_a_minute_become_one_again(grown, count, seed):
     world = grown(count, seed=seed)
@@ -357,6 +359,7 @@ def test_a_false_word_of_a_death_is_refuted(grown):
         assert world.run_until(world.converged, 10.0) is not None, world
 
 
+@pytest.mark.long
 @given(data=st.data())
 def test_no_message_of_a_neighbour_makes_the_machine_fail(member, data):
     me, machine = member(0), make_machine(member)
@@ -456,6 +459,7 @@ def test_the_lowest_id_brings_its_seeds_home_though_nobody_was_told_to_join_it(m
     assert len(world.heard("founded")) == 1, world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["refuses", "is silent"])
 @pytest.mark.parametrize("told", [range(5), [2]])
 def test_nobody_founds_while_an_address_does_not_answer_that_anybody_was_given(
@@ -504,6 +508,7 @@ def test_two_founders_that_meet_stay_two_networks(make_world):
 # A hundred at one seed.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seed", "learner"), [(1, True), pytest.param(2, False, marks=pytest.mark.long)]
 )
@@ -533,6 +538,7 @@ def test_a_hundred_newcomers_at_one_seed_are_let_in_a_few_at_a_time(make_world, 
 # Doubts of one.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(3, 0), (4, 1), (7, 2), (16, 3), (30, 4)])
 def test_a_cut_line_between_two_makes_nobody_suspect(make_world, count, seed):
     world = make_world(seed=seed).settled(count)
@@ -567,6 +573,7 @@ def test_an_answer_that_overtakes_the_question_is_an_answer(member):
 # Black holes.
 
 
+@pytest.mark.long
 def test_a_black_hole_is_found_blames_nobody_at_first_and_comes_back_as_itself(make_world):
     world = make_world(seed=1).settled(60)
     before = world.peers[7].machine.table.me
@@ -588,6 +595,7 @@ def test_a_black_hole_is_found_blames_nobody_at_first_and_comes_back_as_itself(m
     assert {s.about for s in world.heard("member.dead")} == {before.peer_id}, world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "cut", "seed"), [(6, 1, 0), (8, 1, 1), (20, 3, 2)])
 def test_who_was_isolated_convinces_nobody_that_others_died(make_world, count, cut, seed):
     world = make_world(seed=seed).settled(count)
@@ -611,6 +619,7 @@ def test_who_hears_nothing_but_is_heard_kills_nobody(make_world, count, seed):
     assert [s for s in world.heard("member.dead") if s.by != 1] == [], world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_a_healed_cut_makes_nobody_report_a_death_on_its_own_side(make_world, seed):
     world = make_world(seed=seed).settled(16)
@@ -1053,6 +1062,7 @@ def test_patience_ends_after_as_many_calm_heartbeats_and_silence_is_found_as_bef
     assert silent_after_s(machine, member, others, now) <= usual + 0.5
 
 
+@pytest.mark.long
 def test_whoever_asks_to_be_woken_asks_for_the_future(make_world):
     """A machine that is run when it asked to be has something to do then, or asks for later."""
     world = make_world(seed=0).settled(16)

@@ -131,6 +131,7 @@ sizes = st.integers(0, 9)
 sized = st.lists(st.tuples(sizes, st.sampled_from([0, 1, 255, 256, 2048])), max_size=40)
 
 
+@pytest.mark.long
 @given(records=sized, votes=st.lists(st.integers(0, MAX_VOTES), max_size=300), seen=st.just(300))
 def test_pages_of_signed_items_fit_a_control_message(member, id_of, records, votes, seen):
     signed = [

@@ -161,6 +161,7 @@ def test_a_graph_with_numbered_members_is_recomputed_after_every_death(member, n
         assert setup.neighbourhood.wanted == setup.recomputed().wanted
 
 
+@pytest.mark.long
 @given(data=st.data())
 def test_links_are_updated_after_many_simultaneous_changes(member, data):
     setup = Setup(member, 24, learner=lambda number: number % 4 > 0)

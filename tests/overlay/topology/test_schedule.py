@@ -46,6 +46,7 @@ def test_both_ends_of_a_one_way_mixing_need_the_link():
     assert [TWO_ROUNDS.links(position) for position in range(3)] == [{1, 2}, {0}, {0}]
 
 
+@pytest.mark.long
 @given(rounds=random_rounds.map(without_loops))
 def test_links_are_all_partners_of_all_rounds_in_both_directions(rounds):
     schedule = Schedule(rounds)

@@ -277,6 +277,7 @@ def test_records_without_data_do_not_keep_the_thread(run, attacked):
     run(main, jump=False)
 
 
+@pytest.mark.long
 def test_endless_changes_of_the_key_end_the_connection(run, attacked):
     async def main():
         end, raw, writer = await attacked()

@@ -44,6 +44,7 @@ CASES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", CASES)
 async def test_a_reason_is_read_at_the_peer_and_at_another_one(peers, tmp_path, code):
     settings, change, own, act = CASES[code]

@@ -29,6 +29,7 @@ async def a_line(start, names, job):
     return found
 
 
+@pytest.mark.long
 async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_job):
     async with peers() as start:
         a, b, c = await a_line(start, "abc", small_job)
@@ -45,6 +46,7 @@ async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_jo
             await peer.until_state("training")
 
 
+@pytest.mark.long
 async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
@@ -59,6 +61,7 @@ async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(pee
             await peer.until_state("training")
 
 
+@pytest.mark.long
 async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
@@ -73,6 +76,7 @@ async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
         await a.until(lambda: a.job.left_out.members() == {})
 
 
+@pytest.mark.long
 async def test_a_reason_reaches_later_members_too_and_is_withdrawn(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)

@@ -41,6 +41,7 @@ def is_gone(pid):
     return False
 
 
+@pytest.mark.long
 async def test_a_learner_process_works_and_reports_failures_and_its_death(
     configure, tmp_path, monkeypatch
 ):
@@ -97,6 +98,7 @@ async def test_cancelling_a_command_kills_the_learner(configure, tmp_path):
         assert await learner.died() == "killed by SIGKILL"
 
 
+@pytest.mark.long
 async def test_leaving_the_block_ends_the_process(tmp_path):
     log = tmp_path / "learner.log"
     log.write_bytes(b"x" * (MAX_LOG_BYTES + 1))
@@ -113,6 +115,7 @@ def flags_of(pid, descriptor):
     return int(text.split("flags:")[1].split()[0], 8)
 
 
+@pytest.mark.long
 async def test_the_log_size_is_limited_while_several_processes_write(tmp_path, monkeypatch):
     monkeypatch.setattr(process_log, "MAX_LOG_BYTES", 1000)
     monkeypatch.setattr(process_log, "CHECK_S", 0.01)

@@ -108,6 +108,7 @@ def test_a_column_without_values_is_as_good_as_none(fitted):
     assert [str(problem) for problem in found.problems] == ["smoker: has no values here"]
 
 
+@pytest.mark.long
 def test_a_wrong_table_of_thousands_of_columns_is_refused_at_once(tmp_path):
     def table(letter):
         names = [f"{letter}{number:05}" for number in range(3000)]
