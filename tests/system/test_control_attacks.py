@@ -80,6 +80,7 @@ def test_a_cross_site_post_is_refused(control):
     assert control.is_well()
 
 
+@pytest.mark.long
 def test_a_slow_loris_is_cut_while_another_client_is_served(control):
     heads = [socket.create_connection(control.address) for _ in range(30)]
     began, served = time.monotonic(), 0
@@ -132,6 +133,7 @@ def test_the_read_only_token_cannot_stop_the_daemon(control):
     assert control.is_well()
 
 
+@pytest.mark.long
 def test_gossipctl_with_the_read_only_token_reads_and_is_not_allowed_to_stop(control):
     token_file = control.peer.data_dir / "read.token"
     command = [sys.executable, "-m", "cli.gossipctl", "--url", control.url]
@@ -153,6 +155,7 @@ def test_tokens_are_the_owners_alone_and_in_no_log_status_or_event(control):
         assert not [text for text in shown if control.token(name) in text]
 
 
+@pytest.mark.long
 def test_beyond_loopback_the_api_is_served_over_tls_to_clients_that_verify_it(tmp_path_factory):
     folder = tmp_path_factory.mktemp("tls")
     certificate, key = make_certificate(folder)
@@ -181,6 +184,7 @@ def test_beyond_loopback_the_api_is_served_over_tls_to_clients_that_verify_it(tm
         pass
 
 
+@pytest.mark.long
 def test_who_reads_nothing_does_not_keep_the_daemon_from_leaving(tmp_path_factory):
     folder = tmp_path_factory.mktemp("stuck") / "a"
     with local_peer("a", folder, ["--no-learner"]) as peer, socket.socket(socket.AF_UNIX) as stuck:

@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 
+import pytest
 from safetensors.numpy import load_file
 
 JOB = """
@@ -23,6 +24,7 @@ edges = ["ann bob 0.3", "bob cem 0.3"]
 """
 
 
+@pytest.mark.long
 def test_a_job_runs_on_real_daemons_and_leaves_its_models(tmp_path):
     (tmp_path / "job.toml").write_text(JOB)
     command = [sys.executable, "-m", "cli.gossipd", "local", str(tmp_path / "job.toml")]

@@ -89,6 +89,7 @@ def test_an_invited_peer_is_a_member_and_a_ticket_serves_once(swarm):
     whole(first, swarm.start("second", "--join", ticket))
 
 
+@pytest.mark.long
 def test_a_ticket_outlives_its_makers_address(swarm):
     first = swarm.start("first")
     second = swarm.start("second", "--join", first.ticket)
@@ -103,6 +104,7 @@ def test_a_ticket_outlives_its_makers_address(swarm):
     whole(moved, second, swarm.start("third", "--join", invited["ticket"]))
 
 
+@pytest.mark.long
 def test_a_deputy_takes_over_when_the_founder_is_lost(swarm):
     founder = swarm.start("founder")
     lake, ward = (swarm.start(name, "--join", founder.ticket) for name in ("lake", "ward"))
@@ -128,6 +130,7 @@ def test_a_deputy_takes_over_when_the_founder_is_lost(swarm):
     assert lake.call("network.invite", role="issuer")["role"] == "issuer"
 
 
+@pytest.mark.long
 def test_an_invitation_for_another_machine_makes_the_founder_listen_for_others(swarm):
     founder = swarm.start("founder", "--listen", "")
     assert "gossipctl invite --remote" in founder.call("network.invite")["warning"]
@@ -222,6 +225,7 @@ def remembers_one(peer):
     return on_disk(peer, "SELECT count(*) FROM revocations") == 1
 
 
+@pytest.mark.long
 def test_a_certificate_renews_itself_and_the_links_stay_up(swarm):
     config = swarm.folder / "gossipd.toml"
     config.write_text(f"[overlay]\ncertificate_days = {5 / 86400}\n")
@@ -342,6 +346,7 @@ def rounds(peer):
     return status["round"] if status else 0
 
 
+@pytest.mark.long
 def test_a_new_member_gets_the_job_of_a_founder_that_was_revoked(network):
     founder = network.start("founder", "--job", str(network.job()))
     lake = network.start("lake")

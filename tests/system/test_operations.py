@@ -25,6 +25,7 @@ def manager(tmp_path_factory):
         yield made, path
 
 
+@pytest.mark.long
 def test_systemd_is_told_when_it_is_ready_how_it_goes_and_when_it_ends(manager, tmp_path_factory):
     listener, path = manager
     environment = ("env", f"NOTIFY_SOCKET={path}", "WATCHDOG_USEC=400000")

@@ -43,6 +43,7 @@ def closed(tmp_path_factory):
         yield start
 
 
+@pytest.mark.long
 @pytest.mark.process
 def test_members_that_cannot_be_dialled_train_through_another_one(closed):
     web = closed(4, open_ones=1)

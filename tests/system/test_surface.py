@@ -3,9 +3,12 @@
 import importlib
 from pathlib import Path
 
+import pytest
+
 DOCS = Path(__file__).parents[2] / "docs"
 
 
+@pytest.mark.long
 def test_real_answers_have_all_released_keys(monkeypatch):
     monkeypatch.syspath_prepend(DOCS)
     answers, surface = map(importlib.import_module, ("answers", "surface"))

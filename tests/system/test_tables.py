@@ -4,6 +4,8 @@ import random
 import subprocess
 import sys
 
+import pytest
+
 from benchmarks.tables.variants import Style, ward, written
 from tests.system.waiting import wait_until
 
@@ -36,6 +38,7 @@ def mixed(peer):
     return peer.call("train.status")["mixed"]
 
 
+@pytest.mark.long
 def test_tables_of_other_forms_train_together_and_others_say_why_not(network):
     rows = ward()
     north = founded(network, rows[:150])
@@ -98,6 +101,7 @@ def test_plain_tables_with_other_columns_are_not_mixed(network):
     assert not mixed(other)
 
 
+@pytest.mark.long
 def test_a_table_with_thousands_of_columns(network):
     """What its columns mean does not fit into the job's message."""
     draw = random.Random(3)
@@ -112,6 +116,7 @@ def test_a_table_with_thousands_of_columns(network):
     assert south.call("job.show")["job"]["data"]["columns"] == {}
 
 
+@pytest.mark.long
 def test_owners_agree_on_one_scale(network):
     rows = sorted(ward(500), key=lambda row: row["age"])
     north = founded(network, rows[:250])

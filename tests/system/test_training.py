@@ -106,6 +106,7 @@ def fill(path):
             file.write(bytes(4096))
 
 
+@pytest.mark.long
 def test_a_full_disk_costs_a_checkpoint_and_not_the_training(network, tmp_path):
     small = network.folder / "a"
     small.mkdir()
@@ -142,6 +143,7 @@ def test_a_job_that_cannot_run_says_what_is_wrong_and_a_better_one_replaces_it(n
     wait_until(lambda: train(peer)["state"] == "finished", START_S, "the better job is done")
 
 
+@pytest.mark.long
 def test_foreign_clients_call_every_read_only_method(network):
     peer = network.start("a", "--job", str(network.job()))
     wait_for_round(peer, 5)
