@@ -28,10 +28,11 @@ CAREFUL = dataclasses.replace(
     privacy=Privacy(mechanism="records", epsilon=1.0, settle=1),
     training=dataclasses.replace(PLAIN.training, rounds=6),
 )
-# What differs between two runs of one job: times, traffic, files, and the order of events.
+# What differs between two runs of one job: times, traffic, files, the order of events, and
+# the measurements that a peer makes as often as its CPU time allows.
 VOLATILE = re.compile(
     r"(.*_)?(s|at|pid|bytes|dir|socket)|bytes_.*|seconds|traffic|connections|listen|addresses|seq"
-    "|hour"
+    "|hour|influence"
 )
 # And, with secret noise, everything that is computed from a model.
 NOISY = re.compile(r".*(loss|accuracy|distance|influence|best|meter|merged|tone|sentence|advice).*")
@@ -87,6 +88,10 @@ async def said(peer, job):
                 found[name] = str(error)
     for name, keys in OF_ALL.items():
         found[name] = {key: value for key, value in found[name].items() if key not in keys}
+    for name in ("privacy.show", "job.record"):
+        meter = found[name]["meter"]
+        assert meter is None or meter["run"] == job.run
+        found[name]["meter"] = None
     events = found["events.list"]["events"]
     found["events.list"] = [event for event in events if event["kind"] == "train.round"]
     found["job.record"]["events"] = [e["kind"] for e in found["job.record"]["events"]][-1:]
