@@ -94,6 +94,7 @@ def sections():
 
 
 @pytest.mark.long
+@pytest.mark.alone  # it has a time limit, and compare runs at the lowest priority
 def test_three_owners_who_follow_the_page_train_together_within_three_minutes():
     with ExitStack() as stack:
         internet = stack.enter_context(open_internet())
