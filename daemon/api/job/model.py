@@ -228,7 +228,8 @@ async def _run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
     """The current run, also soon after the daemon's start. Raises NotTraining."""
     progress = job.local.progress
     with trio.move_on_after(patience_s):
-        while progress.state == "starting" and not progress.is_ready:
+        # A job that has just arrived is idle until the supervisor has read its checkpoints.
+        while job.posted and progress.state in ("idle", "starting") and not progress.is_ready:
             await job.local.changed()
     return job.running()
 

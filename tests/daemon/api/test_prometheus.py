@@ -40,7 +40,7 @@ def node(tmp_path):
 def busy(node):
     """A node that knows every figure."""
     node.local.progress.state, node.local.progress.round = "training", 7
-    node.local.progress.took(0.5)
+    node.local.progress.round_at = 2e9
     node.local.progress.figures = {
         "loss": 0.5, "accuracy_before": 0.8, "accuracy_after": 0.9, "consensus_distance": 1e-9,
         "round_s": 0.5, "wait_s": 0.1, "mixed": 3, "reported": {"perplexity": 12.0},
