@@ -155,7 +155,7 @@ async def test_a_failed_import_returns_the_reason(error, code, data):
         raise error
 
     run, local = SimpleNamespace(import_model=fail), SimpleNamespace(progress=Progress())
-    table = method_table(job=SimpleNamespace(running=lambda: run, local=local))
+    table = method_table(job=SimpleNamespace(running=lambda: run, local=local, posted=None))
     with pytest.raises(RpcError, match=str(error)) as caught:
         await table["model.import"].handler("/tmp/m.safetensors")
     assert caught.value.code == code
