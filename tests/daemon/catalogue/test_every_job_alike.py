@@ -92,6 +92,9 @@ async def said(peer, job):
         meter = found[name]["meter"]
         assert meter is None or meter["run"] == job.run
         found[name]["meter"] = None
+    for entry in found["job.record"]["sent"]:
+        if entry["what"] == "job":  # an added job is sent again, together with its notices
+            del entry["messages"]
     events = found["events.list"]["events"]
     found["events.list"] = [event for event in events if event["kind"] == "train.round"]
     found["job.record"]["events"] = [e["kind"] for e in found["job.record"]["events"]][-1:]
