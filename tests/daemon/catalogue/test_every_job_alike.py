@@ -95,6 +95,8 @@ async def said(peer, job):
     for entry in found["job.record"]["sent"]:
         if entry["what"] == "job":  # an added job is sent again, together with its notices
             del entry["messages"]
+    findings = found["node.doctor"]["findings"]  # clocks are compared in real time
+    found["node.doctor"] = [one for one in findings if one["subject"] != "clock"]
     events = found["events.list"]["events"]
     found["events.list"] = [event for event in events if event["kind"] == "train.round"]
     found["job.record"]["events"] = [e["kind"] for e in found["job.record"]["events"]][-1:]
