@@ -1,4 +1,4 @@
-"""What joining has brought: compare at this site, and sites for all that show their figures."""
+"""`gossipctl compare`: what joining has brought to this site."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.control.command import Arguments, Commands, present, shows
+from cli.control.command import Arguments, Commands, present
 from cli.control.study import study
 from cli.results.models import say_if_unfinished
 from cli.tables import duration, number, percent, table
@@ -50,18 +50,6 @@ def add_commands(commands: Commands) -> None:
         "script", nargs=argparse.REMAINDER,
         help="if the job trains a script: this script with its arguments, to be run alone",
     )  # fmt: skip
-    sites = commands.add(
-        "sites", "show what joining has brought to all sites that show their figures", _sites,
-        "gossipctl sites", "gossipctl sites --show",
-    )  # fmt: skip
-    shown = sites.add_mutually_exclusive_group()
-    shown.add_argument(
-        "--show", action="store_const", const=True, dest="shown",
-        help="let all members see the figures that 'compare' has found here",
-    )  # fmt: skip
-    shown.add_argument(
-        "--hide", action="store_const", const=False, dest="shown", help="take them back"
-    )
 
 
 def _compare(target: Target, arguments: Arguments) -> None:
@@ -144,30 +132,6 @@ def _last_figures(target: Target) -> dict[str, Any]:
         if accuracy is not None or loss is not None:
             return {"round": row["round"], "accuracy": accuracy, "loss": loss}
     raise ControlError(REFUSED, NO_FIGURES.format("in the network"))
-
-
-def _sites(target: Target, arguments: Arguments) -> None:
-    if arguments.shown is not None:
-        call(target, "model.show", {"shown": arguments.shown})
-    shows("model.sites", sites)(target, arguments)
-
-
-def sites(answer: dict[str, Any]) -> str:
-    """`gossipctl sites`."""
-    if not answer["sites"]:
-        return "no site shows figures of this job yet; to find yours: gossipctl compare"
-    rows = [
-        (
-            site["name"] + (" (this peer)" if site["self"] else ""),
-            site["records"] or None,
-            *(_figure(site[name.replace(" ", "_")], site["figure"]) for name in MODELS),
-        )
-        for site in answer["sites"]
-    ]
-    shown = table(("SITE", "RECORDS", *(name.upper() for name in MODELS)), rows)
-    if all(site["shown"] for site in answer["sites"]):
-        return shown
-    return f"{shown}\n\nOnly you see your figures. To show them to all: gossipctl sites --show"
 
 
 def comparison(answer: dict[str, Any]) -> str:

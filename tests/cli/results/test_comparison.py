@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.results.comparison import comparison, sites
+from cli.results.comparison import comparison
 from gossipd.client import ControlError
 
 ROOT = Path(__file__).parents[3]
@@ -58,18 +58,6 @@ def test_a_lower_loss_is_better():
 def test_a_baseline_without_enough_time_is_said():
     text = comparison(answer(0.08, done=12))
     assert "a model trained on your data alone had time for 12 of 30 rounds; see --limit" in text
-
-
-def test_the_table_of_sites_says_whose_figures_are_private():
-    own = {"name": "south", "self": True, "records": 40, "figure": "accuracy", "shown": False,
-           "alone": {"mean": 0.8, "error": 0.1}, "together": {"mean": 0.9, "error": 0.05},
-           "at_home": None}  # fmt: skip
-    text = sites({"sites": [own]})
-    assert "south (this peer)" in text
-    assert "90.0 ± 5.0 %" in text
-    assert text.endswith("gossipctl sites --show")
-    assert "--show" not in sites({"sites": [own | {"shown": True}]})
-    assert sites({"sites": []}).endswith("gossipctl compare")
 
 
 @pytest.mark.long

@@ -1,0 +1,61 @@
+"""`gossipctl sites`: what joining has brought to all sites that show their figures."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cli.control.command import Arguments, Commands, shows
+from cli.tables import number, table
+from gossipd.client import Target, call
+
+MODELS = ("alone", "together", "at home")
+
+
+def add_commands(commands: Commands) -> None:
+    """Declare the commands of this module."""
+    sites = commands.add(
+        "sites", "show what joining has brought to all sites that show their figures", _sites,
+        "gossipctl sites", "gossipctl sites --show",
+    )  # fmt: skip
+    shown = sites.add_mutually_exclusive_group()
+    shown.add_argument(
+        "--show", action="store_const", const=True, dest="shown",
+        help="let all members see the figures that 'compare' has found here",
+    )  # fmt: skip
+    shown.add_argument(
+        "--hide", action="store_const", const=False, dest="shown", help="take them back"
+    )
+
+
+def _sites(target: Target, arguments: Arguments) -> None:
+    if arguments.shown is not None:
+        call(target, "model.show", {"shown": arguments.shown})
+    shows("model.sites", sites)(target, arguments)
+
+
+def sites(answer: dict[str, Any]) -> str:
+    """`gossipctl sites`."""
+    if not answer["sites"]:
+        return "no site shows figures of this job yet; to find yours: gossipctl compare"
+    rows = [
+        (
+            site["name"] + (" (this peer)" if site["self"] else ""),
+            site["records"] or None,
+            *(_figure(site[name.replace(" ", "_")], site["figure"]) for name in MODELS),
+        )
+        for site in answer["sites"]
+    ]
+    shown = table(("SITE", "RECORDS", *(name.upper() for name in MODELS)), rows)
+    if all(site["shown"] for site in answer["sites"]):
+        return shown
+    return f"{shown}\n\nOnly you see your figures. To show them to all: gossipctl sites --show"
+
+
+def _figure(found: dict[str, float | None] | None, figure: str) -> str | None:
+    """A mean with half of its interval, if that is known."""
+    if found is None or (mean := found["mean"]) is None:
+        return None
+    error = found["error"]
+    if figure == "accuracy":
+        return f"{100 * mean:.1f}" + (f" ± {100 * error:.1f} %" if error is not None else " %")
+    return f"{number(mean)}" + (f" ± {number(error, 2)}" if error is not None else "")
