@@ -101,6 +101,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         ("preparation", f"version {train['preparation']}" if train["preparation"] else None),
         ("data part", train["part"]),
         ("samples", train["samples"] or None),
+        ("data changed", train.get("data_changed") or None),
         ("loss", number(train["loss"])),
         ("accuracy", f"{before or DASH} before mixing, {after} after" if after else None),
         ("test loss", None if after else number(train["test_loss"])),

@@ -45,6 +45,10 @@ class Progress:
     preparation: int = 0
     depends_on_preparation: bool = False
     notes: tuple[str, ...] = ()  # on this peer's data
+    fingerprint: str = ""  # of this peer's records; it is never sent
+    held_out: int = 0  # groups of held-out records, 0 if that is not known
+    data_since: int = 0  # the rounds up to this one were evaluated on other data
+    data_changed: str = ""  # how the data have changed during the run, '' if they have not
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
     # whether all peers have the same.
     merged: dict[str, Any] | None = None
@@ -69,7 +73,8 @@ class Progress:
         self.ends_at = self.last_round = 0
         self.layout = self.layout_text = self.facts = ""
         self.preparation, self.depends_on_preparation = 0, False
-        self.model_bytes = 0
+        self.model_bytes = self.held_out = self.data_since = 0
+        self.fingerprint = self.data_changed = ""
         self.notes, self.merged, self.best = (), None, None
         self.warnings, self.alone_rounds = [], 0
         self.figures = {}
@@ -119,6 +124,8 @@ class Progress:
             "model": self.layout_text,
             "preparation": self.preparation or None,
             "data_notes": list(self.notes),
+            "data_since": self.data_since,
+            "data_changed": self.data_changed,
             "merged": self.merged,
             "best": self.best,
             "learner_pid": self.learner_pid,
