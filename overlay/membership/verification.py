@@ -4,8 +4,9 @@ Rules kept here:
 - an item that changes nothing (it is old, or known already) is dropped before its signature is
   checked: a check takes a tenth of a millisecond, and every message arrives several times;
 - a forgery ends the link to its sender (`Forged`), because honest peers check before they pass on;
-- an accusation by an unknown observer cannot be checked and is dropped. So is a record whose
-  certificate is not valid now;
+- an accusation by an unknown observer cannot be checked and is dropped. So are a record whose
+  certificate is not valid now, and a new accusation by a member whose certificate has expired.
+  Its votes inside a death stay valid, because later members must be able to learn of that death;
 - an accusation against a higher incarnation than the member's is dropped, because it would force
   the member to jump above that number. A record is sent before the accusations against it, so
   honest accusations are never ahead.
@@ -117,7 +118,13 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
 def _accusations(
     accusations: Iterable[Accusation], signer: Signer, known: _Known
 ) -> tuple[Accusation, ...]:
-    return tuple(e for e in accusations if _counts(e.subject, e.vote, signer, known))
+    return tuple(
+        one
+        for one in accusations
+        if _counts(one.subject, one.vote, signer, known)
+        and (observer := known.get(one.vote.observer)) is not None
+        and not signer.has_expired(observer)
+    )
 
 
 def _counts(subject: str, vote: Vote, signer: Signer, known: _Known) -> bool:

@@ -31,6 +31,15 @@ def test_what_was_truly_said_is_believed():
         check("credence", data)
 
 
+def test_a_member_whose_certificate_has_expired_accuses_nobody(monkeypatch):
+    world = World(1)
+    news = next(word for word in world.words() if isinstance(word, News) and word.accusations)
+    monkeypatch.setattr(type(world.judge), "has_expired", lambda signer, record: True)
+    heard = believed(news, world.judge, world.table)
+    assert heard.accusations == ()
+    assert heard.fates == news.fates
+
+
 def test_a_notary_that_believes_everything_would_be_noticed():
     world = World(1)
     world.judge = NoSigner(world.people[0].record.peer_id)
