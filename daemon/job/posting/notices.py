@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import base64
 import json
+import math
 import time
 from collections.abc import Iterator
 
@@ -36,7 +37,7 @@ JOBS = "jobs"  # which added jobs a member trains (`daemon.job.posting.participa
 PROGRAM = "program"  # the version of gossipd that a member runs (`member_versions`)
 KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS)  # topics that are stored
 STORED = "notices"  # the key in the store
-PASS_S = 0.5  # the pause between two batches of forwarded notices
+PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
 MAX_BYTES, MAX_TOPICS = 16 << 20, 12
 # Every member has a notice on PROGRAM, and each new link carries all notices. So in a network with
@@ -113,15 +114,19 @@ class Notices:
         }
 
     async def run(self) -> None:
-        """Forward new notices, until cancelled."""
+        """Forward new notices, until cancelled. A notice never waits for one on another topic: a
+        short job would end before its order to merge arrives."""
+        paused_until: dict[Key, float] = {}
         while True:
-            await self._news.wait()
-            due, self._due, self._news = self._due, {}, trio.Event()
-            for peer in self._local.overlay.links:
-                for key, sender in due.items():
+            now, self._news = trio.current_time(), trio.Event()
+            paused_until = {key: until for key, until in paused_until.items() if until > now}
+            for key in [key for key in self._due if key not in paused_until]:
+                sender, paused_until[key] = self._due.pop(key), now + PASS_S
+                for peer in self._local.overlay.links:
                     if peer != sender and key in self._known:
                         self._send(peer, self._known[key])
-            await trio.sleep(PASS_S)
+            with trio.move_on_at(min((paused_until[key] for key in self._due), default=math.inf)):
+                await self._news.wait()
 
     def restore(self) -> None:
         """Restore what was stored before a restart."""

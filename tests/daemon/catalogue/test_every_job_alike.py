@@ -117,7 +117,6 @@ async def trained(peers, folder, first, *added):
         ]
         a, b = both
         await a.until(lambda: b.id in a.overlay.links)
-        await trio.sleep(5)  # the first notices of a link would delay the order to merge
         await a.job.submit(first)
         for job in added:
             await a.catalogue.add(job, Terms())

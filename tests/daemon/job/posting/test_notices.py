@@ -3,9 +3,10 @@
 import dataclasses
 
 import pytest
+import trio
 
 from daemon.job.posting.left_out import LeftOut
-from daemon.job.posting.notices import FIGURES, MAX_TOPICS, REASON, Notices
+from daemon.job.posting.notices import FIGURES, MAX_TOPICS, PASS_S, REASON, Notices
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.state.messages import NOTES, Notice, Proof
 from overlay.identity.certificates import certify, found_authority
@@ -27,6 +28,21 @@ async def a_line(start, names, job):
     for peer in found:
         await peer.until_state("training")
     return found
+
+
+async def test_a_notice_waits_for_the_last_one_on_its_topic_and_for_no_other(peers):
+    async with peers() as start:
+        a, b = await start("a"), await start("b")
+        await linked(a, b)
+        a.job.notices.post(FIGURES, "first")
+        await b.until(lambda: texts(b, FIGURES, ""))
+        a.job.notices.post(FIGURES, "second")
+        a.job.notices.post(REASON, "at once")
+        await trio.sleep(PASS_S / 2)
+        assert texts(b, REASON, "") == {a.id: "at once"}
+        assert texts(b, FIGURES, "") == {a.id: "first"}
+        await trio.sleep(PASS_S)
+        assert texts(b, FIGURES, "") == {a.id: "second"}
 
 
 @pytest.mark.long
