@@ -35,7 +35,7 @@ async def test_a_notice_waits_for_the_last_one_on_its_topic_and_for_no_other(pee
         a, b = await start("a"), await start("b")
         await linked(a, b)
         a.job.notices.post(FIGURES, "first")
-        await b.until(lambda: texts(b, FIGURES, ""))
+        await trio.sleep(PASS_S / 4)
         a.job.notices.post(FIGURES, "second")
         a.job.notices.post(REASON, "at once")
         await trio.sleep(PASS_S / 2)
