@@ -11,8 +11,10 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -26,6 +28,8 @@ from learner.data.augmentation import Augmented
 from learner.data.disk import arrays
 from learner.data.disk.folders import Look
 from learner.data.disk.readers import Inputs, select
+from learner.data.held_out import digests
+from learner.data.held_out.choosing import choosing
 from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.job.checks import gives_classes
@@ -61,6 +65,31 @@ class Dataset:
     """The version of the preparation."""
     depends_on_preparation: bool = False
     """Whether another version would give other inputs."""
+    train_groups: Tensor | None = None
+    """The group of each training record, int64 [n]; None if each is its own. Equal records are
+    one group."""
+    test_groups: Tensor | None = None
+    grouped_by: str = ""
+    """What names the groups, such as a column; '' if only equal records form them."""
+    choosing: Tensor = field(default_factory=lambda: torch.zeros(0, dtype=torch.bool))
+    """The held-out records on which models may be chosen, bool [n]; see `held_out.choosing`."""
+    fingerprint: str = ""
+    """A digest of the records and their sides, whatever their order. It stays on this machine."""
+    changed: str = ""
+    """How the data differ from those that the run has read last, for the owner; '' if they do
+    not."""
+    missing: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """For each input column of a table: its empty cells in training rows, and in held-out rows."""
+    rows_without_target: int = 0
+
+    def __post_init__(self) -> None:
+        if len(self.choosing) != len(self.y_test):
+            object.__setattr__(self, "choosing", choosing(self.y_test, self.test_groups))
+
+    @property
+    def held_out_groups(self) -> int:
+        """The number of held-out groups, or records."""
+        return len(self.y_test if self.test_groups is None else self.test_groups.unique())
 
     @property
     def input_shape(self) -> tuple[int, ...]:
@@ -80,11 +109,18 @@ class Dataset:
 
     def only(self, chosen: Tensor) -> Dataset:
         """The data set with only these training samples (indices int64) and all test samples."""
-        return replace(self, x_train=select(self.x_train, chosen), y_train=self.y_train[chosen])
+        x, y = select(self.x_train, chosen), self.y_train[chosen]
+        groups = None if self.train_groups is None else self.train_groups[chosen]
+        return replace(self, x_train=x, y_train=y, train_groups=groups)
 
 
 def load(
-    data: job.Data, source_override: str, data_dir: str, seed: int, own: Own | None = None
+    data: job.Data,
+    source_override: str,
+    data_dir: str,
+    seed: int,
+    own: Own | None = None,
+    run: Path | None = None,
 ) -> Dataset:
     """The data set of `source_override`, or of the job if that is ''. `own`: what the owner says of
     a table.
@@ -124,6 +160,7 @@ def load(
     depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
     return replace(
         made,
+        fingerprint=digests.total(digests.of_rows(y.numpy())),
         inputs=raw.inputs,
         notes=raw.notes,
         look=raw.look,

@@ -1,0 +1,1 @@
+"""Which records are held out: their digests and groups, the split, and what a run remembers."""

@@ -1,0 +1,47 @@
+"""The half of the held-out records on which models may be chosen; the other half reports them.
+
+A record's half follows from its group alone, so it stays when the data grow or are sorted anew.
+"""
+
+from __future__ import annotations
+
+import numpy
+import torch
+from torch import Tensor
+
+from learner.data.held_out import digests
+
+# In each half. An accuracy on 30 records has a standard error of up to 9 points, and a sensitivity
+# on 5 events one of up to 22. With fewer, the choice follows the noise, and what remains is too
+# little to report anything.
+LEAST_GROUPS, LEAST_EVENTS = 30, 5
+TOO_FEW = (
+    f"too few records are held out to choose a model on one half and report it on the other: each"
+    f" half needs {LEAST_GROUPS} records (or groups), {LEAST_EVENTS} of them outside its most"
+    " frequent class"
+)
+SALT = 2  # independent of whether a record is held out
+
+
+def choosing(y: Tensor, groups: Tensor | None = None) -> Tensor:
+    """On which held-out records models may be chosen, bool [n]: all False if they are too few.
+
+    `y` are the targets; class numbers are whole and [n]. `groups`, int64 [n], are ids that stay
+    the same when the data change. Without them, a record's position is its id.
+    """
+    ids = numpy.arange(len(y)) if groups is None else groups.cpu().numpy()
+    is_first = digests.mixed(ids, SALT) < numpy.uint64(2**63)
+    classes = y.cpu().numpy() if y.ndim == 1 and not y.is_floating_point() else None
+    for half in (is_first, ~is_first):
+        if not _has(ids[half], LEAST_GROUPS):
+            return torch.zeros(len(y), dtype=torch.bool)
+        if classes is not None:
+            found, counts = numpy.unique(classes[half], return_counts=True)
+            if not _has(ids[half & (classes != found[counts.argmax()])], LEAST_EVENTS):
+                return torch.zeros(len(y), dtype=torch.bool)
+    return torch.from_numpy(is_first)
+
+
+def _has(ids: digests.Numbers, least: int) -> bool:
+    """Whether so many ids are different. Mostly the first ones tell."""
+    return any(len(set(some.tolist())) >= least for some in (ids[: 100 * least], ids))

@@ -1,0 +1,127 @@
+"""Fast 64-bit digests of many records at once. They are not cryptographic.
+
+Rules kept here:
+- version 3 of the preparation splits by these digests, and runs store them: they never change;
+- a number counts as float32, so a record is the same in every file format;
+- a record's digest has two halves, each from every second of its inputs. After one cell is
+  corrected, the other half still tells which record it was.
+
+Each half is a sum of the numbers' bits times random factors (Lemire and Kaser, "Strongly universal
+string hashing is fast", 2014), mixed as in SplitMix64.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import numpy
+
+Digests = numpy.ndarray[Any, numpy.dtype[numpy.uint64]]
+Mask = numpy.ndarray[Any, numpy.dtype[numpy.bool_]]
+Numbers = numpy.ndarray[Any, numpy.dtype[numpy.int64]]
+
+HALF = numpy.uint64(32)
+LOW_HALF = numpy.uint64(2**32 - 1)
+BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processor's cache
+
+
+def mixed(values: Any, salt: int = 0) -> Digests:
+    """Evenly spread digests of whole numbers. Different numbers get different ones."""
+    found = numpy.array(values).astype(numpy.uint64, copy=False)
+    step = numpy.uint64((salt + 1) * 0x9E3779B97F4A7C15 % 2**64)
+    for begin in range(0, len(found), BLOCK):
+        block = found[begin : begin + BLOCK]
+        block += step
+        for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB)):
+            block ^= block >> numpy.uint64(shift)
+            block *= numpy.uint64(factor)
+        block ^= block >> numpy.uint64(31)
+    return found
+
+
+def of_bytes(items: Iterable[bytes]) -> Digests:
+    """A digest of each."""
+    joined = b"".join(hashlib.blake2b(item, digest_size=8).digest() for item in items)
+    return numpy.frombuffer(joined, "<u8").astype(numpy.uint64)
+
+
+def of_texts(texts: Iterable[str]) -> Digests:
+    """A digest of each."""
+    return of_bytes(text.encode(errors="replace") for text in texts)
+
+
+def of_numbers(values: Any) -> Digests:
+    """A digest of each number, with all the digits of a float64."""
+    return mixed((numpy.asarray(values, numpy.float64) + 0.0).view(numpy.uint64))
+
+
+def of_rows(rows: Any) -> Digests:
+    """The digests of the records in an array [n, …]."""
+    if not len(rows):
+        return numpy.empty(0, numpy.uint64)
+    rows = rows.reshape(len(rows), -1)
+    width = rows.shape[1]
+    factors = mixed(numpy.arange(width)) | numpy.uint64(1)
+    sums = numpy.zeros((2, len(rows)), numpy.uint64)
+    step = max(1, BLOCK // width)
+    for begin in range(0, len(rows), step):
+        bits = _bits(rows[begin : begin + step])
+        for half in (0, 1):
+            sums[half, begin : begin + step] = bits[:, half::2] @ factors[half::2]
+    return joined(mixed(sums[0]), mixed(sums[1]))
+
+
+def of_columns(columns: Mapping[str, Any]) -> Digests:
+    """The digests of the rows of a table: numbers [n] by the names of their columns."""
+    names = sorted(columns)
+    count = len(columns[names[0]])
+    factors = of_texts(names) | numpy.uint64(1)
+    sums = numpy.zeros((2, count), numpy.uint64)
+    for begin in range(0, count, BLOCK):
+        for place, name in enumerate(names):
+            bits = _bits(columns[name][begin : begin + BLOCK])
+            bits *= factors[place]
+            sums[place % 2, begin : begin + BLOCK] += bits
+    return joined(mixed(sums[0]), mixed(sums[1]))
+
+
+def joined(first: Digests, second: Digests) -> Digests:
+    """Digests with one half from each."""
+    return (first << HALF) | (second & LOW_HALF)
+
+
+def halves(digests: Digests) -> tuple[Digests, Digests]:
+    """What `joined` has kept."""
+    return digests >> HALF, digests & LOW_HALF
+
+
+def total(digests: Digests) -> str:
+    """One digest of all, whatever their order."""
+    return f"{int(mixed(digests, 1).sum()):016x}"
+
+
+def among(digests: Digests, known: Digests) -> Mask:
+    """Which of the digests are `known`. Sorting both is much faster than searching at random."""
+    found = numpy.zeros(len(digests), numpy.bool_)
+    if len(known):
+        order, known = numpy.argsort(digests), numpy.sort(known)
+        wanted = digests[order]
+        found[order] = known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
+    return found
+
+
+def are_different(digests: Digests) -> bool:
+    """Whether none occurs twice."""
+    ordered = numpy.sort(digests)
+    return not (ordered[1:] == ordered[:-1]).any()
+
+
+def _bits(values: Any) -> Digests:
+    with numpy.errstate(over="ignore"):
+        numbers = values.astype(numpy.float32)
+    numbers += 0.0  # -0.0 becomes 0.0
+    numbers[numpy.isnan(numbers)] = numpy.nan  # which has many forms
+    bits: Digests = numbers.view(numpy.uint32).astype(numpy.uint64)
+    return bits
