@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 from cli.control.command import Arguments, Commands, shows
+from cli.printable import printable
 from cli.tables import number, table
-from gossipd.client import Target, call
+from gossipd.client import ControlError, Target, call
 
 MODELS = ("alone", "together", "at home")
 
@@ -25,6 +27,26 @@ def add_commands(commands: Commands) -> None:
     shown.add_argument(
         "--hide", action="store_const", const=False, dest="shown", help="take them back"
     )
+
+
+def keep(target: Target, answer: dict[str, Any]) -> None:
+    """Let the daemon keep an answer of `gossipctl compare`, for the report and the table of sites.
+    Older daemons keep a part of it, or nothing. Raises ControlError."""
+    means = {name.replace(" ", "_"): figure for name, figure in answer["all"].items()}
+    result = {name: answer[name] for name in ("figure", "records", "round")} | means
+    for params in ({"result": result, "whole": answer}, {"result": result}):
+        try:
+            kept = call(target, "model.compared", params)
+        except ControlError as error:
+            kind = error.data.get("kind") if isinstance(error.data, dict) else None
+            if kind not in ("method_not_found", "invalid_params"):
+                raise
+            continue
+        if why := kept.get("withheld"):
+            print(
+                f"gossipctl: others no longer see your figures: {printable(why)}", file=sys.stderr
+            )
+        return
 
 
 def _sites(target: Target, arguments: Arguments) -> None:

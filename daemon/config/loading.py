@@ -39,6 +39,7 @@ RELOADED = (
     "learner.approve",
     "learner.code",
     "share.metrics",
+    "share.least_records",
     "overlay.map_port",
     "overlay.relay",
     "overlay.upload_limit",

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.schema import found, section, setting
 
 DEFAULT_PORT = 7400
@@ -222,9 +223,15 @@ class DataSettings:
 
 @dataclass(frozen=True, slots=True)
 class ShareSettings:
-    """What neighbours get to know besides the models."""
+    """What others get to know besides the models."""
 
     metrics: bool = setting(False, "this peer's accuracy and loss, for their dashboards")
+    least_records: int = setting(
+        LEAST_RECORDS,
+        "no figure that others get rests on fewer records or groups (docs/privacy.md); 0: no limit",
+        minimum=0,
+        maximum=1_000_000_000,
+    )
 
 
 @dataclass(frozen=True, slots=True)

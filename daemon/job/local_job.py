@@ -89,7 +89,7 @@ class LocalJob:
             local, self.board, config, start_learner, self.attachments, places
         )
         self._has_learner = config.learner.enabled
-        local.shares_metrics = config.share.metrics
+        local.shares_metrics, local.least_records = config.share.metrics, config.share.least_records
         self._supervises_script = bool(config.learner.script)
         if not self._has_learner:
             local.progress.state = "off"
@@ -194,11 +194,13 @@ class LocalJob:
 
     def reconfigure(self, config: Config) -> None:
         """Apply the settings that can change while running: `learner.allow`, `jobs_from`,
-        `approve` and `code`, and `share.metrics`."""
+        `approve` and `code`, and those of `share`."""
         self.config = config
         self.board.approve = config.learner.approve
         self.board.code = config.learner.code
         self.local.shares_metrics = config.share.metrics
+        self.local.least_records = config.share.least_records
+        self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
         self.orders.obey()
 

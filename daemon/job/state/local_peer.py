@@ -28,6 +28,7 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
+from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.protocol.messages import Judged
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob
@@ -83,6 +84,7 @@ class LocalPeer:
         self.left_out = frozenset[str]()  # members that report that their models are not mixed
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
+        self.least_records = LEAST_RECORDS  # behind a figure that others get
         self._shared_at = -SHARE_S
         # How many live members have each name, in this version of the member table.
         self._names, self._named_at = Counter[str](), -1
