@@ -14,12 +14,13 @@ from typing import Any
 
 from gossipd.client import UNREACHABLE, ControlError, Target, call, locate
 from gossipd.line import VERSION, Line, LineClosed, Message, NotRunning, Refused
-from gossipd.peer import Attachment, Figures, Peer, Privately
+from gossipd.peer import Attachment, Peer, Privately
 from gossipd.ranks import Ranks, current_ranks
 from gossipd.segments import BYTES_PER_VALUE, Segments
 from gossipd.tensors import Weights, dimension
 from gossipd.training.agreement import facts_of
 from gossipd.training.attached import remember, take_place
+from gossipd.training.evaluations import Figures
 from gossipd.training.momentum import has_nesterov_momentum
 from gossipd.training.optimizers import Optimizers
 from gossipd.training.plan import plan_run
@@ -52,8 +53,10 @@ def attach(
     after each step. `steps` is how many this script will do, such as `epochs * len(loader)`. If it
     founds the run and the job does not say `training.rounds`, this is the run's length. `samples`
     is the size of this peer's training set. `evaluate` returns figures of the current weights, such
-    as {"accuracy": 0.9, "loss": 0.3}; it is called after exchanges, in evaluation mode and without
-    gradients. `agree` is what must be equal at all peers besides the model, such as {"classes":
+    as {"accuracy": 0.9, "loss": 0.3}, or {"outputs": logits, "targets": y} of its held-out
+    records, from which gossipd computes them; it is called after exchanges, in evaluation mode and
+    without gradients.
+    `agree` is what must be equal at all peers besides the model, such as {"classes":
     ["cat", "dog"]}. `data_dir` is the data directory of the daemon, by default as for gossipctl.
     `alone` (or GOSSIPD_ALONE=1) trains without a daemon. `privately` is for gossipd.private.
 
@@ -68,7 +71,7 @@ def attach(
     if alone or os.environ.get("GOSSIPD_ALONE", "") not in ("", "0"):
         peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=figures)
         if (file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
-            atexit.register(lambda: Path(file).write_text(json.dumps(peer.evaluated())))
+            atexit.register(lambda: Path(file).write_text(json.dumps(peer.evaluated()["figures"])))
         return peer
     target = locate(data_dir=data_dir)
 

@@ -18,7 +18,8 @@ From the script:
 - done: the turn is over, after `steps`, with mean `loss` or null and `figures`; `finite`: whether
   all weights are; `ends`: whether the script trains no further. It may have done no step then;
 - written: the answer to `write`;
-- figures: the answer to `evaluate`: `figures`.
+- figures: the answer to `evaluate`: `figures`, and perhaps `predictions`
+  (`gossipd.training.evaluations`).
 
 From the learner:
 - welcome, with the segments: `part`, `parts`, `buffers` (whether they are exchanged), `starts`

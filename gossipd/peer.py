@@ -31,6 +31,7 @@ from gossipd.ranks import Ranks
 from gossipd.segments import Segments
 from gossipd.tensors import Ranges, Weights
 from gossipd.training.attached import forget
+from gossipd.training.evaluations import Evaluations, Figures
 from gossipd.training.losses import Losses
 from gossipd.training.momentum import QuasiGlobalMomentum
 from gossipd.training.optimizers import Optimizers
@@ -41,7 +42,6 @@ REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
     " models, attach them together: gossipd.attach([a, b])"
 )
-Figures = Mapping[str, Any]
 # How often the learner hears of steps, and after which time a waiting script says that it waits.
 TELL_S = 1.0
 # Between two looks for messages: each costs several microseconds.
@@ -104,7 +104,8 @@ class Peer:
         self.part, self.parts = _part_from_environment()
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._trained, self._ranks = trained, ranks
-        self._attach, self._evaluate, self._privately = attach, evaluate, privately
+        self._attach, self._privately = attach, privately
+        self._evaluations = Evaluations(evaluate)
         self._optimizers = optimizers
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         # Whether `step` was, since the last optimizer step. `may_step` lets private scripts assume
@@ -392,7 +393,7 @@ class Peer:
                 self._write()
                 self._tell("written")
             case "evaluate":
-                self._tell("figures", figures=self.evaluated())
+                self._tell("figures", **self.evaluated())
             case "pause" | "resume" as word:
                 self._is_paused = word == "pause"
             case "say":
@@ -409,18 +410,9 @@ class Peer:
             case "closed":
                 self._disconnect()
 
-    def evaluated(self) -> dict[str, float]:
-        """The figures of the current weights, {} if the script's `evaluate` returns none."""
-        figures: Any = self._evaluate() if self._evaluate is not None else {}
-        try:
-            return {str(name): float(value) for name, value in figures.items()}
-        except (AttributeError, TypeError, ValueError):
-            self._evaluate = None
-            say(
-                'evaluate has to return figures such as {"accuracy": 0.9, "loss": 0.3}, not'
-                f" {figures!r:.80}; without them, the network's metrics have no evaluation"
-            )
-            return {}
+    def evaluated(self) -> dict[str, Any]:
+        """What the script's `evaluate` says of the current weights, see `Evaluations.answer`."""
+        return self._evaluations.answer()
 
     def _take_in(self, model: int, changed: Ranges | None) -> None:
         """Continue from the learner's model of this version. None: take in the whole model, and

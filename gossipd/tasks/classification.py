@@ -10,6 +10,8 @@ from gossipd.tasks.task import Answer, Task
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from gossipd.tasks.scoring import Scoring
+
 # Labels with more classes are probably regression targets or identifiers.
 MAX_CLASSES = 100_000
 
@@ -72,6 +74,24 @@ class Classification(Task):
 
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
         return outputs.argmax(-1) == y
+
+    def main_figure(self, width: int) -> str:
+        return "auroc" if width == 2 else "accuracy"
+
+    def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
+        is_first = outputs.shape[1] == 2 and scoring.event == 0
+        return (outputs.flip(1), 1 - y) if is_first else (outputs, y)
+
+    def constant(self, y: Tensor, width: int) -> Tensor:
+        """The shares of the classes. An absent one counts as half a record, for a finite loss."""
+        counts = y.bincount(minlength=width).float().clamp_min(0.5)
+        return (counts / counts.sum()).log()
+
+    def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+        if outputs.shape[1] == 2:
+            return outputs[:, 1:] - outputs[:, :1], y[:, None]
+        present = y.bincount().nonzero()[:, 0]
+        return outputs.log_softmax(1)[:, present], (y[:, None] == present).float()
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
         return outputs.softmax(1)

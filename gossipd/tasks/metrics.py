@@ -7,23 +7,30 @@ A metric is one function in this file:
         return float((outputs - y).abs().max())
 
 It gets the outputs (float32 [n, k]) and targets of all held-out records at once, on the CPU, so it
-need not be a mean over records. It returns NaN if it does not apply to them, and is then left out.
-Its value appears under its name in `Evaluation.figures`. Status, report, Prometheus, exported files
-and `training.best_by` take it from there.
+need not be a mean over records. Of two classes the event is class 1, and numbers have the scale of
+their column's unit (`gossipd.tasks.scoring`). It returns NaN if it does not apply to the records,
+and is then left out. Its value appears under its name in `Evaluation.figures`. Status, report,
+Prometheus, exported files and `training.best_by` take it from there.
+
+`title_of` and `shown` say how people read a figure. They need no PyTorch.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from gossipd.tasks import Task, task_named
 
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from gossipd.tasks.risks import Risks
+
 Compute = Callable[["Tensor", "Tensor"], float]
+# How a value is written: 93.1 %, 0.874, or 12.5 with the unit of the predicted column.
+Form = Literal["percent", "number", "unit"]
 
 
 class Metric(NamedTuple):
@@ -32,12 +39,25 @@ class Metric(NamedTuple):
     compute: Compute
     tasks: tuple[str, ...]
     larger_is_better: bool
+    title: str = ""
+    form: Form = "number"
+    decides: bool = False
+    """Whether it judges decisions, so that it depends on the threshold."""
+    needs_event: bool = False
+    """Whether it is about events: more than two classes have none."""
 
 
 METRICS: dict[str, Metric] = {}
 
 
-def metric(*tasks: str, larger_is_better: bool) -> Callable[[Compute], Compute]:
+def metric(
+    *tasks: str,
+    larger_is_better: bool,
+    title: str = "",
+    form: Form = "number",
+    decides: bool = False,
+    needs_event: bool = False,
+) -> Callable[[Compute], Compute]:
     """Make a function a metric of these tasks. Raises ValueError for an unknown task, and for a
     name that another figure has."""
     names = tuple(task_named(name).name for name in tasks)
@@ -45,23 +65,155 @@ def metric(*tasks: str, larger_is_better: bool) -> Callable[[Compute], Compute]:
     def add(compute: Compute) -> Compute:
         if compute.__name__ in (*METRICS, "accuracy", "loss", "records"):
             raise ValueError(f"there is a figure called {compute.__name__} already")
-        METRICS[compute.__name__] = Metric(compute, names, larger_is_better)
+        METRICS[compute.__name__] = Metric(
+            compute, names, larger_is_better, title, form, decides, needs_event
+        )
         return compute
 
     return add
 
 
-def metrics_of(task: Task) -> dict[str, Metric]:
-    """The task's metrics by name."""
-    return {name: one for name, one in METRICS.items() if task.name in one.tasks}
-
-
-def measure(task: Task, outputs: Tensor, y: Tensor) -> dict[str, float]:
-    """The finite values of the task's metrics."""
-    found = {name: float(one.compute(outputs, y)) for name, one in metrics_of(task).items()}
-    return {name: value for name, value in found.items() if math.isfinite(value)}
+def metrics_of(task: Task, width: int = 0) -> dict[str, Metric]:
+    """The task's metrics by name, for a model with `width` outputs (0: any number)."""
+    has_event = not task.has_classes or width in (0, 2)
+    return {
+        name: one
+        for name, one in METRICS.items()
+        if task.name in one.tasks and (has_event or not one.needs_event)
+    }
 
 
 def is_larger_better(name: str) -> bool:
     """The direction of a figure. Larger is better for accuracy and for a script's own figures."""
     return METRICS[name].larger_is_better if name in METRICS else name != "loss"
+
+
+def title_of(name: str, event: str = "") -> str:
+    """What people call a figure: 'AUROC', or with the `event`, 'sensitivity for died'."""
+    if name not in METRICS:
+        return name
+    title = METRICS[name].title or name.replace("_", " ")
+    return title.format(f" for {event}" if event else "")
+
+
+def form_of(name: str) -> Form:
+    """How a figure is written."""
+    return METRICS[name].form if name in METRICS else "percent" if name == "accuracy" else "number"
+
+
+def shown(name: str, value: float, unit: str = "") -> str:
+    """A figure's value for people. `unit` is that of the predicted column."""
+    if form_of(name) == "percent":
+        return f"{100 * value:.1f} %"
+    if form_of(name) == "unit":
+        return f"{value:,.0f} {unit}".rstrip() if value >= 100 else f"{value:.3g} {unit}".rstrip()
+    return f"{value:.3f}" if abs(value) < 1000 else f"{value:.3g}"
+
+
+def risks(outputs: Tensor, y: Tensor) -> Risks:
+    """See `Risks.of`."""
+    from gossipd.tasks.risks import Risks  # imported here: the daemon loads no numpy
+
+    return Risks.of(outputs, y)
+
+
+# Classes and labels.
+
+
+@metric("class", "labels", larger_is_better=True, title="AUROC")
+def auroc(outputs: Tensor, y: Tensor) -> float:
+    """The area under the ROC curve; of more classes, the mean of each against the rest."""
+    return risks(outputs, y).auroc()
+
+
+@metric("class", "labels", larger_is_better=True, title="average precision{}")
+def average_precision(outputs: Tensor, y: Tensor) -> float:
+    """The area under the curve of precision and recall."""
+    return risks(outputs, y).average_precision()
+
+
+@metric(
+    "class",
+    "labels",
+    larger_is_better=True,
+    title="sensitivity{}",
+    form="percent",
+    decides=True,
+    needs_event=True,
+)
+def sensitivity(outputs: Tensor, y: Tensor) -> float:
+    """The share of the events that the model finds."""
+    return risks(outputs, y).recall(of_events=True)
+
+
+@metric(
+    "class",
+    "labels",
+    larger_is_better=True,
+    title="specificity{}",
+    form="percent",
+    decides=True,
+    needs_event=True,
+)
+def specificity(outputs: Tensor, y: Tensor) -> float:
+    """The share of the other records that it does not take for events."""
+    return risks(outputs, y).recall(of_events=False)
+
+
+@metric("class", "labels", larger_is_better=True, form="percent", decides=True)
+def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
+    """The mean of the accuracies in each class that the records have."""
+    found = risks(outputs, y)
+    return found.recall(of_events=True) if found.are_classes else _of_both(found.recall)
+
+
+@metric("class", "labels", larger_is_better=True, title="macro F1", decides=True)
+def macro_f1(outputs: Tensor, y: Tensor) -> float:
+    """The mean F1 score of the classes or labels that the records have or the model names."""
+    found = risks(outputs, y)
+    return found.f1(of_events=True) if found.are_classes or y.ndim > 1 else _of_both(found.f1)
+
+
+def _of_both(figure: Callable[..., float]) -> float:
+    """The mean for the events and for the other records, as far as there are any."""
+    values = [figure(of_events=True), figure(of_events=False)]
+    known = [value for value in values if not math.isnan(value)]
+    return sum(known) / len(known) if known else math.nan
+
+
+@metric("class", "labels", larger_is_better=False)
+def log_loss(outputs: Tensor, y: Tensor) -> float:
+    """The cross-entropy in nats. A training script's `loss` may be another one."""
+    task = task_named("class" if y.ndim == 1 else "labels")
+    return float(task.losses(outputs, y).double().mean())
+
+
+@metric("class", "labels", larger_is_better=False, title="Brier score")
+def brier(outputs: Tensor, y: Tensor) -> float:
+    """The mean squared error of the probabilities."""
+    return risks(outputs, y).brier()
+
+
+@metric("class", "labels", larger_is_better=False)
+def calibration_error(outputs: Tensor, y: Tensor) -> float:
+    """How far probabilities are from how often they come true (ECE; Naeini et al., 2015)."""
+    bins = risks(outputs, y).calibration_bins()
+    return sum(count * abs(said - seen) for said, seen, count in bins) / sum(b[2] for b in bins)
+
+
+# Values.
+
+
+@metric("value", larger_is_better=True, title="R²")
+def r2(outputs: Tensor, y: Tensor) -> float:
+    """The share of the variance that the model explains; the mean of the columns that vary."""
+    truth = y.double()
+    unexplained = (outputs - truth).square().sum(0)
+    explained = 1 - unexplained / (truth - truth.mean(0)).square().sum(0)
+    return float(explained[(y != y[0]).any(0)].mean())
+
+
+@metric("value", larger_is_better=False, form="unit")
+def mean_absolute_error(outputs: Tensor, y: Tensor) -> float:
+    """In the column's unit; of several columns, their mean."""
+    return float((outputs - y).double().abs().mean())

@@ -40,6 +40,13 @@ class MultiLabel(Task):
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
         return ((outputs > 0) == (y > 0.5)).float().mean(-1)
 
+    def main_figure(self, width: int) -> str:
+        return "auroc"
+
+    def constant(self, y: Tensor, width: int) -> Tensor:
+        """The share of each label, at least half a record away from none and from all."""
+        return y.mean(0).logit(0.5 / len(y))
+
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
         return outputs.sigmoid()
 

@@ -11,6 +11,8 @@ from gossipd.tasks.task import Answer, Task
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from gossipd.tasks.scoring import Scoring
+
 
 class Regression(Task):
     """y is float32 [n, k]; the columns of a table are scaled as (number − typical) / spread. The
@@ -30,6 +32,16 @@ class Regression(Task):
         from torch.nn import functional
 
         return functional.mse_loss(outputs, y, reduction="none").mean(-1)
+
+    def main_figure(self, width: int) -> str:
+        return "r2"
+
+    def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
+        spreads = outputs.new_tensor(scoring.spreads or 1.0)
+        return outputs * spreads, y * spreads
+
+    def constant(self, y: Tensor, width: int) -> Tensor:
+        return y.mean(0)
 
     def error_in_unit(self, loss: float, spread: float) -> tuple[str, float]:
         return "root mean squared error", math.sqrt(loss) * spread

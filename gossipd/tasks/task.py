@@ -14,8 +14,11 @@ from typing import TYPE_CHECKING, Any, Literal
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from gossipd.tasks.scoring import Scoring
+
 # What a model says of one record: a number for each output, by its name.
 Answer = Mapping[str, float]
+CONSTANT_STEPS = 100  # of the search for the best constant answer
 
 
 class Task(ABC):
@@ -30,7 +33,8 @@ class Task(ABC):
     loss_name: str
     """What a paper calls the loss."""
     main_metric: Literal["accuracy", "loss"] = "loss"
-    """The figure by which `gossipctl compare` compares models. Accuracy needs `correct`."""
+    """The mean over records that comparisons of all releases have. Accuracy needs `correct`. See
+    also `main_figure`."""
     has_classes = False
     """Whether each record has one class. Partitions by class and flipped labels need that."""
     gives_probabilities = False
@@ -89,6 +93,37 @@ class Task(ABC):
         """How right each record's answer is, from 0 to 1, [..., b]. The mean is the accuracy. None
         if the task has no accuracy. Other figures are in `gossipd.tasks.metrics`."""
         return None
+
+    def main_figure(self, width: int) -> str:
+        """The figure that matters most for a model with `width` outputs."""
+        return self.main_metric
+
+    def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
+        """Outputs and targets as `gossipd.tasks.metrics` takes them."""
+        return outputs, y
+
+    def constant(self, y: Tensor, width: int) -> Tensor:
+        """The outputs float32 [k] with the lowest loss, if all of the records y get the same ones.
+        Without a formula, gradient descent finds them."""
+        import torch
+
+        def loss_of(answer: Tensor) -> Tensor:
+            return self.loss(answer.expand(len(y), -1), y)
+
+        answer, rate = torch.zeros(width), 1.0
+        for _ in range(CONSTANT_STEPS):
+            with torch.enable_grad():
+                loss = loss_of(answer.requires_grad_())
+                (slope,) = torch.autograd.grad(loss, answer)
+            answer = answer.detach()
+            tried = answer - rate * slope
+            answer, rate = (tried, 1.5 * rate) if loss_of(tried) < loss else (answer, rate / 4)
+        return answer
+
+    def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor] | None:
+        """Scores and targets, both [n, m], that rise together in each column if the model has
+        learnt something (`gossipd.tasks.lead`). None if there are no such pairs."""
+        return (outputs, y) if outputs.shape == y.shape else None
 
     def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:
         """The mean loss as an error in the unit of the one predicted column, with its name. The

@@ -215,9 +215,9 @@ class Algorithm(abc.ABC):
         """float32 [n, d]."""
         return torch.zeros_like(self.x)
 
-    def evaluate(self, dataset: Dataset) -> list[Evaluation]:
+    def evaluate(self, dataset: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """Evaluate every model on the held-out samples; empty without any."""
-        return self.trainer.evaluate(dataset)
+        return self.trainer.evaluate(dataset, keeps=keeps)
 
     # Progress and state.
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 import msgpack
 
@@ -286,6 +286,26 @@ class Evaluate:
 
 
 @dataclass(frozen=True, slots=True)
+class Scores:
+    """What follows from a model's outputs on the held-out records. Each dictionary has `accuracy`,
+    `loss` and the task's metrics, as far as its records have them; none has a script's own."""
+
+    main: str  # the name of the figure that matters most
+    event: str = ""  # the class that sensitivity is about
+    unit: str = ""  # of the predicted column
+    groups: int = 0  # how many of the records are independent
+    all: dict[str, float] = field(default_factory=dict)  # with the number of `records`
+    constant: dict[str, float] = field(default_factory=dict)  # of the constant answer
+    # On the records that choose models and on the others, with the number of `records`. All three
+    # are empty if records are too few to choose.
+    choosing: dict[str, float] = field(default_factory=dict)
+    reporting: dict[str, float] = field(default_factory=dict)
+    reporting_constant: dict[str, float] = field(default_factory=dict)
+    lead: float = 0.0  # over the constant answer, in standard errors (`gossipd.tasks.lead`)
+    dead: float = 0.0  # of the layer with most ReLU units that are 0 for all records, their share
+
+
+@dataclass(frozen=True, slots=True)
 class Evaluated:
     """A model after `round` rounds: accuracy (a fraction) and mean loss on so many samples, and
     other figures: the task's metrics, or those of a training script."""
@@ -296,6 +316,11 @@ class Evaluated:
     samples: int
     seconds: float = 0.0
     figures: dict[str, float] = field(default_factory=dict)
+    scores: Scores | None = None  # None for a script that gives no outputs
+
+    def __post_init__(self) -> None:
+        if isinstance(given := cast("object", self.scores), dict):  # as it is decoded
+            object.__setattr__(self, "scores", Scores(**given))
 
 
 # What the message of a neighbour does to this peer's loss on held-out samples: it makes it better;
@@ -488,7 +513,7 @@ _KINDS: dict[str, type[Any]] = {
 def encode(message: Message) -> bytes:
     """One msgpack array: the kind, then the fields in order."""
     fields = [getattr(message, field.name) for field in dataclasses.fields(message)]
-    packed: bytes = msgpack.packb([type(message).__name__, *fields])
+    packed: bytes = msgpack.packb([type(message).__name__, *fields], default=dataclasses.asdict)
     return packed
 
 

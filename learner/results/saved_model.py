@@ -12,6 +12,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
 import sys
@@ -37,7 +38,7 @@ from learner.model.vector import Layout
 from learner.schema import SchemaError
 from learner.script.shared_model import NamedTensors, SharedModel, stored_layout
 from learner.session.files import meaning_of
-from learner.training.evaluation import evaluate
+from learner.training.evaluation import evaluate, scored, scoring_of
 from learner.training.objective import Objective
 
 
@@ -106,10 +107,12 @@ def answer(question: Question) -> dict[str, Any]:
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
     objective = Objective.of(job)
     began = time.perf_counter()
-    seen = evaluate(module, held_out.x_test, held_out.y_test, objective=objective)
+    seen = evaluate(module, held_out.x_test, held_out.y_test, objective=objective, keeps=True)
+    seen = scored(seen, scoring_of(job, held_out), held_out)
     return {
         "round": found.facts.round, "accuracy": seen.accuracy, "test_loss": seen.loss,
         "samples": seen.samples, "seconds": time.perf_counter() - began, "figures": seen.figures,
+        "scores": seen.scores and dataclasses.asdict(seen.scores),
     }  # fmt: skip
 
 

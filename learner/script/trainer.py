@@ -16,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -33,6 +33,7 @@ from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.protocol.tensors import decode, differences, encode
+from learner.script.answers import evaluation_of, finite, privacy_warnings, words_of
 from learner.script.server import NO_SCRIPT, ScriptServer
 from learner.script.shared_model import NamedTensors, SharedModel, layout_of
 from learner.training.evaluation import Evaluation
@@ -43,16 +44,6 @@ NO_MOMENTUM = (
     " gossipd.attach(model, optimizer) with torch.optim.SGD(…, momentum=0.9, nesterov=True), or"
     ' submit the job with algorithm = "dpsgd"'
 )
-NO_NOISE = (
-    "the job is private, but gossipd adds no noise to this script's steps and does not count them:"
-    " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
-    " end it and use gossipd.private.attach (docs/privacy.md)"
-)
-OLD_COUNT = (
-    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
-    " record is too small unless the script calls it after each step: upgrade that copy"
-)
-NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 RESTS = (
     "this peer only mixes now, because its privacy budget is spent or the job's last rounds settle;"
     " the script waits. See gossipctl privacy"
@@ -67,7 +58,6 @@ NOT_FINITE = (
 # A checkpoint's tensors.
 SAMPLES, ENDED, FACTS = "script.samples", "script.ended", "script.facts"
 EVALUATION_S = 600.0  # after this time, a round has no evaluation
-MAX_FIGURES, MAX_NAME = 50, 60
 
 
 class ScriptTrainer:
@@ -90,7 +80,7 @@ class ScriptTrainer:
         self._model = 0  # the version of `x`; the script takes in one that it does not have
         self._changed: Ranges = ()  # what was put into `x` since the last message to the script
         self._replaces = True  # whether the script has to drop its own steps
-        self._evaluates = False
+        self._evaluates, self._told_problem = False, ""
         self._finished = ""  # why, once the job is finished
         self._progress = Progress(None, 0)
         self._shared = self._new_memory(known) if known is not None else None
@@ -204,21 +194,22 @@ class ScriptTrainer:
                 "layout", f"its model is not that of this run: {wrong}. Start the run's script, or"
                 " submit the job with --fresh",
             )  # fmt: skip
-        facts = _facts(hello.get("facts", {}))
+        facts = words_of(hello.get("facts", {}))
         if facts and self.facts and facts != self.facts:
             wrong = differences(facts, self.facts, "in the run")
             raise LearnerError("layout", f"its model does not mean what the run's does: {wrong}")
         self.facts = self.facts or facts
         self.samples, self._processes = (hello["samples"],), hello["processes"]
         self._evaluates, self._replaces = hello["evaluates"], True
+        self._told_problem = ""
         self._rate, self._has_ended = hello["rate"], False
-        self._warnings = _privacy_warnings(self._job, hello)
+        self._warnings = privacy_warnings(self._job, hello)
         return self._welcome(self._memory, starts=not self._has_weights)
 
     def _welcome_grown(self, layout: Layout, hello: Message) -> tuple[Message, Sequence[int]]:
         """The script trains more layers than before. It writes all of them, the mixed ones too, to
         new memory, from which the next learner begins."""
-        self._grown, self._grown_facts = self._new_memory(layout), _facts(hello.get("facts", {}))
+        self._grown, self._grown_facts = self._new_memory(layout), words_of(hello.get("facts", {}))
         return self._welcome(self._grown, starts=True)
 
     def _welcome(self, memory: SharedModel, *, starts: bool) -> tuple[Message, Sequence[int]]:
@@ -308,7 +299,7 @@ class ScriptTrainer:
         self._has_ended, self._turn_s = done.get("ends", False), time.monotonic() - began
         has_loss = done["loss"] is not None and math.isfinite(done["loss"])
         losses = torch.tensor([done["loss"]]) if has_loss else None
-        self._progress = Progress(losses, done["steps"], _finite(done["figures"]))
+        self._progress = Progress(losses, done["steps"], finite(done["figures"]))
 
     def _let_others_train(self) -> None:
         """An asynchronous peer waits for nobody. Without its own training, it would have done all
@@ -399,14 +390,14 @@ class ScriptTrainer:
         if SAMPLES in state:
             self.samples = (int(state[SAMPLES]),)
         if FACTS in state and not self.facts:
-            self.facts = _facts(decode(bytes(state[FACTS].numpy())))
+            self.facts = words_of(decode(bytes(state[FACTS].numpy())))
         self._has_ended = ENDED in state and bool(state[ENDED]) and not self._server.is_attached
 
     def module(self) -> nn.Module:
         """The model's tensors under the script's names."""
         return NamedTensors(self._memory)
 
-    def evaluate(self, data: Dataset) -> list[Evaluation]:
+    def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """What the script's `evaluate` returns for the current model; empty without a script."""
         if not self._evaluates or not self._server.is_attached:
             return []
@@ -416,27 +407,10 @@ class ScriptTrainer:
             self._server.take("figures")  # of an evaluation that was given up
             self._send("evaluate")
             answer = self._server.receive("figures", limit_s=EVALUATION_S)
-            figures = _finite(answer["figures"])
+            seen, problem = evaluation_of(answer, self._job.data.task)
+            if problem and problem != self._told_problem:
+                self._told_problem = problem
+                self._server.send("say", reason=problem)
         except LearnerError:  # the script has ended; the next turn reports that
             return []
-        return [Evaluation(figures.pop("accuracy", None), figures.pop("loss", None), 0, figures)]
-
-
-def _privacy_warnings(job: Job, hello: Message) -> list[str]:
-    """What the owner of a script has to know about its part in a private job."""
-    if not job.privacy.active:
-        return []
-    if not hello["rate"]:
-        return [NO_NOISE]
-    return [NO_DELAY] * bool(job.training.delay) + [OLD_COUNT] * ("real_steps" not in hello)
-
-
-def _facts(given: Mapping[str, Sequence[Any]]) -> dict[str, tuple[str, ...]]:
-    return {str(name): tuple(map(str, words)) for name, words in given.items()}
-
-
-def _finite(figures: dict[str, float]) -> dict[str, float]:
-    """What a script reported, as far as every reader of the metrics can use it: a bounded number of
-    finite values."""
-    finite = {name[:MAX_NAME]: v for name, v in figures.items() if math.isfinite(v)}
-    return dict(list(finite.items())[:MAX_FIGURES])
+        return [seen]

@@ -208,8 +208,10 @@ class Session:
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
         started, seen = time.perf_counter(), self._model.evaluate()
         seconds, samples = time.perf_counter() - started, len(self._data.y_test)
+        if seen is None:
+            return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD
         reply = messages.Evaluated(
-            self.round, *accuracy_and_loss(seen), samples, seconds, seen.figures if seen else {}
+            self.round, *accuracy_and_loss(seen), seen.samples, seconds, seen.figures, seen.scores
         )
         return reply, NO_PAYLOAD
 

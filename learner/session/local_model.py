@@ -14,7 +14,7 @@ from learner.data.dataset import Dataset
 from learner.exchange.peer import Exchange
 from learner.job.settings import Job
 from learner.model import fragments
-from learner.training.evaluation import Evaluation
+from learner.training.evaluation import Evaluation, scored, scoring_of
 from learner.training.local_training import LocalTraining
 
 
@@ -33,6 +33,7 @@ class LocalModel:
         self.layout = trainer.layout  # changes if a training script unfreezes layers
         self.round = 0
         self.earlier_rounds = 0  # of training in earlier runs
+        self.scoring = scoring_of(job, data)
         self._exchange = exchange
         self._previous: Tensor | None = None  # the weights after the previous round
         self._evaluation: Evaluation | None = None
@@ -51,7 +52,8 @@ class LocalModel:
 
     def evaluate(self) -> Evaluation | None:
         """Evaluate on the held-out samples. None if the job has none (consensus on values)."""
-        self._evaluation = next(iter(self.trainer.evaluate(self.data)), None)
+        seen = next(iter(self.trainer.evaluate(self.data, keeps=True)), None)
+        self._evaluation = None if seen is None else scored(seen, self.scoring, self.data)
         self._evaluated_checksum = self._checksum
         return self._evaluation
 

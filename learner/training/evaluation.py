@@ -1,23 +1,29 @@
 """Accuracy, loss and the task's other metrics of a model on held-out data.
 
 The model is evaluated in evaluation mode. Afterwards each module has its previous mode (a frozen
-BatchNorm stays frozen). No gradient is recorded. Outputs are kept only if the task has
-metrics that need them, and then at most KEPT_OUTPUTS numbers.
+BatchNorm stays frozen). No gradient is recorded. The metrics cost more than a small model's
+outputs, so they are a second step: `evaluate` keeps at most KEPT_OUTPUTS outputs, for `scored`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import torch
 from torch import Tensor, nn
 
-from gossipd.tasks.metrics import measure, metrics_of
+from gossipd.tasks.lead import lead
+from gossipd.tasks.scoring import Predictions, Scoring
 from learner import seeds
+from learner.data.dataset import Dataset
 from learner.data.disk.readers import Inputs
+from learner.data.held_out.choosing import choosing
 from learner.data.read_ahead import in_order, portion_size
+from learner.errors import LearnerError
+from learner.job.settings import Job
+from learner.protocol.messages import Scores
 from learner.training.objective import Objective
 
 PORTION = 64  # samples whose losses are computed at a time
@@ -28,42 +34,51 @@ KEPT_OUTPUTS = 1 << 23
 @dataclass(frozen=True, slots=True)
 class Evaluation:
     """`accuracy` is a fraction (None if the task has none), `loss` the task's mean loss, `figures`
-    its other metrics. A training script may leave any out, and give figures of its own."""
+    its other metrics, which `scored` computes from the `predictions`. A training script may leave
+    any out, and give figures of its own."""
 
     accuracy: float | None
     loss: float | None
     samples: int
     figures: dict[str, float] = field(default_factory=dict)
+    predictions: Predictions | None = field(default=None, compare=False, repr=False)
+    scores: Scores | None = None
+
+
+def kept_samples(count: int, width: int) -> Tensor | None:
+    """Of `count` samples with `width` outputs each, those whose outputs are kept, bool [n]: always
+    the same random ones. None for all."""
+    most = max(1, KEPT_OUTPUTS // width)
+    if count <= most:
+        return None
+    generator = seeds.generator(0, seeds.SHARED, "samples for metrics")
+    return torch.randperm(count, generator=generator) < most
 
 
 class KeptOutputs:
-    """Collects one model's outputs for the metrics that need all samples at once. If the outputs
-    are more than KEPT_OUTPUTS numbers, it keeps those of a random subset, always the same one."""
+    """Collects one model's outputs for the metrics, which need all samples at once."""
 
-    def __init__(self, objective: Objective, y: Tensor) -> None:
+    def __init__(self, y: Tensor) -> None:
         """`y` are the targets of all samples."""
-        self._task, self._y = objective.task, y
+        self._y = y.cpu()
         self._portions: list[Tensor] = []
-        self._is_kept: Tensor | None = None  # bool [n]
+        self._is_kept: Tensor | None = None  # see `kept_samples`
         self._seen = 0
 
     def add(self, outputs: Tensor) -> None:
         """Take the outputs [b, k] of the next b samples."""
-        if not metrics_of(self._task):
-            return
-        if self._is_kept is None:
-            generator = seeds.generator(0, seeds.SHARED, "samples for metrics")
-            most = max(1, KEPT_OUTPUTS // outputs[0].numel())
-            self._is_kept = torch.randperm(len(self._y), generator=generator) < most
-        is_kept = self._is_kept[self._seen : self._seen + len(outputs)]
-        self._portions.append(outputs.cpu()[is_kept].float())
-        self._seen += len(outputs)
+        if not self._seen:
+            self._is_kept = kept_samples(len(self._y), outputs.shape[1])
+        first, self._seen = self._seen, self._seen + len(outputs)
+        outputs = outputs.float().cpu()
+        if self._is_kept is not None:
+            outputs = outputs[self._is_kept[first : self._seen]]
+        self._portions.append(outputs)
 
-    def figures(self) -> dict[str, float]:
-        """The task's metrics, after the last outputs were added."""
-        if self._is_kept is None:
-            return {}
-        return measure(self._task, torch.cat(self._portions), self._y.cpu()[self._is_kept])
+    def predictions(self) -> Predictions:
+        """Call it after the last outputs were added."""
+        y = self._y if self._is_kept is None else self._y[self._is_kept]
+        return Predictions(torch.cat(self._portions), y)
 
 
 def evaluate(
@@ -73,12 +88,13 @@ def evaluate(
     batch_size: int = 512,
     *,
     objective: Objective = Objective(),  # noqa: B008 (frozen)
+    keeps: bool = False,
 ) -> Evaluation:
     """Evaluate on x float32 [n, …] and targets y [n] or [n, k], n ≥ 1, `batch_size` samples at a
-    time on the model's device."""
+    time on the model's device. `keeps`: whether the result has `predictions`."""
     batch_size = portion_size(x, batch_size)
     right, loss, predicts = 0.0, 0.0, True
-    kept = KeptOutputs(objective, y)
+    kept = KeptOutputs(y) if keeps else None
     device = next(model.parameters()).device
     with _evaluation_mode(model), torch.no_grad():
         for inputs, targets in zip(
@@ -88,13 +104,93 @@ def evaluate(
             with objective.computing(device):
                 outputs = model(inputs.to(device))
             loss += float(objective.loss(outputs, targets, reduction="sum"))
-            kept.add(outputs)
+            if kept is not None:
+                kept.add(outputs)
             answers = objective.task.correct(outputs, targets)
             if answers is None:
                 predicts = False
             else:
                 right += float(answers.sum())
-    return Evaluation(right / len(y) if predicts else None, loss / len(y), len(y), kept.figures())
+    found = None if kept is None else kept.predictions()
+    return Evaluation(
+        right / len(y) if predicts else None, loss / len(y), len(y), predictions=found
+    )
+
+
+def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
+    """An evaluation on the held-out samples, with all that follows from its predictions.
+
+    A script has its own records, of which `data` knows nothing. Its constant answer is the best one
+    for its held-out targets, and the figures that it gives itself stay as they are."""
+    if (found := seen.predictions) is None:
+        return seen
+    if len(data.y_test):
+        y_train, chooses, found = data.y_train, data.choosing, _with_groups(found, data)
+        if (kept := kept_samples(len(chooses), found.width)) is not None:
+            chooses = chooses[kept]
+    else:
+        y_train, chooses = found.y, choosing(found.y, found.groups)
+    constant = scoring.constant(found, y_train)
+
+    def on(chosen: Tensor, of: Predictions) -> dict[str, float]:
+        if not chooses.any():
+            return {}
+        return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
+
+    figures = scoring.figures(found)
+    scores = Scores(
+        main=scoring.main_figure(found),
+        event=scoring.event_name,
+        unit=scoring.unit,
+        groups=len(found) if found.groups is None else len(torch.unique(found.groups)),
+        all=figures | {"records": len(found)},
+        constant=scoring.figures(constant),
+        choosing=on(chooses, found),
+        reporting=on(~chooses, found),
+        reporting_constant=on(~chooses, constant),
+        lead=lead(scoring.task, found, constant),
+    )
+    accuracy, loss = figures.pop("accuracy", None), figures.pop("loss", None)
+    return Evaluation(
+        accuracy if seen.accuracy is None else seen.accuracy,
+        loss if seen.loss is None else seen.loss,
+        seen.samples,
+        figures | seen.figures,
+        found,
+        scores,
+    )
+
+
+def _with_groups(found: Predictions, data: Dataset) -> Predictions:
+    if (groups := data.test_groups) is None:
+        return found
+    kept = kept_samples(len(groups), found.width)
+    return replace(found, groups=groups if kept is None else groups[kept])
+
+
+def scoring_of(job: Job, data: Dataset) -> Scoring:
+    """How the models of a job are scored on this data set. Raises LearnerError (job)."""
+    classes = data.class_names or job.data.classes
+    try:
+        return Scoring.of(job.data.task, classes=classes, columns=job.data.columns)
+    except ValueError as error:
+        raise LearnerError("job", f"data.event: {error}") from None
+
+
+def predictions(
+    model: nn.Module,
+    x: Inputs,
+    y: Tensor,
+    groups: Tensor | None = None,
+    *,
+    objective: Objective = Objective(),  # noqa: B008 (frozen)
+) -> Predictions:
+    """The model's outputs for all n ≥ 1 samples, in their order."""
+    device = next(model.parameters()).device
+    with _evaluation_mode(model), torch.no_grad(), objective.computing(device):
+        portions = in_order(x, portion_size(x, 512))
+        outputs = [model(inputs.to(device)).float().cpu() for inputs in portions]
+    return Predictions(torch.cat(outputs), y.cpu(), groups)
 
 
 def losses(

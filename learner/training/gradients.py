@@ -54,8 +54,11 @@ class Computation(Protocol):
     def module(self, x: Tensor) -> nn.Module:
         """A module with the first peer's weights."""
 
-    def evaluate(self, x: Tensor, inputs: Inputs, labels: Tensor) -> list[Evaluation]:
-        """Each peer's accuracy and loss on inputs [m, …] with targets [m] or [m, k], m ≥ 1."""
+    def evaluate(
+        self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
+    ) -> list[Evaluation]:
+        """Each peer's accuracy and loss on inputs [m, …] with targets [m] or [m, k], m ≥ 1.
+        `keeps`: with its predictions."""
 
     def state(self) -> dict[str, Tensor]:
         """Copies of the state that gradients depend on, besides x and the batches."""
@@ -126,8 +129,10 @@ class OneModule:
         self._layout.assign(self._model, x[0])
         return self._model
 
-    def evaluate(self, x: Tensor, inputs: Inputs, labels: Tensor) -> list[Evaluation]:
-        return [evaluate(self.module(x), inputs, labels, objective=self._objective)]
+    def evaluate(
+        self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
+    ) -> list[Evaluation]:
+        return [evaluate(self.module(x), inputs, labels, objective=self._objective, keeps=keeps)]
 
     def state(self) -> dict[str, Tensor]:
         kept = self._layout.kept(self._model)
@@ -234,11 +239,15 @@ class ManyPeers:
         self._layout.assign(self._model, x[0])
         return self._model
 
-    def evaluate(self, x: Tensor, inputs: Inputs, labels: Tensor) -> list[Evaluation]:
+    def evaluate(
+        self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
+    ) -> list[Evaluation]:
         found: list[Evaluation] = []
         if not isinstance(inputs, Tensor):  # too large for many peers at once
             return [
-                evaluate(self.module(row[None]), inputs, labels, objective=self._objective)
+                evaluate(
+                    self.module(row[None]), inputs, labels, objective=self._objective, keeps=keeps
+                )
                 for row in x
             ]
         for rows in torch.split(x, max(1, EVALUATED_AT_ONCE // len(labels))):
@@ -249,10 +258,13 @@ class ManyPeers:
             shares = [None] * len(rows) if right is None else right.sum(1).tolist()
             means = losses.double().mean(1).tolist()
             for share, loss, of_peer in zip(shares, means, outputs, strict=True):
-                kept = KeptOutputs(self._objective, labels)
-                kept.add(of_peer)
+                predictions = None
+                if keeps:
+                    kept = KeptOutputs(labels)
+                    kept.add(of_peer)
+                    predictions = kept.predictions()
                 accuracy = None if share is None else share / len(labels)
-                found.append(Evaluation(accuracy, loss, len(labels), kept.figures()))
+                found.append(Evaluation(accuracy, loss, len(labels), predictions=predictions))
         return found
 
     def state(self) -> dict[str, Tensor]:
@@ -280,7 +292,9 @@ class ValuesOnly:
         self._layout.assign(self._model, x[0])
         return self._model
 
-    def evaluate(self, x: Tensor, inputs: Inputs, labels: Tensor) -> list[Evaluation]:
+    def evaluate(
+        self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
+    ) -> list[Evaluation]:
         return []
 
     def state(self) -> dict[str, Tensor]:

@@ -119,5 +119,6 @@ class LocalTraining(Protocol):
     def module(self) -> nn.Module:
         """A module with the first peer's weights."""
 
-    def evaluate(self, data: Dataset) -> list[Evaluation]:
-        """Each peer's model on the held-out samples; empty without any."""
+    def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
+        """Each peer's model on the held-out samples; empty without any. `keeps`: with its
+        predictions."""

@@ -92,8 +92,10 @@ class PrivateGradients:
     def module(self, x: Tensor) -> nn.Module:
         return self._compute.module(x)
 
-    def evaluate(self, x: Tensor, inputs: Inputs, labels: Tensor) -> list[Evaluation]:
-        return self._compute.evaluate(x, inputs, labels)
+    def evaluate(
+        self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
+    ) -> list[Evaluation]:
+        return self._compute.evaluate(x, inputs, labels, keeps=keeps)
 
     def state(self) -> dict[str, Tensor]:
         return self._compute.state()

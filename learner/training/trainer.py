@@ -193,11 +193,11 @@ class Trainer:
         """A module with the first peer's weights."""
         return self.compute.module(self.x)
 
-    def evaluate(self, data: Dataset) -> list[Evaluation]:
+    def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
         """Each peer's model on the held-out samples; empty without any."""
         if not len(data.y_test):
             return []
-        return self.compute.evaluate(self.x, data.x_test, data.y_test)
+        return self.compute.evaluate(self.x, data.x_test, data.y_test, keeps=keeps)
 
     # State.
 

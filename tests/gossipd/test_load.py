@@ -132,7 +132,8 @@ def test_a_file_says_where_its_model_comes_from(exported):
     assert (facts["job"]["name"], facts["job"]["training"]["batch_size"]) == ("ward", 16)
     assert (facts["run"], facts["round"], facts["trained"]) == (RUN, 0, 0)
     assert facts["versions"]["torch"] == torch.__version__
-    assert facts["figures"] == {"accuracy": seen.accuracy, "loss": seen.loss, "records": 360}
+    assert facts["figures"].items() > {("accuracy", seen.accuracy), ("loss", seen.loss)}
+    assert facts["figures"]["records"] == 360
 
 
 def test_a_private_model_does_not_tell_how_it_does_on_the_owners_records(exported):

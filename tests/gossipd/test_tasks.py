@@ -16,6 +16,7 @@ from cli.results.comparison import comparison
 from cli.results.prediction import answers, write_csv
 from gossipd import tasks
 from gossipd.tasks import metrics
+from gossipd.tasks.scoring import Scoring
 from learner import lab
 from learner.data import dataset
 from learner.data.drafted_job import draft_job
@@ -248,10 +249,12 @@ def test_a_metric_sees_all_records_at_once_and_is_left_out_where_it_does_not_app
         return 1.0
 
     (model, x, y), objective = line(), Objective("value")
-    assert evaluation.evaluate(model, x, y, 7, objective=objective).figures == {"median": 49}
+    one = evaluation.evaluate(model, x, y, 7, objective=objective, keeps=True)
     many = ManyPeers(model, Layout.of(model), x, y, objective)
-    seen = many.evaluate(torch.tensor([[1.0], [2.0]]), x, y)
-    assert [one.figures for one in seen] == [{"median": 49}, {"median": 98}]
+    seen = many.evaluate(torch.tensor([[1.0], [2.0]]), x, y, keeps=True)
+    found = [Scoring(objective.task).metrics(each.predictions) for each in (one, *seen)]
+    assert [figures["median"] for figures in found] == [49, 49, 98]
+    assert found[0].keys() == {"median", "r2", "mean_absolute_error"}
 
 
 def test_metrics_of_very_many_outputs_get_the_same_subset_each_time(monkeypatch):
@@ -264,7 +267,10 @@ def test_metrics_of_very_many_outputs_get_the_same_subset_each_time(monkeypatch)
 
     monkeypatch.setattr(evaluation, "KEPT_OUTPUTS", 100)
     for batch_size in (7, 50):
-        seen = evaluation.evaluate(*line(width=5), batch_size, objective=Objective("value"))
+        seen = evaluation.evaluate(
+            *line(width=5), batch_size, objective=Objective("value"), keeps=True
+        )
+        Scoring(tasks.task_named("value")).metrics(seen.predictions)
     (outputs, y), (again, _) = given
     assert (outputs.shape, seen.samples) == ((20, 5), 100)
     assert outputs.equal(y)

@@ -1,0 +1,120 @@
+"""The arithmetic of the metrics of classes and labels, which `gossipd.tasks.metrics` names.
+
+Each output is a yes/no question about a record: is it of this class, does this label apply? Two
+classes are one question, about the second class. A figure of several questions is the mean of those
+for which it is defined ("macro"), and NaN if there are none. The definitions are scikit-learn's.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import numpy
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
+    from torch import Tensor
+
+BINS = 10  # of equal width, for calibration
+
+
+@dataclass(frozen=True, slots=True)
+class Risks:
+    """A model's answers to m questions about n records; all arrays are [m, n]."""
+
+    scores: NDArray[Any]
+    """In the order of the probabilities, but without the ties that rounding makes near 0 and 1."""
+    probabilities: NDArray[Any]
+    said: NDArray[Any]
+    """Whether the model decides for yes."""
+    truth: NDArray[Any]
+    are_classes: bool
+    """Whether exactly one of several questions has the answer yes."""
+
+    @classmethod
+    def of(cls, outputs: Tensor, y: Tensor) -> Risks:
+        """From logits [n, k], and class numbers [n] or labels [n, k]."""
+        logits, targets = outputs.numpy().T.astype(float, order="C"), y.numpy()
+        if targets.ndim == 1 and len(logits) != 2:
+            scores = logits - logits.max(0)
+            scores -= numpy.log(numpy.exp(scores).sum(0))
+            classes = numpy.arange(len(logits))[:, None]
+            said = logits.argmax(0) == classes
+            return cls(scores, numpy.exp(scores), said, targets == classes, are_classes=True)
+        scores = logits[1:] - logits[:1] if targets.ndim == 1 else logits
+        probabilities = numpy.exp(-numpy.logaddexp(0, -scores))
+        truth = numpy.atleast_2d(targets.T > 0.5)
+        return cls(scores, probabilities, scores > 0, truth, are_classes=False)
+
+    def auroc(self) -> float:
+        """How often an event ranks above another record (Mann-Whitney); a tie counts half."""
+        return _mean(
+            [
+                (others.searchsorted(events) + others.searchsorted(events, "right")).sum()
+                / (2 * len(events) * len(others))
+                for events, others in self._ranked()
+            ]
+        )
+
+    def average_precision(self) -> float:
+        """The mean over the events of the precision with that event's score as the cut-off."""
+        found = []
+        for events, others in self._ranked():
+            right = len(events) - events.searchsorted(events)
+            wrong = len(others) - others.searchsorted(events)
+            found.append((right / (right + wrong)).mean())
+        return _mean(found)
+
+    def _ranked(self) -> Iterator[tuple[NDArray[Any], NDArray[Any]]]:
+        """The sorted scores of the events and of the other records, of each question with both."""
+        for scores, truth in zip(self.scores, self.truth, strict=True):
+            if 0 < numpy.count_nonzero(truth) < len(truth):
+                yield numpy.sort(scores[truth]), numpy.sort(scores[~truth])
+
+    def recall(self, *, of_events: bool) -> float:
+        """The share of the events, or of the other records, that the model gets right."""
+        wanted = self.truth == of_events
+        return _mean_ratio((wanted & (self.said == of_events)).sum(1), wanted.sum(1))
+
+    def f1(self, *, of_events: bool) -> float:
+        """The harmonic mean of precision and recall."""
+        wanted, said = self.truth == of_events, self.said == of_events
+        return _mean_ratio(2 * (wanted & said).sum(1), wanted.sum(1) + said.sum(1))
+
+    def brier(self) -> float:
+        """The mean squared error of the probabilities; of more than two classes, their sum."""
+        errors = numpy.square(self.probabilities - self.truth).mean(1)
+        return float(errors.sum() if self.are_classes else errors.mean())
+
+    def calibration_bins(self) -> list[tuple[float, float, int]]:
+        """For each bin with answers: their mean probability, how often they came true, and their
+        number. Of more than two classes, only the class that the model names counts."""
+        counts = self.said if self.are_classes else numpy.ones_like(self.said)
+        probabilities, truth = self.probabilities[counts], self.truth[counts]
+        bins = numpy.linspace(0, 1, BINS + 1)[1:-1].searchsorted(probabilities)
+        sums = (numpy.bincount(bins, weights) for weights in (probabilities, truth, None))
+        return [
+            (float(expected / count), float(seen / count), int(count))
+            for expected, seen, count in zip(*sums, strict=True)
+            if count
+        ]
+
+    def roc_curve(self) -> list[tuple[float, float]]:
+        """(1 − specificity, sensitivity) at each cut-off, from (0, 0) to (1, 1). Empty unless there
+        is one question, with events and other records."""
+        if len(self.scores) != 1 or (ranked := next(self._ranked(), None)) is None:
+            return []
+        cut_offs = numpy.unique(self.scores)[::-1]
+        found, false = (1 - scores.searchsorted(cut_offs) / len(scores) for scores in ranked)
+        return [(0.0, 0.0), *zip(false.tolist(), found.tolist(), strict=True)]
+
+
+def _mean(values: list[Any]) -> float:
+    return float(sum(values) / len(values)) if values else math.nan
+
+
+def _mean_ratio(counts: NDArray[Any], totals: NDArray[Any]) -> float:
+    return _mean((counts[totals > 0] / totals[totals > 0]).tolist())

@@ -1,0 +1,60 @@
+"""What a training script says of itself and of its model, as far as the learner can use it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from gossipd.line import Message
+from gossipd.tasks import Task
+from gossipd.training.evaluations import unpacked
+from learner.job.settings import Job
+from learner.training.evaluation import Evaluation
+
+NO_NOISE = (
+    "the job is private, but gossipd adds no noise to this script's steps and does not count them:"
+    " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
+    " end it and use gossipd.private.attach (docs/privacy.md)"
+)
+OLD_COUNT = (
+    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
+    " record is too small unless the script calls it after each step: upgrade that copy"
+)
+NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
+MAX_FIGURES, MAX_NAME = 50, 60
+
+
+def privacy_warnings(job: Job, hello: Message) -> list[str]:
+    """What the owner of a script has to know about its part in a private job."""
+    if not job.privacy.active:
+        return []
+    if not hello["rate"]:
+        return [NO_NOISE]
+    return [NO_DELAY] * bool(job.training.delay) + [OLD_COUNT] * ("real_steps" not in hello)
+
+
+def words_of(given: Mapping[str, Sequence[Any]]) -> dict[str, tuple[str, ...]]:
+    """What must be equal at all peers besides the layout."""
+    return {str(name): tuple(map(str, words)) for name, words in given.items()}
+
+
+def finite(figures: dict[str, float]) -> dict[str, float]:
+    """What a script reported, as far as every reader of the metrics can use it: a bounded number of
+    finite values."""
+    kept = {name[:MAX_NAME]: v for name, v in figures.items() if math.isfinite(v)}
+    return dict(list(kept.items())[:MAX_FIGURES])
+
+
+def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
+    """What a script's `evaluate` has returned, and why its outputs cannot be used, or ''."""
+    figures = finite(answer["figures"])
+    seen = Evaluation(figures.pop("accuracy", None), figures.pop("loss", None), 0, figures)
+    if "predictions" not in answer:
+        return seen, ""
+    try:
+        found = unpacked(answer["predictions"], task)
+    except ValueError as error:
+        return seen, f"gossipd computes no figures from what evaluate returns: {error}"
+    return replace(seen, samples=len(found), predictions=found), ""
