@@ -5,10 +5,11 @@ x + w / (1 − w) · (x − m), where w is the weight of the message m.
 
 Rules kept here:
 - figures are for the owner of this peer, and never leave it;
-- models are compared sample by sample, over several rounds. A difference counts from SURE standard
-  errors on;
+- models are compared sample by sample, over several rounds. Harm needs a difference that
+  chance does not explain at any time of the run, for any neighbour (`evidence`);
 - classes are compared by the probability of the right answer. A few samples on which a model is
-  very wrong would decide over the mean loss;
+  very wrong would decide over the mean loss. But harm has to raise the loss, too: a neighbour that
+  makes an overconfident model careful lowers that probability;
 - a neighbour with another mix of classes makes some of them worse and others better. Wrong labels,
   or pictures of another kind, make none better: only that is called harm.
 """
@@ -17,16 +18,19 @@ from __future__ import annotations
 
 import math
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 
 import torch
 from torch import Tensor
 
+from gossipd.tasks.task import Task
 from learner.algorithms.base import Algorithm
 from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.data.read_ahead import portion_size
+from learner.exchange.evidence import Mean, tail_of_test
 from learner.exchange.peer import Share
 from learner.job.settings import Job
 from learner.model.fragments import take
@@ -36,9 +40,73 @@ from learner.training.objective import Objective
 
 SAMPLES = 512  # held-out samples that are compared
 KEPT_ROUNDS = 20  # of each neighbour
-LEAST_ROUNDS = 3  # before anything is said
+LEAST_ROUNDS = 3  # before a gain is shown
+TEST_EVERY = 5  # comparisons of a neighbour; each test uses up some of the run's error rate
 LEAST_SAMPLES = 4  # of a class
-SURE = 2.5
+# That of the shown 95 % interval. It is enough for help, also in a class: an error blames no peer.
+TAIL = 0.025
+# A script that gives only its mean loss does not show how much of a difference is the chance of its
+# held-out records. A relative difference below this one is put down to it.
+LEAST_OF_MEAN_LOSS = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class Losses:
+    """A model's loss on each record, float64 [n], with the records' task, targets and groups (int64
+    [n]). Without these, it is a script's mean loss, [1]."""
+
+    values: Tensor
+    task: Task | None = None
+    y: Tensor | None = None
+    groups: Tensor | None = None
+
+    def pairs_with(self, other: Losses) -> bool:
+        """Whether both are of the same records in the same order, as far as that can be seen."""
+        pairs = (self.y, other.y), (self.groups, other.groups)
+        return all(a is b if a is None or b is None else a.equal(b) for a, b in pairs)
+
+    def mean(self) -> Losses:
+        """Without the single records."""
+        return Losses(self.values.mean()[None])
+
+
+@dataclass(slots=True)
+class _Neighbour:
+    # The losses without and with its share.
+    pairs: deque[tuple[Losses, Losses]] = field(default_factory=lambda: deque(maxlen=KEPT_ROUNDS))
+    comparisons: int = 0
+    verdict: str = UNSURE  # of the last test
+
+
+class Verdicts:
+    """What the comparisons of one run say about its neighbours."""
+
+    def __init__(self) -> None:
+        self._neighbours: dict[str, _Neighbour] = defaultdict(_Neighbour)
+        self._tests = 0
+
+    def add(self, peer: str, without: Losses, with_it: Losses) -> Judged:
+        """Take a comparison of the model without and with a neighbour's share."""
+        known = self._neighbours[peer]
+        known.pairs.append((without, with_it))
+        known.comparisons += 1
+        pairs = list(known.pairs)
+        if not all(with_it.pairs_with(one) for pair in pairs for one in pair):
+            pairs = [(a.mean(), b.mean()) for a, b in pairs]  # a script that shuffles its records
+        records = pairs[-1][1]
+        before, after = (torch.stack([pair[side].values for pair in pairs]) for side in (0, 1))
+        gains = _gains(before, after, records.task)
+        mean = Mean.of(gains, records.groups)
+        error = mean.bound(TAIL)
+        if len(pairs) < LEAST_ROUNDS or not math.isfinite(mean.value + error):
+            known.verdict = UNSURE
+            return Judged(peer, rounds=len(pairs))
+        if known.comparisons % TEST_EVERY == 0:
+            self._tests += 1
+            verdict = _verdict(gains, mean, records, tail_of_test(self._tests))
+            is_careful = verdict == HARMS and after.mean() <= before.mean()
+            known.verdict = UNSURE if is_careful else verdict
+        return Judged(peer, known.verdict, mean.value, error, len(pairs))
 
 
 class Influence:
@@ -49,7 +117,7 @@ class Influence:
         self._objective = Objective.of(job)
         chosen = torch.randperm(len(data.y_test), generator=torch.Generator().manual_seed(job.seed))
         self._rows = chosen[:SAMPLES].sort().values
-        self._found: dict[str, deque[tuple[Tensor, Tensor]]] = {}
+        self._verdicts = Verdicts()
         self._next: tuple[str, Share] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
@@ -66,20 +134,11 @@ class Influence:
         began = time.perf_counter()
         if kept is None or (pair := self._losses(kept[1])) is None:
             return Judged()
-        peer = kept[0]
-        found = self._found.setdefault(peer, deque(maxlen=KEPT_ROUNDS))
-        found.append(pair)
-        gains = self._gains(*map(torch.stack, zip(*found, strict=True)))
-        mean, error = float(gains.mean()), _error(gains)
-        if len(found) < LEAST_ROUNDS or not math.isfinite(mean + error):
-            return Judged(peer, rounds=len(found), seconds=time.perf_counter() - began)
-        return Judged(
-            peer, self._verdict(gains, mean, error), mean, 1.96 * error, len(found),
-            time.perf_counter() - began,
-        )  # fmt: skip
+        found = self._verdicts.add(kept[0], *pair)
+        return replace(found, seconds=time.perf_counter() - began)
 
-    def _losses(self, share: Share) -> tuple[Tensor, Tensor] | None:
-        """The losses without and with a neighbour's share, float64 [n] each."""
+    def _losses(self, share: Share) -> tuple[Losses, Losses] | None:
+        """The losses without and with a neighbour's share."""
         trainer, ranges = self._algorithm.trainer, self._algorithm.exchanged_ranges
         now = take(trainer.x, ranges)
         theirs = share.message[:, : now.shape[1]].to(now.device)
@@ -91,46 +150,43 @@ class Influence:
             trainer.put(now, ranges)
         return None if with_it is None or without is None else (without, with_it)
 
-    def _evaluate(self) -> Tensor | None:
-        """The loss of each sample; of a training script the loss that it returns, if it does."""
-        trainer, data = self._algorithm.trainer, self._data
+    def _evaluate(self) -> Losses | None:
+        """The current model's losses; None if a training script gives none."""
+        trainer, data, rows = self._algorithm.trainer, self._data, self._rows
         if self._job.trains_script:
             seen = trainer.evaluate(data)
             has_loss = bool(seen) and seen[0].loss is not None
-            return torch.tensor([seen[0].loss]).double() if has_loss else None
-        x, y = select(data.x_test, self._rows), data.y_test[self._rows]
+            return Losses(torch.tensor([seen[0].loss]).double()) if has_loss else None
+        x, y = select(data.x_test, rows), data.y_test[rows]
         portion = portion_size(x, SAMPLES)
-        module = trainer.module()
-        return losses(module, x, y, objective=self._objective, portion=portion).double()
+        found = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
+        groups = rows if data.test_groups is None else data.test_groups[rows]
+        return Losses(found.double(), self._objective.task, y, groups)
 
-    def _gains(self, without: Tensor, with_it: Tensor) -> Tensor:
-        """How much better each sample is predicted with a neighbour's share, from losses [rounds,
-        n]: the probability of the right answer, or else the loss relative to its mean."""
-        if not self._job.data.task.gives_probabilities or self._job.trains_script:
-            return (without - with_it) / with_it.mean()
+
+def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:
+    """How much better each sample is predicted with a neighbour's share, from losses [rounds, n]:
+    the probability of the right answer, or else the loss relative to its mean."""
+    if task is not None and task.gives_probabilities:
         return torch.exp(-with_it) - torch.exp(-without)
-
-    def _verdict(self, gains: Tensor, mean: float, error: float) -> str:
-        if abs(mean) <= SURE * error:
-            return UNSURE
-        if mean > 0:
-            return HELPS
-        return OTHER_CLASSES if any(self._improved(gains)) else HARMS
-
-    def _improved(self, gains: Tensor) -> Iterator[bool]:
-        """For each class whether the neighbour's model is good for it."""
-        if not self._job.data.task.has_classes or gains.shape[1] != len(self._rows):
-            return
-        y = self._data.y_test[self._rows]
-        for number in range(self._data.classes):
-            of_class = gains[:, y == number]
-            if of_class.shape[1] >= LEAST_SAMPLES:
-                yield float(of_class.mean()) > SURE * _error(of_class)
+    return (without - with_it) / with_it.mean().abs()
 
 
-def _error(gains: Tensor) -> float:
-    """The standard error of the mean of gains [rounds, samples]: by samples or by rounds, whichever
-    is larger. The rounds compare the same samples, and few of them say little."""
-    by_sample, by_round = gains.mean(0), gains.mean(1)
-    found = [float(m.std()) / math.sqrt(len(m)) for m in (by_sample, by_round) if len(m) > 1]
-    return max(found, default=math.inf)
+def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
+    least = LEAST_OF_MEAN_LOSS if records.groups is None else 0.0
+    if mean.value > least + mean.bound(TAIL):
+        return HELPS
+    if -mean.value <= least + mean.bound(tail):
+        return UNSURE
+    return OTHER_CLASSES if any(_improved(gains, records)) else HARMS
+
+
+def _improved(gains: Tensor, records: Losses) -> Iterator[bool]:
+    """For each class whether the neighbour's model is good for it."""
+    task, y, groups = records.task, records.y, records.groups
+    if task is None or y is None or groups is None or not task.has_classes:
+        return
+    for number in torch.unique(y):
+        if (is_of_class := y == number).sum() >= LEAST_SAMPLES:
+            mean = Mean.of(gains[:, is_of_class], groups[is_of_class])
+            yield mean.value > mean.bound(TAIL)

@@ -41,7 +41,7 @@ def peer(job, training, held_out):
     return trainer, algorithm, Exchange(job, algorithm, part=0), Influence(job, algorithm, dataset)
 
 
-def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=6, samples=200):
+def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=10, samples=500):
     """What a peer finds about a neighbour whose records have these labels."""
     job = Job(
         algorithm=Algorithm(name=algorithm), model=Model(name="linear"),
