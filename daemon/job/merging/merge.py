@@ -104,6 +104,7 @@ class MergeAtEnd:
             bytes_received=local.overlay.traffic().data_received - traffic.data_received,
             missing=0,
             merged=models,
+            seen=seen,
         )
 
     @property

@@ -185,6 +185,7 @@ class Rounds:
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             has_others=local.others() > 0,
+            seen=after,
         )
 
 

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
+from learner.protocol.messages import Evaluated, Scores
+
 
 @dataclass(frozen=True, slots=True)
 class RoundResult:
@@ -49,6 +51,12 @@ class RoundResult:
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     has_others: bool = False  # whether the network has other peers that train
     is_restored: bool = False  # read from the store after a restart
+    seen: Evaluated | None = None  # the evaluation after the mixing
+
+    @property
+    def scores(self) -> Scores | None:
+        """What follows from the model's outputs, if they were looked at in this round."""
+        return None if self.seen is None else self.seen.scores
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> RoundResult:
@@ -68,10 +76,11 @@ class RoundResult:
         """The result of the merge, completed with the other metrics of the `last` round."""
         kept = {key: getattr(last, key) for key in STORED if key not in OF_MERGE}
         kept["reported"] = {**(last.reported or {}), **(self.reported or {})} or None
-        return RoundResult(self.round, **kept, **{key: getattr(self, key) for key in OF_MERGE})
+        own = {key: getattr(self, key) for key in OF_MERGE}
+        return RoundResult(self.round, **kept, **own, seen=self.seen)
 
 
-_NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored")
+_NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored", "seen")
 STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
 # The status shows the newest value of these.
 IN_STATUS = tuple(
