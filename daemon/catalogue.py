@@ -37,6 +37,7 @@ from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import StartLearner
+from daemon.results.comparisons import follow_changes
 from daemon.results.run_record import keep_record
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
@@ -349,6 +350,7 @@ async def _work(job: LocalJob) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(job.work)
         nursery.start_soon(keep_record, job)
+        nursery.start_soon(follow_changes, job)
 
 
 def _config_of(config: Config, job: str, terms: Terms) -> Config:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 from typing import Any
 
 from cli.control.command import Arguments, Commands, shows
 from cli.printable import printable
-from cli.tables import number, table
+from cli.tables import table
+from daemon.results.sites_in_words import in_words
 from gossipd.client import ControlError, Target, call
 
-MODELS = ("alone", "together", "at home")
+WIDTH = 100  # of a line of text
 
 
 def add_commands(commands: Commands) -> None:
@@ -57,27 +59,8 @@ def _sites(target: Target, arguments: Arguments) -> None:
 
 def sites(answer: dict[str, Any]) -> str:
     """`gossipctl sites`."""
-    if not answer["sites"]:
-        return "no site shows figures of this job yet; to find yours: gossipctl compare"
-    rows = [
-        (
-            site["name"] + (" (this peer)" if site["self"] else ""),
-            site["records"] or None,
-            *(_figure(site[name.replace(" ", "_")], site["figure"]) for name in MODELS),
-        )
-        for site in answer["sites"]
-    ]
-    shown = table(("SITE", "RECORDS", *(name.upper() for name in MODELS)), rows)
-    if all(site["shown"] for site in answer["sites"]):
-        return shown
-    return f"{shown}\n\nOnly you see your figures. To show them to all: gossipctl sites --show"
-
-
-def _figure(found: dict[str, float | None] | None, figure: str) -> str | None:
-    """A mean with half of its interval, if that is known."""
-    if found is None or (mean := found["mean"]) is None:
-        return None
-    error = found["error"]
-    if figure == "accuracy":
-        return f"{100 * mean:.1f}" + (f" ± {100 * error:.1f} %" if error is not None else " %")
-    return f"{number(mean)}" + (f" ± {number(error, 2)}" if error is not None else "")
+    worded = in_words(answer, is_narrow=True)
+    parts = [textwrap.fill(note, WIDTH) for note in [*worded.notes, *worded.hints]]
+    if worded.rows:
+        parts.insert(0, table([title.upper() for title in worded.head], worded.rows))
+    return "\n\n".join(parts)

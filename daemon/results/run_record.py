@@ -23,7 +23,7 @@ import trio
 
 from daemon.events import Event
 from daemon.job.local_job import LocalJob
-from daemon.results.sites import table
+from daemon.results.sites import all_together, table
 from daemon.storage.job_store import JobStore
 from daemon.version import VERSION
 from overlay.wire.messages import PROTOCOL_VERSION
@@ -39,7 +39,7 @@ TOLD = (
     "train.continued", "train.rejoined", "train.converged", "train.finished",
     "train.finished_alone", "job.ordered", "learner.died", "script.ended", "script.died",
     "model.imported", "checkpoint.failed", "metrics.lost", "data.notes", "privacy.spent",
-    "privacy.confirmed", "disk.full", "clock.wrong",
+    "privacy.confirmed", "disk.full", "clock.wrong", "data.changed",
 )  # fmt: skip
 # What else makes two events different: a warning of another kind is another one.
 TELLS_APART = ("peer", "kind", "cause", "state", "order")
@@ -62,7 +62,7 @@ async def keep_record(job: LocalJob) -> None:
             before, looked_at = json.dumps(record), now
             _note_myself(record, job)
             _note_members(record, job)
-            record["sites"] = table(job)
+            record |= {"sites": table(job), "total": all_together(job)}
             if event.kind in TOLD:
                 _note_event(record, event, job)
             # A write that fails reports a full disk again, so the next other event writes this one.
@@ -87,6 +87,7 @@ def _note_myself(record: dict[str, Any], job: LocalJob) -> None:
         record |= {"records": progress.samples, "model": progress.layout_text}
         record["part"] = None if progress.part is None else progress.part + 1
         record["best"] = progress.best
+        record |= {"data_since": progress.data_since, "data_changed": progress.data_changed}
         record |= {"device": job.local.store.get("device"), "notes": list(progress.notes)}
     if (versions := _versions()) not in record["versions"]:
         record["versions"].append(versions)

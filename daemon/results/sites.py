@@ -1,80 +1,90 @@
-"""What joining has brought to each site: the figures of `gossipctl compare`, and the table
-of all sites whose owners show theirs.
+"""The table of all sites whose owners show their figures, and its total.
 
 Rules kept here:
-- figures stay on this machine until the owner shows them; then all members see them, until the
-  owner takes them back or another job begins;
-- of a private job no figures are shown: the model that was trained alone is not private.
+- the total is of what all members see, so it is the same at each of them;
+- it is of one metric, and all its figures are of the same sites. It leaves out sites of earlier
+  releases, whose models were chosen on the records that report them.
 """
 
 from __future__ import annotations
 
-import json
-import math
-from typing import Any, Literal
+from collections import Counter
+from typing import Any
 
 import msgspec
 
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.notices import RESULTS
+from daemon.results import comparisons
+from daemon.results.shown_figures import Main, Result
+from daemon.results.totals import Estimate, Part, total
 
-COMPARED = "compared"  # in the store
-
-
-class Figure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A mean over held-out records, with half of its 95 % interval; None if it is not known."""
-
-    mean: float
-    error: float | None = None
-
-    def __post_init__(self) -> None:
-        if not math.isfinite(self.mean + (self.error or 0.0)):
-            raise ValueError("not a finite number")
-
-
-class Result(msgspec.Struct, frozen=True):
-    """A site's figures after `round`: of a model trained on its data alone, the joint model, and
-    the joint model trained a little more at home."""
-
-    figure: Literal["accuracy", "loss"]
-    records: int
-    round: int
-    alone: Figure
-    together: Figure | None = None
-    at_home: Figure | None = None
-
-    def __post_init__(self) -> None:
-        if not (0 <= self.records < 2**53 and 0 <= self.round < 2**53):
-            raise ValueError("number out of range")
+FIGURES = ("constant", "alone", "last", "at_home", "gain")  # of `Main`
 
 
 def table(job: LocalJob) -> list[dict[str, Any]]:
     """The sites of the current run whose figures this peer's owner can see, by name."""
-    local, me, found = job.local, job.local.overlay.my_id, dict[str, Result]()
-    for notice in job.notices.about(RESULTS, local.progress.run):
+    local, me, shown = job.local, job.local.overlay.my_id, _shown(job)
+    found = dict(shown)
+    if (own := comparisons.newest(job)) is not None and not own.is_outdated:
+        found[me] = own.result
+    sites = [
+        {
+            "peer": peer,
+            "name": local.name_of(peer),
+            "self": peer == me,
+            "shown": peer in shown,
+            "too_good": result.is_too_good,
+            **msgspec.to_builtins(result),
+        }
+        for peer, result in found.items()
+    ]
+    return sorted(sites, key=lambda site: (site["name"], site["peer"]))
+
+
+def all_together(job: LocalJob) -> dict[str, Any] | None:
+    """The total of the sites that show their figures; None if fewer than two of them count."""
+    counted = {
+        peer: (result, result.main)
+        for peer, result in sorted(_shown(job).items())
+        if result.main is not None and result.records and _is_complete(result.main)
+    }
+    metrics = Counter(main.metric for _, main in counted.values())
+    if max(metrics.values(), default=0) < 2:
+        return None
+    metric = metrics.most_common(1)[0][0]
+    counted = {peer: pair for peer, pair in counted.items() if pair[1].metric == metric}
+    sites = list(counted.values())
+
+    def of_all(name: str) -> Estimate | None:
+        parts = [Part(getattr(main, name), one.records, main.is_common) for one, main in sites]
+        return total(parts) if all(_has_interval(part.estimate) for part in parts) else None
+
+    common = [one.records for one, main in sites if main.is_common]
+    return {
+        "metric": metric,
+        "peers": list(counted),
+        "records": sum(one.records for one, _ in sites) - sum(common) + max(common, default=0),
+        "is_common": len(common) > 1,
+        "rounds": sorted({one.round for one, _ in sites}),
+        **{name: msgspec.to_builtins(of_all(name)) for name in FIGURES},
+    }
+
+
+def _is_complete(main: Main) -> bool:
+    return all(map(_has_interval, (main.alone, main.last, main.gain)))
+
+
+def _has_interval(estimate: Estimate | None) -> bool:
+    return estimate is not None and estimate.low is not None and estimate.high is not None
+
+
+def _shown(job: LocalJob) -> dict[str, Result]:
+    """What members show of the current run, by their ids."""
+    found = {}
+    for notice in job.notices.about(RESULTS, job.local.progress.run):
         try:
             found[notice.peer] = msgspec.json.decode(notice.text, type=Result)
         except (msgspec.DecodeError, ValueError):  # made up, or of a later version
             continue
-    if (own := own_result(job)) is not None:
-        found[me] = own
-    sites = [
-        {"peer": peer, "name": local.name_of(peer), "self": peer == me,
-         "shown": peer != me or is_shown(job), **msgspec.to_builtins(result)}
-        for peer, result in found.items()
-    ]  # fmt: skip
-    return sorted(sites, key=lambda site: (site["name"], site["peer"]))
-
-
-def own_result(job: LocalJob) -> Result | None:
-    """This site's figures of the current run."""
-    kept = json.loads(job.local.store.get(COMPARED, "{}"))
-    if not kept or kept["run"] != job.local.progress.run:
-        return None
-    return msgspec.convert(kept["result"], Result)
-
-
-def is_shown(job: LocalJob) -> bool:
-    """Whether the other members see this site's figures of the current run."""
-    notice = job.notices.own(RESULTS)
-    return notice is not None and bool(notice.text) and notice.run == job.local.progress.run
+    return found

@@ -11,6 +11,7 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import declared, uncounted
+from daemon.results.comparisons import whole_result
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 
@@ -22,7 +23,8 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `members`: other members by id, with their rough number of `records` and why they were
       `left_out`; `records`: the exact number of this peer
     - `versions`: of gossipd, its protocol, and what computes; several after an upgrade
-    - `sites`: as in model.sites
+    - `sites`, `total`: as in model.sites
+    - `comparison`: what `gossipctl compare` has found last, unless the data have changed since
     - `events`: equal ones once, with their `count`, the first (`at`) and the last time
     - `best`: the round and the figures of the best model on this peer's held-out data
     - `sent`: what other peers were given, by peer and kind
@@ -42,6 +44,7 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         return {
             **read_record(store, run),
             "run": run,
+            "comparison": whole_result(store, run),
             "sent": [asdict(entry) for entry in store.sent_in_run(run)],
             "meter": meter if meter.get("run") == run else None,
             "taken": [asdict(steps) for steps in store.private_steps() if steps.run == run],

@@ -3,7 +3,7 @@
 import { Chart, fillTable } from "./charts.js";
 import { Daemon } from "./daemon.js";
 import { Overlay } from "./overlay.js";
-import { clock, duration, figure, percent, plural, sentence, size } from "./words.js";
+import { clock, duration, percent, plural, sentence, size } from "./words.js";
 
 const STATUS_MS = 2000;
 const CHARTS_MS = 3000;
@@ -190,15 +190,10 @@ function fillMembers() {
 }
 
 async function showSites() {
-  const { sites } = await daemon.call("model.sites");
-  const isHidden = sites.some((site) => !site.shown);
-  show("sites-hint", sites.length === 0 ? "To find out what it has brought to yours, run: gossipctl compare" :
-    isHidden ? "Only you see your figures. To show them to all members, run: gossipctl sites --show" : "");
-  const rows = sites.map((site) => [
-    site.name + (site.self ? " (this peer)" : ""), site.records || "",
-    ...[site.alone, site.together, site.at_home].map((found) => figure(found, site.figure)),
-  ]);
-  fillTable($("sites"), ["site", "held-out records", "alone", "together", "trained on at home"], rows);
+  const { head, rows, notes, hints } = (await daemon.call("model.sites")).in_words;
+  show("sites-hint", hints.join(" "));
+  show("sites-notes", notes.join(" "));
+  fillTable($("sites"), head, rows.map((cells) => cells.map((cell) => cell ?? "–")));
 }
 
 async function showJobs() {

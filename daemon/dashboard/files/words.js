@@ -2,14 +2,6 @@
 
 export const percent = (share) => (share == null ? "–" : `${(100 * share).toFixed(1)} %`);
 
-// A mean, an accuracy or a loss, with half of its interval.
-export function figure(found, kind) {
-  if (found == null) return "–";
-  const [times, unit, digits] = kind === "accuracy" ? [100, " %", 1] : [1, "", 3];
-  const text = (value) => (times * value).toFixed(digits);
-  return text(found.mean) + (found.error == null ? "" : ` ± ${text(found.error)}`) + unit;
-}
-
 export const clock = (at) => new Date(1000 * at).toLocaleTimeString();
 export const plural = (count, thing) => `${count} ${thing}${count === 1 ? "" : "s"}`;
 
@@ -43,6 +35,7 @@ const SENTENCES = {
   "job.received": () => "a new job has arrived",
   "job.approved": () => "you approved the job",
   "privacy.spent": (data) => data.reason,
+  "share.withheld": (data) => data.reason,
   "job.submitted": () => "a new job was submitted",
   "invitation.made": () => "a ticket was made",
   "certificate.renewed": () => "this peer's certificate was renewed",

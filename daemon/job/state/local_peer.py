@@ -28,7 +28,7 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
-from gossipd.tasks.withholding import LEAST_RECORDS
+from gossipd.tasks.withholding import LEAST_RECORDS, why_withheld
 from learner.protocol.messages import Judged
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob
@@ -86,6 +86,7 @@ class LocalPeer:
         self.shares_metrics = False  # with neighbours
         self.least_records = LEAST_RECORDS  # behind a figure that others get
         self._shared_at = -SHARE_S
+        self._withheld: dict[str, str] = {}  # why, by the figure's name
         # How many live members have each name, in this version of the member table.
         self._names, self._named_at = Counter[str](), -1
         self._changed = trio.Event()
@@ -211,16 +212,34 @@ class LocalPeer:
         for peer in self.overlay.links:
             self.send(peer, self.train_state())
 
-    def share_metrics(self) -> None:
-        """Tell the neighbours this peer's accuracy and loss, if its owner allows it."""
+    def share_metrics(self, held_out: int, trained_on: int) -> None:
+        """Tell the neighbours this peer's accuracy on `held_out` groups, and its loss on the
+        `trained_on` records of the last round (0: not known), as far as its owner allows it."""
         progress, now = self.progress, trio.current_time()
         if not self.shares_metrics or now - self._shared_at < SHARE_S:
             return
         self._shared_at = now
-        values = [progress.figures.get(key) for key in ("accuracy_after", "loss")]
+        # The groups of the training records are not counted: few held-out ones stand for them.
+        values = [
+            self._unless_too_few("accuracy", progress.figures.get("accuracy_after"), held_out),
+            self._unless_too_few(
+                "training loss",
+                progress.figures.get("loss"),
+                min(trained_on, held_out or trained_on),
+            ),
+        ]
         accuracy, loss = (v if v is not None and math.isfinite(v) else None for v in values)
         for peer in self.overlay.links:
             self.send(peer, Shared(progress.run, accuracy, loss))
+
+    def _unless_too_few(self, name: str, value: float | None, groups: int) -> float | None:
+        """A figure of so many groups, if others may get it. The owner is told once if not."""
+        why = "" if value is None else why_withheld(name, self.least_records, groups)
+        if why and why != self._withheld.get(name):
+            reason = f"neighbours do not get your {name}: {why}"
+            self.report("share.withheld", {"what": "metrics", "reason": reason})
+        self._withheld[name] = why
+        return None if why else value
 
     def train_state(self) -> TrainState:
         """This peer's state of training. Until the learner is ready, the round is 0."""

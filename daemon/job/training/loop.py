@@ -240,9 +240,19 @@ class Loop:
         local, row, self._last = self._local, result.to_json(), result
         local.progress.add(result)
         if not self._job.privacy.active:  # a loss on the records reveals something about them
-            local.share_metrics()
+            held_out = local.progress.held_out or self._ready.test_samples
+            local.share_metrics(held_out, self._records_of_round())
         local.events.add("train.round", {"round": result.round, **row})
         local.rounds.add(self._run, result.round, row)
+
+    def _records_of_round(self) -> int:
+        """How many different records a round trains on; 0 if a script does not say."""
+        training, samples = self._job.training, self._local.progress.samples
+        if self._job.trains_script:
+            return samples if samples > 1 else 0
+        if training.local_epochs:
+            return samples
+        return min(samples, training.batch_size * training.local_steps)
 
     # The end.
 

@@ -1,0 +1,152 @@
+"""An answer of model.sites as a table with notes, the same in the terminal, the dashboard and the
+report. It also takes the answers of earlier releases, which have fewer keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
+
+Cell = str | None
+HEAD = (
+    "site",
+    "records",
+    "round",
+    "figure",
+    "constant",
+    "alone",
+    "last",
+    "at home",
+    "last − alone",
+)
+MODELS = (
+    "Each site on its own held-out records, with 95 % intervals. Constant: the same answer for"
+    " every record. Alone: trained on the site's data only. Last: the last joint model. At home:"
+    " that model, fine-tuned at the site."
+)
+TOO_GOOD = (
+    "* From an earlier version of gossipd, which shows the best of many models on the records that"
+    " chose it. These figures are too good, and are not in the total."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Worded:
+    """Rows of cells under a `head` (None is not known), and the paragraphs below them: `notes`
+    for every reader, `hints` for the owner."""
+
+    head: tuple[str, ...]
+    rows: list[list[Cell]]
+    notes: list[str]
+    hints: list[str]
+
+
+def in_words(answer: Mapping[str, Any], *, is_narrow: bool = False) -> Worded:
+    """The table of all sites. If it `is_narrow`, only the last model and its gain have
+    intervals."""
+    sites, total = answer["sites"], answer.get("total")
+    rows = [_row(site, is_narrow=is_narrow) for site in sites]
+    notes = [MODELS] if sites else []
+    if total:
+        cells = _cells(total, is_narrow=is_narrow)
+        rows.append([f"total of {len(total['peers'])} sites", str(total["records"]), None, *cells])
+        notes += [_gain(total), _meaning(total, answer)]
+    elif len(sites) > 1:
+        notes.append("There is no total: it needs two sites that show a gain with its interval.")
+    if any(map(_is_too_good, sites)):
+        notes.append(TOO_GOOD)
+    return Worded(HEAD, rows, notes, _hints(answer))
+
+
+def _hints(answer: Mapping[str, Any]) -> list[str]:
+    if why := answer.get("withheld"):
+        return [f"Nothing of yours can be shown: {why}"]
+    if not answer["sites"]:
+        return ["No site shows figures of this job yet. To find yours: gossipctl compare"]
+    if all(site.get("shown", True) for site in answer["sites"]):
+        return []
+    return ["Only you see your figures. To show them to all: gossipctl sites --show"]
+
+
+def estimate(metric: str, found: Mapping[str, Any] | None, unit: str = "") -> Cell:
+    """A figure with its interval, if it has one: '0.874 (0.790 to 0.930)'."""
+    if found is None:
+        return None
+    value = shown(metric, found["value"], unit)
+    if found.get("low") is None or found.get("high") is None or found["low"] == found["high"]:
+        return value
+    low, high = (shown(metric, found[end]).removesuffix(" %") for end in ("low", "high"))
+    return f"{value} ({low} to {high})"
+
+
+def difference(metric: str, found: Mapping[str, Any] | None, unit: str = "") -> Cell:
+    """The same for a difference, which has a sign. That of two percentages is in points."""
+    if found is None or (text := estimate(metric, found, unit)) is None:
+        return None
+    text = text.replace(" %", " points") if form_of(metric) == "percent" else text
+    return text if text.startswith("-") else f"+{text}"
+
+
+def _is_too_good(site: Mapping[str, Any]) -> bool:
+    return bool(site.get("too_good", site["records"]))
+
+
+def _row(site: Mapping[str, Any], *, is_narrow: bool) -> list[Cell]:
+    name = site["name"] + " (this peer)" * site["self"] + " *" * _is_too_good(site)
+    start = [name, str(site["records"]) if site["records"] else None, str(site["round"])]
+    if main := site.get("main"):
+        return [*start, *_cells(main, is_narrow=is_narrow)]
+    means = (_mean(site["figure"], site.get(model)) for model in ("alone", "together", "at_home"))
+    return [*start, site["figure"], None, *means, None]
+
+
+def _cells(main: Mapping[str, Any], *, is_narrow: bool) -> list[Cell]:
+    metric, cells = main["metric"], []
+    for model in ("constant", "alone", "last", "at_home"):
+        found = main[model]
+        if found is not None and is_narrow and model != "last":
+            found = {"value": found["value"]}
+        cells.append(estimate(metric, found))
+    return [title_of(metric), *cells, difference(metric, main["gain"])]
+
+
+def _mean(figure: str, found: Mapping[str, Any] | None) -> Cell:
+    """A mean with half of its interval, as earlier releases and scripts give it."""
+    if found is None:
+        return None
+    mean, error = found["mean"], found.get("error")
+    if figure == "accuracy":
+        return f"{100 * mean:.1f}" + ("" if error is None else f" ± {100 * error:.1f}") + " %"
+    return f"{mean:.4g}" + ("" if error is None else f" ± {error:.2g}")
+
+
+def _gain(total: Mapping[str, Any]) -> str:
+    """What the total says about joining."""
+    metric, gain = total["metric"], total["gain"]
+    if gain["low"] <= 0 <= gain["high"]:
+        found = "shows no clear difference between the last joint model and training alone"
+    elif (gain["low"] > 0) == is_larger_better(metric):
+        found = "is better for the last joint model than for training alone"
+    else:
+        found = "is worse for the last joint model than for training alone"
+    return f"The total {found}: {title_of(metric)} {difference(metric, gain)}."
+
+
+def _meaning(total: Mapping[str, Any], answer: Mapping[str, Any]) -> str:
+    """What the total is, and whom it covers."""
+    title, counted, rounds = title_of(total["metric"]), len(total["peers"]), total["rounds"]
+    text = f"It is the mean of the sites' {title}, weighted by their held-out records"
+    if total["metric"] not in ("accuracy", "loss"):
+        text += f", and not the {title} of all records pooled"
+    left_out = [site["name"] for site in answer["sites"] if site["peer"] not in total["peers"]]
+    everyone = max(answer.get("trainers") or 0, len(answer["sites"]))
+    text += f". It covers {counted} of {everyone} sites"
+    text += f" (not {', '.join(left_out)})" * bool(left_out)
+    text += ", and says nothing about the others." if counted < everyone else "."
+    if total["is_common"]:
+        text += " Sites that split one data set hold out the same records, which count once."
+    if len(rounds) > 1:
+        text += f" The sites compared the joint models of rounds {rounds[0]} to {rounds[-1]}."
+    return text

@@ -1,0 +1,61 @@
+"""One figure for several sites, from the figures and intervals that they show.
+
+The total is the mean of the sites' figures, weighted by their held-out records. The weights do not
+depend on the figures: weights by precision would favour a site whose few records were all right.
+The interval combines the sites' own, each side apart, so it stays asymmetric near a bound (MOVER:
+Zou, Huang & Zhang, "A note on confidence interval estimation for a linear function of binomial
+proportions", 2009). It is about these sites and these models, not about a further site.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+LARGEST = 1e100  # of a figure, so that sums of squares stay finite
+
+
+class Estimate(msgspec.Struct, frozen=True):
+    """A figure, and the ends of its 95 % interval; None if its records are too few for one."""
+
+    value: float
+    low: float | None = None
+    high: float | None = None
+
+    def __post_init__(self) -> None:
+        if not all(abs(number or 0.0) <= LARGEST for number in (self.value, self.low, self.high)):
+            raise ValueError("not a finite number")
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A site's estimate from so many `records`. `is_common`: other sites may hold out the same
+    records, as they do when they split one data set."""
+
+    estimate: Estimate
+    records: int
+    is_common: bool = False
+
+
+def total(parts: Sequence[Part]) -> Estimate:
+    """The weighted mean of one part or more, which have intervals, with its 95 % interval."""
+    records = sum(part.records for part in parts)
+    value = sum(part.records * part.estimate.value for part in parts) / records
+
+    def margin(end: str) -> float:
+        """Errors on different records add in squares. Those on the same records may all point in
+        one direction, so they add fully."""
+        own, common = [], 0.0
+        for part in parts:
+            distance = abs(getattr(part.estimate, end) - part.estimate.value)
+            if part.is_common:
+                common += part.records * distance
+            else:
+                own.append(part.records * distance)
+        return math.hypot(common, *own) / records
+
+    ends = value, value - margin("low"), value + margin("high")
+    return Estimate(*(max(-LARGEST, min(LARGEST, end)) for end in ends))
