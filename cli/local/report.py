@@ -45,7 +45,12 @@ def report(summary: dict[str, Any]) -> str:
     alone = [peer["name"] for peer in summary["peers"] if peer["state"] == "finished alone"]
     if alone and len(rows) > 1:
         words.append(f"ALONE at the end, without partners to mix with: {', '.join(alone)}")
-    return table(head, rows) + "\n\n" + ", ".join(words)
+    doubts = [
+        f"{peer['name']}: {peer['shortfall']}"
+        for peer in summary["peers"]
+        if peer.get("shortfall") and not peer["lies"]
+    ]
+    return "\n".join([table(head, rows), "", ", ".join(words), *doubts])
 
 
 def _weights(weights: dict[str, float]) -> str:

@@ -356,6 +356,8 @@ def _facts(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
         "loss": peer.last("loss"),
         "accuracy": peer.last("accuracy_after"),
         "test_loss": peer.last("test_loss"),
+        "reported": peer.last("reported"),
+        "shortfall": peer.now.get("shortfall", ""),
         "consensus_distance": peer.last("consensus_distance"),
         "own_weight": peer.last("own_weight"),
         "weights": {names.get(other, other): weight for other, weight in weights.items()},

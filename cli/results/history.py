@@ -22,6 +22,7 @@ from cli.control.training import reported
 from cli.tables import clock, number, percent, size, table
 from cli.terminal import elapsed
 from gossipd.client import USAGE, ControlError, Target, call
+from gossipd.tasks.metrics import METRICS
 
 
 def add_commands(commands: Commands) -> None:
@@ -105,7 +106,7 @@ def metrics(answer: dict[str, Any]) -> str:
             _mixed(row),
             f"{row['round_s']:.{2 if row['round_s'] < 100 else 0}f} s",
             size(row["bytes_sent"]),
-            reported(row),
+            _reported(row),
         )
         for row in answer["history"]
     ]
@@ -114,6 +115,14 @@ def metrics(answer: dict[str, Any]) -> str:
         "REPORTED" if any(row[-1] for row in rows) else "",
     )  # fmt: skip
     return table(head, rows) if rows else "no rounds yet"
+
+
+def _reported(row: dict[str, Any]) -> str:
+    """A script's figures and the main metrics: a line has no room for all."""
+    found = row.get("reported") or {}
+    if "log_loss" in found:
+        found = {name: v for name, v in found.items() if name == "auroc" or name not in METRICS}
+    return reported({"reported": found})
 
 
 def _mixed(row: dict[str, Any]) -> str:

@@ -16,6 +16,7 @@ from cli.tables import number, pairs, percent, table
 from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 from gossipd.tasks import Task, task_named
+from gossipd.tasks.metrics import shown, title_of
 
 if TYPE_CHECKING:
     from cli.results.model_code import Network
@@ -34,6 +35,7 @@ def add_commands(commands: Commands) -> None:
         "predict", "let an exported model answer for new records", _predict,
         "gossipctl predict ward.safetensors new.csv",
         "gossipctl predict ward.safetensors new.xlsx --keep patient --output answers.csv",
+        "gossipctl predict ward.safetensors known.csv --threshold 0.1",
         "gossipctl predict scans.safetensors /data/new-scans", "gossipctl predict ward.safetensors",
     )  # fmt: skip
     command.add_argument("file", type=Path, help="a file of 'gossipctl model export'")
@@ -47,6 +49,18 @@ def add_commands(commands: Commands) -> None:
         "--keep", action="append", default=[], metavar="COLUMN",
         help="show this column of the table beside the answers; repeatable",
     )  # fmt: skip
+    command.add_argument(
+        "--threshold",
+        type=float,
+        metavar="P",
+        help="answer with the event, or a label, if its probability is above P (default: 0.5)",
+    )
+    command.add_argument(
+        "--event",
+        default="",
+        metavar="CLASS",
+        help="of two classes, the one that threshold and sensitivity are for (default: the job's)",
+    )
     command.add_argument(
         "--network", default="", metavar="CODE",
         help="package.module:function or net.py:function that makes the network, for a model of"
@@ -90,7 +104,8 @@ def _answers(arguments: Arguments, own: dict[str, Any], network: Network) -> dic
     asked = {
         "file": str(arguments.file), "records": arguments.records, "own": own,
         "keep": arguments.keep, "network": network.name, "code": network.text,
-        "trained_by": arguments.trained_by,
+        "trained_by": arguments.trained_by, "threshold": arguments.threshold,
+        "event": arguments.event,
     }  # fmt: skip
     with with_home(network.reach) as reach:  # the library torch is not loaded in this process
         done = subprocess.run(
@@ -124,6 +139,7 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
     names = [*first["values"]]
     head = ["record", *first["kept"]]
     head += ["answer", *(f"probability of {name}" for name in names)] if is_class else names
+    head += ["labels"] * _has_labels(first)
     if isinstance(truth, dict):
         head += [f"right {name}" for name in truth]
     elif truth:
@@ -135,6 +151,7 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
         cells = [row["record"], *row["kept"].values()]
         cells += [row["answer"]] if is_class else []
         cells += (round(value, 6) if is_class else value for value in row["values"].values())
+        cells += [", ".join(row["answer"])] if _has_labels(row) else []
         if isinstance(truth, dict):
             cells += [(row["right"] or {}).get(name, "") for name in truth]
         elif truth:
@@ -146,12 +163,17 @@ def write_csv(found: dict[str, Any], path: Path) -> None:
         file.write(whole.encode("utf-8" if whole.isascii() else "utf-8-sig"))
 
 
+def _has_labels(row: dict[str, Any]) -> bool:
+    """Whether a threshold has said which of several labels apply."""
+    return isinstance(row["answer"], list)
+
+
 def as_text(cell: Any) -> Any:
     """Text that a spreadsheet would compute, or a terminal obey, stays text."""
     if not isinstance(cell, str):
         return cell
-    shown = CONTROLS.sub(lambda found: printable(found[0]), cell)
-    return f"'{shown}" if cell.startswith(FORMULAS) else shown
+    plain = CONTROLS.sub(lambda found: printable(found[0]), cell)
+    return f"'{plain}" if cell.startswith(FORMULAS) else plain
 
 
 def answers(found: dict[str, Any]) -> str:
@@ -166,6 +188,7 @@ def answers(found: dict[str, Any]) -> str:
     else:
         units = found["units"]
         head += [f"{name} ({units[name]})" if units.get(name) else name for name in first["values"]]
+    head += ["LABELS"] * _has_labels(first)
     head += ["RIGHT"] if has_right else []
     lines = [_line(row, task, has_right=has_right) for row in rows[:SHOWN]]
     text = table(head, lines)
@@ -173,10 +196,32 @@ def answers(found: dict[str, Any]) -> str:
         text += f"\n… and {len(rows) - SHOWN} more"
         text += "" if "written" in found else "; --output FILE writes them all"
     good = [_figure(figure, found["units"]) for figure in found["figures"]]
-    said = [*found["notes"], *good, *([SEEN_BEFORE] if good else [])]
+    said = [*found["notes"], *_cut_off(found), *good, *([SEEN_BEFORE] if good else [])]
     if "written" in found:
         said.append(f"written to {found['written']}: {len(rows)} answers")
-    return "\n\n".join([text, *(["\n".join(said)] if said else [])])
+    return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(said)]))
+
+
+def _cut_off(found: dict[str, Any]) -> list[str]:
+    """What a threshold has done."""
+    if (threshold := found.get("threshold")) is None:
+        return []
+    what = f"the answer is {found['event']}" if found["event"] else "a label applies"
+    return [f"{what} if its probability is above {100 * threshold:g} %"]
+
+
+def _metrics(found: dict[str, Any]) -> str:
+    """The task's metrics beside those of the best constant answer for these records."""
+    units = {found["units"].get(name, "") for name in found["rows"][0]["values"]}
+    unit = units.pop() if len(units) == 1 else ""
+    rows = [
+        (
+            title_of(name, found["event"]),
+            *(shown(name, both[of], unit) for of in ("model", "constant")),
+        )
+        for name, both in found.get("metrics", {}).items()
+    ]
+    return table(("FIGURE", "MODEL", "CONSTANT ANSWER"), rows) if rows else ""
 
 
 def _line(row: dict[str, Any], task: Task, *, has_right: bool) -> list[Any]:
@@ -187,6 +232,7 @@ def _line(row: dict[str, Any], task: Task, *, has_right: bool) -> list[Any]:
     else:
         show = percent if task.gives_probabilities else number
         cells += map(show, values.values())
+    cells += [", ".join(row["answer"])] if _has_labels(row) else []
     if has_right and isinstance(right, dict):
         right = ", ".join(str(number(value)) for value in right.values())
     return [*cells, right] if has_right else cells
@@ -212,13 +258,23 @@ def about(facts: dict[str, Any]) -> str:
     )  # fmt: skip
     job, figures = facts.get("job") or {}, facts.get("figures") or {}
     accuracy, loss = figures.get("accuracy"), figures.get("loss")
-    shown = [
+    event, unit = (
+        facts.get("event", ""),
+        columns[predicted[0]].get("unit", "") if len(predicted) == 1 else "",
+    )
+    others = [
+        (title_of(name, event), shown(name, value, unit))
+        for name, value in figures.items()
+        if name not in ("accuracy", "loss", "records") and isinstance(value, float)
+    ]
+    lines = [
         ("model", facts["model"]["name"]),
         ("job", job.get("name")),
         ("run", facts.get("run")),
         ("round", facts.get("round")),
         ("accuracy", percent(accuracy)),
         ("loss", number(loss)),
+        *others,
         ("on held-out", figures.get("records")),
         ("predicts", ", ".join([*predicted, *facts.get("predicts", ())])),
         ("classes", ", ".join(facts.get("classes", ()))),
@@ -226,4 +282,4 @@ def about(facts: dict[str, Any]) -> str:
         ("input", " × ".join(map(str, facts.get("shape", ())))),
         ("made by", ", ".join(f"{k} {v}" for k, v in (facts.get("versions") or {}).items())),
     ]
-    return pairs(shown)
+    return pairs(lines)

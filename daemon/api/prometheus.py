@@ -24,7 +24,7 @@ from daemon.version import VERSION
 from overlay.links.link import Link
 
 PREFIX = "gossipd_"
-MAX_REPORTED = 32  # figures of a training script
+MAX_REPORTED = 42  # metrics, and figures of a training script
 JOB_LABEL = "job_name"  # Prometheus itself sets `job`
 # With these states, rounds should follow each other.
 BUSY = ("starting", "bootstrapping", "waiting", "training", "failed", "no script")
@@ -157,7 +157,7 @@ OF_JOB: tuple[Figure[LocalJob], ...] = (
     Figure("consensus_distance_ratio",
            "Estimated distance of the models from their mean, relative to it",
            _of_round("consensus_distance")),
-    Figure("reported", "Newest figures that the training script reported", _reported, ("name",)),
+    Figure("reported", "Newest held-out metrics, and a script's figures", _reported, ("name",)),
     Figure("refused_vectors", "Models of neighbours that were refused before averaging", _refused,
            ("cause",), True),
     Figure("warnings", "Warnings in `gossipctl status`",

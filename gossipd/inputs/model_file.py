@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from gossipd.inputs.pictures import pixels
 from gossipd.inputs.preparation import UNNAMED
 from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
+from gossipd.tasks.scoring import Scoring
 
 METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
@@ -177,6 +179,35 @@ class Model:
         """The answer for one record, see `inputs` and `answer`."""
         with torch.no_grad():
             return self.answer(self.network()(self.inputs(given)))
+
+    def decide(
+        self, given: Any, *, threshold: float | None = None, event: str = ""
+    ) -> str | list[str]:
+        """The class of one record, or its labels. Of two classes it is the `event` (by default the
+        job's) if the probability of that is above the `threshold` (0.5). Raises ValueError."""
+        scoring = self.scoring(threshold=threshold, event=event)
+        if (found := scoring.task.decision_at(self.predict(given), scoring)) is None:
+            raise ValueError("the model predicts numbers, and decides nothing: use predict")
+        return found
+
+    def scoring(self, *, threshold: float | None = None, event: str = "") -> Scoring:
+        """How the model decides, see `decide`; `event_name` is the class that a threshold is for.
+        Raises ValueError for a threshold or an event that the model cannot have."""
+        if "target" not in self.facts:
+            raise ValueError(f"{BY_SCRIPT}: only the script knows what its outputs mean")
+        task, width = task_named(self.facts["target"]), self.facts.get("outputs", 1)
+        if event and not task.has_classes:
+            raise ValueError("only one of two classes can be the event; the model has no classes")
+        names = [*self.answers(torch.zeros(1, width))[0]]
+        scoring = Scoring.of(task, classes=names, event=event or self.facts.get("event", ""))
+        if threshold is None:
+            return scoring
+        if not task.gives_probabilities or (task.has_classes and width != 2):
+            has = f"{width} classes" if task.has_classes else "no probabilities"
+            raise ValueError(f"a threshold is for two classes or for labels; the model has {has}")
+        if not 0 < threshold < 1:
+            raise ValueError(f"the threshold is a probability between 0 and 1, not {threshold:g}")
+        return replace(scoring, threshold=threshold)
 
 
 def load(file: str | Path) -> Model:

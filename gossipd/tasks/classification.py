@@ -102,10 +102,26 @@ class Classification(Task):
     def decision(self, answer: Answer) -> str:
         return max(answer, key=lambda name: answer[name])
 
+    def decision_at(self, answer: Answer, scoring: Scoring) -> str:
+        if len(answer) != 2 or scoring.threshold == 0.5:
+            return self.decision(answer)
+        event, other = [*answer][scoring.event], [*answer][1 - scoring.event]
+        return event if answer[event] > scoring.threshold else other
+
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
         return [names[label] if label < len(names) else str(label) for label in y.tolist()]
 
-    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+    def compared(
+        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+    ) -> tuple[Tensor, Tensor] | None:
+        numbers = {name: number for number, name in enumerate(answers[0])}
+        if not numbers.keys() >= set(truths):  # a class that the model does not have
+            return None
+        return outputs, outputs.new_tensor([numbers[truth] for truth in truths]).long()
+
+    def agreement(
+        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
+    ) -> list[dict[str, Any]]:
         pairs = zip(answers, truths, strict=True)
-        right = sum(self.decision(answer) == truth for answer, truth in pairs)
+        right = sum(self.decision_at(answer, scoring) == truth for answer, truth in pairs)
         return [{"name": "", "accuracy": right / len(truths)}]

@@ -10,6 +10,8 @@ from gossipd.tasks.task import Answer, Task
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from gossipd.tasks.scoring import Scoring
+
 
 class MultiLabel(Task):
     """y is float32 [n, k] of 0 and 1. The loss is the mean binary cross-entropy over the k labels,
@@ -50,9 +52,23 @@ class MultiLabel(Task):
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
         return outputs.sigmoid()
 
-    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+    def decision_at(self, answer: Answer, scoring: Scoring) -> list[str]:
+        return [name for name, probability in answer.items() if probability > scoring.threshold]
+
+    def compared(
+        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+    ) -> tuple[Tensor, Tensor]:
+        rows = [[truth[name] > 0 for name in answers[0]] for truth in truths]
+        return outputs, outputs.new_tensor(rows)
+
+    def agreement(
+        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
+    ) -> list[dict[str, Any]]:
         pairs, figures = list(zip(answers, truths, strict=True)), []
         for name in truths[0]:
-            right = sum((answer[name] > 0.5) == bool(truth[name]) for answer, truth in pairs)
+            right = sum(
+                (answer[name] > scoring.threshold) == (truth[name] > 0)  # in a table, no is −1
+                for answer, truth in pairs
+            )
             figures.append({"name": name, "accuracy": right / len(pairs)})
         return figures

@@ -54,7 +54,18 @@ class Regression(Task):
         typical = scaled.new_tensor([column.get("typical", 0.0) for column in columns])
         return scaled * spread + typical
 
-    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+    def compared(
+        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+    ) -> tuple[Tensor, Tensor]:
+        said, right = (
+            outputs.double().new_tensor([[row[name] for name in answers[0]] for row in rows])
+            for rows in (answers, truths)
+        )
+        return said, right
+
+    def agreement(
+        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
+    ) -> list[dict[str, Any]]:
         pairs, figures = list(zip(answers, truths, strict=True)), []
         for name in truths[0]:
             total = sum(abs(answer[name] - truth[name]) for answer, truth in pairs)

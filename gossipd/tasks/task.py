@@ -144,12 +144,25 @@ class Task(ABC):
         """The class that `gossipctl predict` names for a record; None without classes."""
         return None
 
+    def decision_at(self, answer: Answer, scoring: Scoring) -> str | list[str] | None:
+        """What follows from an answer at the threshold: a class, or the labels that apply."""
+        return self.decision(answer)
+
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
         """Each record's target as `gossipctl predict` shows it: a word, or numbers by name. `names`
         are those of the answers."""
         return [dict(zip(names, row, strict=True)) for row in y.tolist()]
 
-    def agreement(self, answers: Sequence[Answer], truths: Sequence[Any]) -> list[dict[str, Any]]:
+    def compared(
+        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+    ) -> tuple[Tensor, Tensor] | None:
+        """Outputs and targets for the metrics of `gossipctl predict`, of one or more records whose
+        `truths` are known. Numbers have their own unit. None if there are no such metrics."""
+        return None
+
+    def agreement(
+        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
+    ) -> list[dict[str, Any]]:
         """How good the answers for one or more records are, for `gossipctl predict`. Each figure
         has the `name` of an answer or '', and an `accuracy` or a mean absolute `error`."""
         return []

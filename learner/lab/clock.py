@@ -56,7 +56,7 @@ class Asynchronous:
     ) -> None:
         """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
         local work; default 1."""
-        self._dataset, self._weights = dataset, weights
+        self.dataset, self._weights = dataset, weights
         trainers = many_peers(job, dataset, parts, singly=True)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
         self._laws = [Law(algorithm) for algorithm in self.peers]
@@ -115,9 +115,9 @@ class Asynchronous:
         # Each peer exchanges at another time.
         self.local = self.x.clone() if self.keeps_local else None
 
-    def evaluate(self) -> list[Evaluation]:
+    def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
         """Each peer's accuracy and loss on the held-out samples; empty without any."""
-        return [seen for peer in self.peers for seen in peer.evaluate(self._dataset)]
+        return [seen for peer in self.peers for seen in peer.evaluate(self.dataset, keeps=keeps)]
 
     def _complete_round(self, peer: int) -> None:
         """One peer does its local work, mixes, and exchanges its new message."""

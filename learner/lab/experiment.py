@@ -21,7 +21,7 @@ import json
 import math
 import statistics
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -182,6 +182,7 @@ class Line:
 
     `spread` is the sample standard deviation of the accuracy over the seeds (None with one),
     `worst` the least accurate peer of any seed. A run that diverged counts as accuracy 0.
+    `metrics`, `main` and `warning` as in `Outcome`, of the other runs; one warning is enough.
     """
 
     point: dict[str, Any]
@@ -194,6 +195,9 @@ class Line:
     models_sent: int
     seconds: float
     diverged: int
+    metrics: dict[str, float] = field(default_factory=dict)
+    main: str = ""
+    warning: str = ""
 
 
 def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] = ()) -> list[Line]:
@@ -238,6 +242,13 @@ def _line(group: list[tuple[Spec, Outcome]]) -> Line:
         max(o.models_sent for _, o in group),
         statistics.fmean(o.seconds for _, o in group),
         sum(bool(o.error) for _, o in group),
+        {
+            name: statistics.fmean(o.metrics[name] for o in ended)
+            for name in (ended[0].metrics if ended else ())
+            if all(name in o.metrics for o in ended)
+        },
+        next((o.main for o in ended if o.main), ""),
+        next((o.warning for o in ended if o.warning), ""),
     )
 
 

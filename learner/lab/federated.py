@@ -52,7 +52,7 @@ class Federated:
         self, job: Job, dataset: Dataset, parts: Sequence[Tensor], *, federation: Federation
     ) -> None:
         """`parts`: each client's training samples, indices int64. Raises LearnerError."""
-        self._job, self._dataset, self._federation = job, dataset, federation
+        self._job, self.dataset, self._federation = job, dataset, federation
         self._selected = max(1, round(federation.share * len(parts)))
         if not len(dataset.y_train):
             raise LearnerError("job", "federated averaging trains; there is nothing to train on")
@@ -124,10 +124,10 @@ class Federated:
         self.model = (samples / samples.sum())[None] @ models[answers]
         self._take_losses(answers)
 
-    def evaluate(self) -> list[Evaluation]:
+    def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
         """The server's model on the held-out samples."""
-        compute, data = self._trainers[0].compute, self._dataset
-        return compute.evaluate(self.model, data.x_test, data.y_test)
+        compute, data = self._trainers[0].compute, self.dataset
+        return compute.evaluate(self.model, data.x_test, data.y_test, keeps=keeps)
 
     def _answers(self) -> list[int]:
         dropout = self._federation.dropout

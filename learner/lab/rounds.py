@@ -50,7 +50,7 @@ class Lockstep:
         """`parts`: each peer's training samples, indices int64."""
         if liars.flip_labels:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
-        self._job, self._dataset = job, dataset
+        self._job, self.dataset = job, dataset
         trainers = many_peers(job, dataset, parts, singly=conditions.churns)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self._rule, self._inboxes = rule_of(job), Inboxes(liars, len(parts))
@@ -159,9 +159,9 @@ class Lockstep:
             sent_models += sum(map(len, self._weights.at(number).rows))
         return math.ceil(sent_models / len(self.present))
 
-    def evaluate(self) -> list[Evaluation]:
+    def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
         """Each peer's accuracy and loss on the held-out samples; empty without any."""
-        return [seen for group in self.groups for seen in group.evaluate(self._dataset)]
+        return [seen for group in self.groups for seen in group.evaluate(self.dataset, keeps=keeps)]
 
     def _complete_exchanges(self) -> None:
         """Apply the exchanges over slow lines that are complete."""

@@ -12,6 +12,7 @@ from typing import Protocol
 import torch
 from torch import Tensor
 
+from gossipd.tasks.scoring import Scoring
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
@@ -25,7 +26,8 @@ from learner.lab.federated import Federated, Federation
 from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep, distance
 from learner.lab.weights import Mixing, NoMixing, Weights
-from learner.training.evaluation import Evaluation
+from learner.protocol.standing import is_ahead, shortfall
+from learner.training.evaluation import Evaluation, scored, scoring_of
 
 KINDS = ("gossip", "local", "centralized", "federated")
 
@@ -62,7 +64,11 @@ class Snapshot:
 @dataclass(slots=True)
 class Outcome:
     """The result of a run. `models_sent`: the length of all messages of one peer, in models;
-    `error`: why it ended early, or ''; `threads`: torch's."""
+    `error`: why it ended early, or ''; `threads`: torch's.
+
+    After the last round, `metrics` has the mean of each figure over the peers, and `constant` the
+    figures of the constant answer; `main` names the one that matters most. `warning` says why the
+    median peer's model is no better than that, or is ''. Runs of earlier releases lack these."""
 
     job: Job
     kind: str
@@ -73,6 +79,10 @@ class Outcome:
     error: str = ""
     threads: int = 1
     snapshots: list[Snapshot] = field(default_factory=list)
+    metrics: dict[str, float] = field(default_factory=dict)
+    constant: dict[str, float] = field(default_factory=dict)
+    main: str = ""
+    warning: str = ""
 
     @property
     def accuracy(self) -> float:
@@ -90,6 +100,7 @@ class Peers(Protocol):
     before the exchange, float32 [n, d]."""
 
     round: int
+    dataset: Dataset
     losses: list[float | None]
     keeps_local: bool
     local: Tensor | None
@@ -117,8 +128,8 @@ class Peers(Protocol):
     def step(self) -> None:
         """Do one round."""
 
-    def evaluate(self) -> list[Evaluation]:
-        """Evaluate each model on the held-out samples."""
+    def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
+        """Evaluate each model on the held-out samples. `keeps`: with its predictions."""
 
 
 def run(
@@ -153,11 +164,14 @@ def run(
             liars=liars,
             data_dir=data_dir,
         )
+        scoring = scoring_of(job, peers.dataset)
         _train(peers, outcome, snapshots, on_round)
         sent = peers.round * peers.vectors_sent
         outcome.models_sent = math.ceil(sent / job.gossip.fragments) if kind == "gossip" else sent
         if kind == "gossip" and job.merges and not outcome.error:
             _merge(peers, outcome)
+        if not outcome.error:
+            _score(peers, outcome, scoring)
     outcome.models = peers.x.clone()
     outcome.seconds = time.perf_counter() - began
     return outcome
@@ -201,6 +215,25 @@ def _merge(peers: Peers, outcome: Outcome) -> None:
         outcome.models_sent += exchanges
         merged = replace(measure(peers), round=outcome.job.training.rounds + exchanges)
         outcome.rounds.append(merged)
+
+
+def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
+    """Compute the metrics. They cost more than a small model's round, so only the end has them."""
+    seen = peers.evaluate(keeps=True)
+    if not seen or not (measured := sorted(peers.measured, key=lambda i: seen[i].loss or 0.0)):
+        return
+    each = [scoring.figures(found) for i in measured if (found := seen[i].predictions) is not None]
+    outcome.metrics = {
+        name: _mean([one[name] for one in each])
+        for name in each[0]
+        if all(name in one for one in each)
+    }
+    median = measured[len(measured) // 2]
+    scores = scored(seen[median], scoring, peers.dataset).scores
+    assert scores is not None
+    outcome.constant, outcome.main = scores.constant, scores.main
+    if not is_ahead(scores):
+        outcome.warning = shortfall(scores, peers.losses[median], outcome.job)
 
 
 def build(

@@ -18,10 +18,11 @@ from functools import partial
 from typing import Any
 
 import torch
+from torch import Tensor
 
 import gossipd
 from gossipd.inputs.bare_weights import BareModel
-from gossipd.tasks import Task, task_named
+from gossipd.tasks.scoring import Predictions, Scoring
 from learner import imports
 from learner.errors import LearnerError
 from learner.job import references
@@ -52,13 +53,15 @@ def answered(
     network: str = "",
     code: str = "",
     trained_by: str = "",
+    threshold: float | None = None,
+    event: str = "",
 ) -> dict[str, Any]:
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
     of the table; `keep`: the columns to show beside the answers; `network`: the function that makes
     a network of own code; `code`: the text of its file, for `net.py:function`; `trained_by`: the
-    job's file, for a model with weights only. Raises LearnerError, SchemaError,
-    ValueError, OSError."""
+    job's file, for a model with weights only; `threshold`, `event`: see `Model.decide`. Raises
+    LearnerError, SchemaError, ValueError, OSError."""
     model = gossipd.load(file)
     if not records:
         return {"facts": model.facts}
@@ -71,15 +74,20 @@ def answered(
     else:
         build()
         notes += ["--trained-by is not needed for this file, and was not read"] * bool(trained_by)
-    task = task_named(model.facts.get("target"))
+    scoring = model.scoring(threshold=threshold, event=event)
+    task = scoring.task
     rows: list[dict[str, Any]] = []
+    outputs = []
     for portion in portions(model, records, Own(**own), keep, notes):
         with torch.no_grad(), _failures_of(network):
-            found = model.answers(model.network()(portion.x))
+            outputs.append(model.network()(portion.x).float())
+            found = model.answers(outputs[-1])
         for name, values, right, kept in zip(
             portion.names, found, portion.right, portion.kept, strict=True
         ):
-            answer = task.decision(values)
+            answer = (
+                task.decision(values) if threshold is None else task.decision_at(values, scoring)
+            )
             rows.append(
                 {"record": name, "kept": kept, "answer": answer, "values": values, "right": right}
             )
@@ -90,7 +98,10 @@ def answered(
         "target": task.name,
         "rows": rows,
         "notes": notes,
-        "figures": _figures(task, rows),
+        "figures": _figures(scoring, rows),
+        "metrics": _metrics(scoring, rows, torch.cat(outputs)),
+        "event": scoring.event_name,
+        "threshold": threshold,
         "units": {name: column.get("unit", "") for name, column in columns.items()},
     }
 
@@ -130,13 +141,35 @@ def _build(model: gossipd.Model, network: str, code: str) -> None:
     model.network()
 
 
-def _figures(task: Task, rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _figures(scoring: Scoring, rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """How good the answers are, on the records whose right answers are known."""
     known = [row for row in rows if row["right"] is not None]
     if not known:
         return []
-    found = task.agreement([row["values"] for row in known], [row["right"] for row in known])
+    answers, truths = ([row[key] for row in known] for key in ("values", "right"))
+    found = scoring.task.agreement(answers, truths, scoring)
     return [{**figure, "records": len(known)} for figure in found]
+
+
+def _metrics(
+    scoring: Scoring, rows: Sequence[Mapping[str, Any]], outputs: Tensor
+) -> dict[str, dict[str, float]]:
+    """Each metric of the `model` and of the `constant` answer on the same records. A model's file
+    does not tell its training targets, so the constant answer is the best one for these records."""
+    known = [place for place, row in enumerate(rows) if row["right"] is not None]
+    if len(known) < 2:
+        return {}
+    answers, truths = ([rows[place][key] for place in known] for key in ("values", "right"))
+    if (compared := scoring.task.compared(outputs[known], answers, truths)) is None:
+        return {}
+    seen = Predictions(*compared)
+    model, constant = scoring.figures(seen), scoring.figures(scoring.constant(seen, seen.y))
+    names = sorted(model, key=lambda name: name != scoring.task.main_figure(seen.width))
+    return {
+        name: {"model": model[name], "constant": constant[name]}
+        for name in names
+        if name != "loss" and name in constant
+    }
 
 
 if __name__ == "__main__":

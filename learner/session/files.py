@@ -17,6 +17,7 @@ from learner.model.origin import origin
 from learner.protocol import messages
 from learner.protocol.checkpoint_facts import Facts
 from learner.session.local_model import LocalModel, accuracy_and_loss
+from learner.training.evaluation import scoring_of
 
 logger = logging.getLogger("learner")
 
@@ -151,6 +152,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
         "shape": data.input_shape, "outputs": data.classes, "classes": data.class_names,
         "have_pixels": data.have_pixels, "preparation": data.preparation,
     }  # fmt: skip
+    if event := scoring_of(job, data).event_name:
+        found["event"] = event
     if job.data.columns:
         return {**found, "columns": job.data.columns}
     if data.inputs:

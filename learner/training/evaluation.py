@@ -7,14 +7,15 @@ outputs, so they are a second step: `evaluate` keeps at most KEPT_OUTPUTS output
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 
 import torch
 from torch import Tensor, nn
 
 from gossipd.tasks.lead import lead
+from gossipd.tasks.metrics import metrics_of
 from gossipd.tasks.scoring import Predictions, Scoring
 from learner import seeds
 from learner.data.dataset import Dataset
@@ -24,6 +25,7 @@ from learner.data.read_ahead import in_order, portion_size
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.protocol.messages import Scores
+from learner.protocol.standing import FEW, is_ahead
 from learner.training.objective import Objective
 
 PORTION = 64  # samples whose losses are computed at a time
@@ -117,6 +119,14 @@ def evaluate(
     )
 
 
+def with_dead_units(seen: Evaluation, module: Callable[[], nn.Module], x: Inputs) -> Evaluation:
+    """A scored evaluation on x. If its model does not beat the constant answer, look into it."""
+    if seen.scores is None or is_ahead(seen.scores) or x.shape[0] < FEW:
+        return seen
+    dead = max(seen.scores.dead, _dead_share(module(), x))
+    return replace(seen, scores=replace(seen.scores, dead=dead))
+
+
 def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
     """An evaluation on the held-out samples, with all that follows from its predictions.
 
@@ -149,6 +159,8 @@ def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
         reporting=on(~chooses, found),
         reporting_constant=on(~chooses, constant),
         lead=lead(scoring.task, found, constant),
+        # Without a look at the layers (`with_dead_units`), only the last stage shows.
+        dead=float(len(found) >= FEW and bool((found.outputs == found.outputs[0]).all())),
     )
     accuracy, loss = figures.pop("accuracy", None), figures.pop("loss", None)
     return Evaluation(
@@ -161,6 +173,25 @@ def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
     )
 
 
+def _dead_share(model: nn.Module, x: Inputs) -> float:
+    """Of the ReLU layer that has most of them, the share of units or channels that are 0 for all of
+    some samples of x. No gradient reaches them, so they stay so."""
+    shares = [0.0]
+
+    def look(layer: nn.Module, given: object, outputs: Tensor) -> None:
+        units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
+        shares.append(float((units.amax(1) <= 0).float().mean()))
+
+    some = torch.linspace(0, x.shape[0] - 1, min(x.shape[0], portion_size(x, PORTION))).long()
+    inputs = x[some] if isinstance(x, Tensor) else x.read(some, 0)
+    with ExitStack() as hooks, _evaluation_mode(model), torch.no_grad():
+        for layer in model.modules():
+            if isinstance(layer, nn.ReLU):
+                hooks.enter_context(layer.register_forward_hook(look))
+        model(inputs.to(next(model.parameters()).device))
+    return max(shares)
+
+
 def _with_groups(found: Predictions, data: Dataset) -> Predictions:
     if (groups := data.test_groups) is None:
         return found
@@ -170,11 +201,21 @@ def _with_groups(found: Predictions, data: Dataset) -> Predictions:
 
 def scoring_of(job: Job, data: Dataset) -> Scoring:
     """How the models of a job are scored on this data set. Raises LearnerError (job)."""
-    classes = data.class_names or job.data.classes
+    task, classes = job.data.task, data.class_names or job.data.classes
+    if not classes and len(data.y_train):
+        classes = tuple(map(str, range(data.classes)))
     try:
-        return Scoring.of(job.data.task, classes=classes, columns=job.data.columns)
+        scoring = Scoring.of(task, classes=classes, columns=job.data.columns)
     except ValueError as error:
         raise LearnerError("job", f"data.event: {error}") from None
+    by = job.training.best_by
+    if len(data.y_train) and by in metrics_of(task).keys() - metrics_of(task, data.classes).keys():
+        raise LearnerError(
+            "job",
+            f"training.best_by: {by} is for two classes, and the data have {data.classes};"
+            ' write "balanced_accuracy"',
+        )
+    return scoring
 
 
 def predictions(

@@ -9,7 +9,9 @@ import sys
 import time
 from pathlib import Path
 
+from gossipd.tasks.metrics import shown, title_of
 from learner.errors import LearnerError
+from learner.lab.run import Outcome
 from learner.schema import flat
 from learner.study.landscape import drawing
 from learner.study.report.words import aligned, number, percent
@@ -68,10 +70,24 @@ def show(given: argparse.Namespace) -> int:
             last = outcome.rounds[-1]
             accuracies = " ".join(percent(value) for value in last.accuracy)
             print(f"round {last.round}: accuracy of each peer in percent: {accuracies or '–'}")
+            _show_metrics(outcome)
         for round, measures in results.measures(run.run).items():
             _show_measures(round, measures)
         print()
     return 0
+
+
+def _show_metrics(outcome: Outcome) -> None:
+    """The peers' mean figures beside those of the constant answer."""
+    rows = [
+        [title_of(name), shown(name, value), shown(name, outcome.constant[name])]
+        for name, value in outcome.metrics.items()
+        if name in outcome.constant
+    ]
+    if rows:
+        print(aligned([["figure", "mean of the peers", "constant answer"], *rows]))
+    if outcome.warning:
+        print(outcome.warning)
 
 
 def _show_measures(round: int, measures: dict[str, list[float]]) -> None:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from gossipd.printable import unescaped
+from gossipd.tasks.metrics import title_of
 from learner.lab.experiment import Experiment, Line, Spec, load, run_spec, specs, table
 from learner.lab.queue import Engine, completed
 from learner.lab.run import Outcome, Snapshot, torch_threads
@@ -237,4 +238,14 @@ def shown(lines: list[Line]) -> str:
         ]
         for line in lines
     ]
-    return aligned([head, *rows])
+    warnings = [
+        f"{' '.join(filter(None, row[: len(keys) + 1]))}: {line.warning}"
+        for line, row in zip(lines, rows, strict=True)
+        if line.warning
+    ]
+    # For two classes, labels and values, the accuracy is not the figure that matters most.
+    for name in sorted({line.main for line in lines} - {"", "accuracy", "loss"}):
+        head.insert(len(keys) + 1, title_of(name))
+        for line, row in zip(lines, rows, strict=True):
+            row.insert(len(keys) + 1, number(line.metrics.get(name)))
+    return "\n".join([aligned([head, *rows]), *warnings])

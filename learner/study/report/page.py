@@ -122,6 +122,10 @@ def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
         ]
         for line in lines
     ]  # fmt: skip
+    if any(line.warning for line in lines):
+        head.append("warning")
+        for line, row in zip(lines, rows, strict=True):
+            row.append(line.warning)
     return _rows([head, *rows])
 
 

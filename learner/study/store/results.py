@@ -34,7 +34,7 @@ SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
     run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
     conditions TEXT, federation TEXT, liars TEXT, ended REAL, seconds REAL, models_sent INTEGER,
-    error TEXT, threads INTEGER, key TEXT, code TEXT, snapshots INTEGER, data_dir TEXT
+    error TEXT, threads INTEGER, key TEXT, code TEXT, snapshots INTEGER, data_dir TEXT, scores TEXT
 );
 CREATE TABLE IF NOT EXISTS rounds (run INTEGER, round INTEGER, peers INTEGER, distance REAL);
 CREATE TABLE IF NOT EXISTS peers (
@@ -54,7 +54,7 @@ CREATE TABLE IF NOT EXISTS points (
 LATER_COLUMNS = {
     "runs": {
         "threads": "INTEGER", "key": "TEXT", "code": "TEXT", "snapshots": "INTEGER",
-        "data_dir": "TEXT",
+        "data_dir": "TEXT", "scores": "TEXT",
     },
     "measures": {"round": "INTEGER"},
 }  # fmt: skip
@@ -62,6 +62,7 @@ ONCE_MEASURED_LAST = (
     "UPDATE measures SET round = (SELECT max(round) FROM rounds WHERE rounds.run = measures.run)"
     " WHERE round IS NULL"
 )
+SCORES = ("metrics", "constant", "main", "warning")  # of an Outcome
 STAGES = ("start", "local", "mixed")
 Point = tuple[int, int]
 
@@ -125,6 +126,7 @@ class Results:
                 "code": code_version(),
                 "snapshots": spec.snapshots,
                 "data_dir": spec.data_dir,
+                "scores": json.dumps({name: getattr(outcome, name) for name in SCORES}),
             }
             run = _insert(database, "runs", values)
             for figures in outcome.rounds:
@@ -158,7 +160,7 @@ class Results:
             job = job_from_json(row["job"], source=f"run {row['run']}", limit=MAX_WHOLE_JOB_BYTES)
             outcome = Outcome(
                 job, row["kind"], seconds=row["seconds"], models_sent=row["models_sent"],
-                error=row["error"], threads=row["threads"],
+                error=row["error"], threads=row["threads"], **json.loads(row["scores"] or "{}"),
             )  # fmt: skip
             outcome.rounds = _figures(database, row["run"])
         return outcome

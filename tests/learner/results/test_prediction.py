@@ -1,9 +1,12 @@
+import re
+
 import numpy as np
 import pytest
 import torch
 from PIL import Image
 
 import gossipd
+from cli.results.prediction import answers as shown_answers
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
@@ -202,3 +205,64 @@ def test_a_record_that_is_unlike_those_of_training_is_named(ward, tmp_path):
     assert found["notes"] == [
         "age is far from the job's 60 ± 20 years (line 3); these answers may be wrong"
     ]
+
+
+def test_a_threshold_changes_the_decisions_and_not_the_probabilities(ward, tmp_path):
+    usual = ask(ward, tmp_path / "ward.csv")
+    risks = [row["values"]["transfer"] for row in usual["rows"]]
+    threshold = sum(sorted(risks)[9:11]) / 2
+    found = ask(ward, tmp_path / "ward.csv", threshold=threshold)
+    said = [row["answer"] for row in found["rows"]]
+    assert said == ["transfer" if risk > threshold else "home" for risk in risks]
+    assert gossipd.load(ward).decide({"age": 20, "smoker": "no"}, threshold=threshold) == said[0]
+    events = [row["answer"] for row in found["rows"] if row["right"] == "transfer"]
+    metrics = found["metrics"]
+    assert metrics["sensitivity"]["model"] == events.count("transfer") / 13
+    assert metrics["sensitivity"]["constant"] == (threshold < 13 / 40)
+    assert metrics["accuracy"]["model"] == found["figures"][0]["accuracy"]
+    assert all(metrics[name] == usual["metrics"][name] for name in ("auroc", "brier"))
+    assert usual["metrics"]["accuracy"]["constant"] == 27 / 40
+    text = shown_answers(found)
+    assert re.search(r"FIGURE +MODEL +CONSTANT ANSWER\nAUROC +0\.\d+ +0\.500", text)
+    assert "sensitivity for transfer" in text
+    assert "the answer is transfer if its probability is above" in text
+
+    other = ask(ward, tmp_path / "ward.csv", threshold=1 - threshold, event="home")
+    assert [row["answer"] for row in other["rows"]] == said
+    assert other["metrics"]["specificity"] == metrics["sensitivity"]
+
+
+def test_a_threshold_that_the_model_cannot_have_is_refused(ward, exported, tmp_path):
+    for threshold in (0, 1, 10, float("nan")):
+        with pytest.raises(ValueError, match="between 0 and 1"):
+            ask(ward, tmp_path / "ward.csv", threshold=threshold)
+    with pytest.raises(ValueError, match="'died' is neither 'home' nor 'transfer'"):
+        ask(ward, tmp_path / "ward.csv", event="died")
+    with pytest.raises(ValueError, match="the model has 10 classes"):
+        gossipd.load(exported({})[0]).scoring(threshold=0.2)
+
+
+def test_labels_of_a_table_are_compared_at_the_threshold(exported, tmp_path):
+    rows = [f"{n},{('yes', 'no', 'no', 'no')[n % 4]},{('yes', 'no')[n % 2]}" for n in range(40)]
+    (tmp_path / "a.csv").write_text("\n".join(["age,cough,fever", *rows]))
+    label = {"kind": "yes/no", "predict": True}
+    columns = {"age": {"typical": 20, "spread": 20}, "cough": label, "fever": label}
+    file, _ = exported({"data": {"columns": columns}}, f"csv:{tmp_path}/a.csv")
+    found = ask(file, tmp_path / "a.csv", threshold=0.001)
+    assert found["rows"][0]["answer"] == ["cough", "fever"]
+    assert [figure["accuracy"] for figure in found["figures"]] == [0.25, 0.5]
+    assert found["metrics"]["accuracy"]["model"] == 0.375
+    assert "cough, fever" in shown_answers(found)
+
+
+def test_values_have_their_error_in_the_columns_unit(exported, tmp_path):
+    (tmp_path / "a.csv").write_text("age,pulse\n" + "".join(f"{n},{60 + n}\n" for n in range(30)))
+    pulse = {"typical": 75, "spread": 9, "predict": True, "unit": "bpm"}
+    columns = {"age": {"typical": 15, "spread": 9}, "pulse": pulse}
+    file, _ = exported({"data": {"columns": columns}}, f"csv:{tmp_path}/a.csv")
+    found = ask(file, tmp_path / "a.csv")
+    error = {"model": found["figures"][0]["error"], "constant": 7.5}
+    assert found["metrics"]["mean_absolute_error"] == pytest.approx(error)
+    assert found["metrics"]["r2"]["constant"] == 0
+    assert "7.5 bpm" in shown_answers(found)
+    assert 3 < gossipd.load(file).facts["figures"]["mean_absolute_error"] < 15

@@ -74,7 +74,7 @@ def test_json_has_all_columns_of_the_table(write, call):
     assert (result.keys(), result["seeds"]) == ({"experiment", "seeds", "table"}, [3])
     assert [line["kind"] for line in result["table"]] == ["gossip", "federated"]
     for line in result["table"]:
-        assert line.keys() == {
+        assert line.keys() - {"metrics", "main", "warning"} == {
             "point", "kind", "accuracy", "spread", "worst", "test_loss", "distance", "models_sent",
             "seconds", "diverged",
         }  # fmt: skip

@@ -1,0 +1,104 @@
+"""Whether a model beats the constant answer, and if not, the likely cause and what to change.
+
+A model is ahead if its outputs follow the targets more closely than chance explains, and its
+answers are better too: a network that is nearly dead can rank records and still give all the
+same answer. Daemon and laboratory use the same rule. No torch.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from gossipd.tasks.metrics import shown, title_of
+
+if TYPE_CHECKING:
+    from learner.job.settings import Job
+    from learner.protocol.messages import Scores
+
+# Standard errors. A model that knows nothing gets this far in one of 200 evaluations.
+LEAD = 2.58
+# A loss counts as lower or higher than the constant answer's from this share on.
+LOWER, FAR = 0.01, 0.1
+DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
+# With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
+FEW = 25
+
+
+def is_ahead(scores: Scores) -> bool:
+    """Whether the model is better than the constant answer, beyond chance."""
+    is_more_right = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
+    return scores.lead >= LEAD and (_over(scores.all.get("loss"), scores) < -LOWER or is_more_right)
+
+
+def shortfall(scores: Scores, training_loss: float | None, job: Job) -> str:
+    """'what was found; the likely cause: what to change' for a model that is not ahead."""
+    name = "loss" if scores.lead >= LEAD else scores.main
+    found = "the model is no better than the constant answer"
+    if is_unclear(scores):
+        found = "the model is not shown to be better than the constant answer"
+    if name in scores.all and name in scores.constant:
+        model, constant = (
+            shown(name, of[name], scores.unit) for of in (scores.all, scores.constant)
+        )
+        found += f" ({title_of(name)} {model} against {constant})"
+    return f"{found}; {_cause(scores, training_loss, job)}"
+
+
+def is_unclear(scores: Scores) -> bool:
+    """Whether more held-out records could well show that the model is ahead."""
+    is_lower = _over(scores.all.get("loss"), scores) < -LOWER
+    return scores.dead < DEAD and "loss" in scores.all and (scores.groups < FEW or is_lower)
+
+
+def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
+    held_out, training = _over(scores.all.get("loss"), scores), _over(training_loss, scores)
+    rate, decay, more = _lines(job)
+    if scores.dead >= DEAD:
+        return (
+            f"{100 * scores.dead:.0f} % of a layer's units are dead, which mostly comes from a"
+            f" learning rate that is too high: {rate}"
+        )
+    if "loss" not in scores.all or (training > FAR and held_out > FAR and scores.groups >= FEW):
+        if job.privacy.active:
+            return f"the noise of privacy outweighs the records: {rate}, or raise privacy.epsilon"
+        if not job.trains_script or "loss" not in scores.all:  # its training loss may be any other
+            return f"its training loss is higher too, so the learning rate is too high: {rate}"
+    if is_unclear(scores):
+        kind = "records" if scores.groups == scores.all.get("records") else "groups"
+        return f"{scores.groups} held-out {kind} are too few to tell: {more}"
+    if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
+        return f"all held-out records have the same target: {more}"
+    if training < -FAR and held_out > 0:
+        return (
+            f"it learns its training records by heart (overfitting): {decay}, or take a smaller"
+            " model. If that does not help, the inputs may say nothing about the target"
+        )
+    if job.privacy.active:
+        return "it learns too little under the noise of privacy: raise privacy.epsilon"
+    return (
+        f"it has learnt nothing so far: {rate}, or try ten times the rate. If neither helps, the"
+        " inputs may say nothing about the target"
+    )
+
+
+def _lines(job: Job) -> tuple[str, str, str]:
+    """How the owner lowers the rate, adds weight decay, and holds out more records."""
+    if job.trains_script:
+        return (
+            "divide the script's rate by 10",
+            "give the script's optimizer more weight decay",
+            "let the script's evaluate use more records",
+        )
+    decay = max(0.01, 10 * job.optimizer.weight_decay)
+    return (
+        f"set optimizer.lr = {job.optimizer.lr / 10:.3g} and submit the job with --fresh",
+        f"set optimizer.weight_decay = {decay:.3g}",
+        "add records, or raise data.holdout",
+    )
+
+
+def _over(loss: float | None, scores: Scores) -> float:
+    """By which share a loss is above that of the constant answer; NaN if one is not known."""
+    constant = scores.constant.get("loss")
+    return (loss - constant) / abs(constant) if loss is not None and constant else math.nan
