@@ -32,8 +32,7 @@ import numpy
 import torch
 
 from benchmarks.tables.variants import Row, Style, flats, styles, ward, written
-from learner.data.tables.agreement import figures
-from learner.data.tables.drafting import as_toml, draft
+from learner.data.tables.drafting import as_toml, draft, figures
 from learner.data.tables.matching import Samples, fit, samples
 from learner.data.tables.notation import Unclear
 from learner.data.tables.reading import read

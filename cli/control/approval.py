@@ -10,6 +10,7 @@ from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.printable import printable, printable_answer, printable_lines
 from cli.tables import pairs
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+from gossipd.inputs.columns import UNSEEN
 
 YES, LATER = ("y", "yes"), ("l", "later")
 QUESTION = (
@@ -153,7 +154,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
 
 def _columns(columns: dict[str, dict[str, Any]]) -> list[tuple[str, str | None]]:
     """What the model predicts of a table, and from what."""
-    used = {name: column for name, column in columns.items() if column["kind"] != "left out"}
+    used = {name: column for name, column in columns.items() if column["kind"] not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
     read = [name for name in used if name not in predicted]
     if len(read) > MOST_COLUMNS:

@@ -22,6 +22,7 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+UNSEEN = ("group", "left out")  # the kinds of columns that a model does not read
 LIMIT = 10.0
 # A model has hardly seen numbers that are more spreads than this from the typical one.
 UNUSUAL = 5.0
@@ -119,7 +120,7 @@ def read_columns(columns: Columns) -> list[str]:
     return [
         name
         for name, column in sorted(columns.items())
-        if column.get("kind", "number") != "left out" and not column.get("predict")
+        if column.get("kind", "number") not in UNSEEN and not column.get("predict")
     ]
 
 

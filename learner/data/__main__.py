@@ -47,7 +47,7 @@ def main() -> int:
 
 def _figures(source: str, job: Job, own: Own) -> dict[str, Any]:
     """The rounded figures of a table. Raises LearnerError if it does not fit the job."""
-    from learner.data.tables.agreement import figures
+    from learner.data.tables.drafting import figures
     from learner.data.tables.matching import fit
     from learner.data.tables.source import does_not_fit, opened
 

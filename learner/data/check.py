@@ -37,7 +37,7 @@ def check(source: str, job: Job | None, own: Own) -> tuple[bool, list[str]]:
 
 def _loaded(source: str, job: Job, own: Own) -> list[str]:
     """Read the data as training does, and describe the samples."""
-    from learner.data.dataset import load
+    from learner.data.dataset import load, privacy_notes
 
     found = load(job.data, source, "", job.seed, own)
     shape = " x ".join(map(str, found.input_shape))
@@ -50,7 +50,10 @@ def _loaded(source: str, job: Job, own: Own) -> list[str]:
         names = found.class_names or [str(label) for label in range(found.classes)]
         shown = [f"{name} ({counts[label]})" for label, name in enumerate(names[:SHOWN_FILES])]
         lines.append(f"  classes: {', '.join(shown)}")
-    return lines + [f"  {note}" for note in found.notes]
+    if found.grouped_by and found.train_groups is not None:
+        count = len(numpy.unique(found.train_groups.numpy()))
+        lines.append(f"  groups: {count} for training, {found.held_out_groups} held out")
+    return lines + [f"  {note}" for note in (*found.notes, *privacy_notes(job, found))]
 
 
 def _folder(path: Path) -> tuple[bool, list[str]]:
@@ -58,6 +61,7 @@ def _folder(path: Path) -> tuple[bool, list[str]]:
     from PIL import Image
 
     from learner.data.disk import folders
+    from learner.data.disk.picture_groups import proposal
 
     if not path.is_dir():
         raise LearnerError("data", f"{path}: there is no such folder; check the path")
@@ -85,6 +89,8 @@ def _folder(path: Path) -> tuple[bool, list[str]]:
     shown = "; ".join(f"{count} of {form}" for form, count in forms.most_common(SHOWN_FILES))
     lines = [f"{path.name}: images: {shown}"]
     lines.append("  classes: " + ", ".join(f"{name} {count}" for name, count in classes.items()))
+    if groups := proposal(folders.training_files(path).by_class()):
+        lines.append(f"  {groups}: data.{groups.setting} in the job holds out each as a whole")
     for mode, value in brightest.items():
         likely = 2 ** int(numpy.ceil(numpy.log2(value + 1))) - 1 if mode != "F" else value
         if WHITE[mode] > 1.5 * value:

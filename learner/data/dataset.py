@@ -4,40 +4,47 @@ Rules kept here:
 - all sources give the same `Dataset`; `sources` reads them;
 - inputs are in memory, or a reader if they are too large for it; targets are always in memory;
 - unusable data is refused with the reason, before a model is built (data on disk when it is read);
-- the held-out split depends only on the seed, so that peers with the same data set never train on
-  each other's test samples.
+- peers with the same data set never train on each other's test samples, and a run never holds out
+  what it has trained on (`held_out.split`).
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+import numpy
 import torch
 from torch import Tensor
 
 from gossipd import tasks
-from gossipd.inputs.preparation import AS_SEEN, UNNAMED
-from learner import seeds
+from gossipd.inputs.preparation import AS_SEEN, BY_RECORD, UNNAMED
 from learner.data import sources
 from learner.data.augmentation import Augmented
 from learner.data.disk import arrays
 from learner.data.disk.folders import Look
 from learner.data.disk.readers import Inputs, select
-from learner.data.held_out import digests
+from learner.data.held_out import digests, of_sources
 from learner.data.held_out.choosing import choosing
+from learner.data.held_out.drawing import stratified_holdout as stratified_holdout
+from learner.data.held_out.history import HELD_OUT, TRAINING, History, Past, Sides, past_of
+from learner.data.held_out.records import Records
+from learner.data.held_out.split import Split, Wanted, split
 from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.job.checks import gives_classes
-from learner.job.tables.columns import Own
+from learner.job.data_sources import BUILT_IN
+from learner.job.tables.columns import Own, group_column
 
 # Each evaluation reads them again, and other commands wait meanwhile. With so many samples the
 # standard error of an accuracy is at most half a percent.
 HELD_OUT_ON_DISK = 10_000
+
+Part = tuple[Inputs, Tensor]  # x and y
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +80,9 @@ class Dataset:
     """What names the groups, such as a column; '' if only equal records form them."""
     choosing: Tensor = field(default_factory=lambda: torch.zeros(0, dtype=torch.bool))
     """The held-out records on which models may be chosen, bool [n]; see `held_out.choosing`."""
+    held_out_by: str = ""
+    """What has decided the split: the "digest" of each record or group, its "position", or the
+    "source", which has test samples."""
     fingerprint: str = ""
     """A digest of the records and their sides, whatever their order. It stays on this machine."""
     changed: str = ""
@@ -89,7 +99,7 @@ class Dataset:
     @property
     def held_out_groups(self) -> int:
         """The number of held-out groups, or records."""
-        return len(self.y_test if self.test_groups is None else self.test_groups.unique())
+        return len(self.y_test if self.test_groups is None else torch.unique(self.test_groups))
 
     @property
     def input_shape(self) -> tuple[int, ...]:
@@ -123,51 +133,149 @@ def load(
     run: Path | None = None,
 ) -> Dataset:
     """The data set of `source_override`, or of the job if that is ''. `own`: what the owner says of
-    a table.
+    a table. `run`: the checkpoint folder of a run, whose split is taken; it is only read.
 
     Raises LearnerError (data) for anything missing, unreadable or unusable.
     """
+    past = None if run is None else past_of(run, source_override)
+    known = None if past is None or past.is_new else past
+    return load_for_run(data, source_override, data_dir, seed, own, known)[0]
+
+
+def load_for_run(
+    data: job.Data,
+    source_override: str,
+    data_dir: str,
+    seed: int,
+    own: Own | None,
+    past: Past | None,
+) -> tuple[Dataset, History | None]:
+    """As `load`, for a model with this `past`, or None outside a run. Also returns what the run has
+    to remember: nothing of data that never change."""
     source = source_override or data.source
     if source == "none":
         nothing, labels = torch.empty(0, 1), torch.empty(0, dtype=torch.long)
-        return Dataset(nothing, labels, nothing, labels, 2)
+        return Dataset(nothing, labels, nothing, labels, 2), None
     if not data.task.has_classes and gives_classes(source):
         raise LearnerError(
             "data", f'{source} has classes; for data.target = "{data.target}" take npz:PATH,'
             " csv:PATH or package.module:factory",
         )  # fmt: skip
-    raw = sources.read(source, data, data_dir, seed, own)
+    preparation = data.preparation or UNNAMED
+    has_groups = bool(data.groups or group_column(data.columns))
+    by_record = (preparation >= BY_RECORD or has_groups) and source not in BUILT_IN
+    past = None if source in BUILT_IN else past
+    identify = by_record or past is not None
+    raw = sources.read(source, data, data_dir, seed, own, identify=identify)
     # Also for the test samples, which may all be dark.
     have_pixels = arrays.have_pixels(raw.x, source)
-    preparation = data.preparation or UNNAMED
     prepared = partial(
         samples, target=data.target, have_pixels=have_pixels, preparation=preparation
     )
-    x, y = prepared(raw.x, raw.y, source)
-    if raw.x_test is None or raw.y_test is None:
-        share, chosen_seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
-        if not isinstance(x, Tensor):
-            share = min(share, HELD_OUT_ON_DISK / len(y))
-        held_out = stratified_holdout(data.task.strata(y), share, chosen_seed)
-        kept = torch.ones(len(y), dtype=torch.bool)
-        kept[held_out] = False
-        chosen = kept.nonzero().flatten()
-        x_test, y_test = select(x, held_out), y[held_out]
-        x, y = select(x, chosen), y[chosen]
-    else:
-        x_test, y_test = prepared(raw.x_test, raw.y_test, f"{source} (test samples)")
-    made = _dataset(x, y, x_test, y_test, source, data, data.classes or raw.names, seed)
+    parts = [prepared(raw.x, raw.y, source)]
+    if raw.x_test is not None and raw.y_test is not None:
+        parts.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
+    records, notes = _records(raw, parts, source, preparation, identify=identify)
+    wanted = _wanted(raw, parts, data, seed, by_record=by_record)
+    found = split(records, wanted, past)
+    made = _dataset(
+        *_sides(parts, found.history.sides), source, data, data.classes or raw.names, seed
+    )
+    # Peers of earlier releases know no groups, and must find the same parts of a shared data set.
+    keeps_groups = by_record or (past is not None and not past.is_shared)
     depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
-    return replace(
-        made,
-        fingerprint=digests.total(digests.of_rows(y.numpy())),
+    made = replace(
+        _with_split(made, found, raw),
+        grouped_by=records.grouped_by if keeps_groups else "",
         inputs=raw.inputs,
-        notes=raw.notes,
+        notes=(*raw.notes, *notes, *found.notes),
         look=raw.look,
         normal=raw.normal,
         have_pixels=have_pixels and preparation >= AS_SEEN,
         preparation=preparation,
         depends_on_preparation=depends,
+    )
+    return made, None if past is None else found.history
+
+
+def privacy_notes(settings: job.Job, dataset: Dataset) -> tuple[str, ...]:
+    """What the owner must know if a private job trains on groups."""
+    if not settings.privacy.active or not dataset.grouped_by or dataset.train_groups is None:
+        return ()
+    most = int(dataset.train_groups.bincount().max())
+    note = (
+        f"ε protects one record, not a group ({dataset.grouped_by}): the largest has {most}"
+        f" training records, and so up to {most} times the ε"
+    )
+    return (note,) if most > 1 else ()
+
+
+def _records(
+    raw: sources.Raw, parts: Sequence[Part], source: str, preparation: int, *, identify: bool
+) -> tuple[Records, list[str]]:
+    """What tells all samples apart, those for tests last, and notes on their groups."""
+    found, notes = [], []
+    for place, ((x, y), ids) in enumerate(zip(parts, raw.groups, strict=False)):
+        one = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
+        if one.targets is None:
+            one = replace(one, targets=digests.of_rows(y.numpy()))
+        name = "groups of the test samples" if place else "groups"
+        if ids is not None and not identify:
+            notes.append(f"{name} count only with data.preparation = {BY_RECORD}")
+        elif ids is not None:
+            try:
+                one = of_sources.grouped(one, ids)
+            except ValueError as error:
+                if preparation >= BY_RECORD:
+                    raise LearnerError("data", f"{source}: {name} {error}") from None
+                notes.append(f"{name} are not used: they {error}")
+        found.append(one)
+    return found[0] if len(found) == 1 else found[0] + found[1], notes
+
+
+def _wanted(
+    raw: sources.Raw, parts: Sequence[Part], data: job.Data, seed: int, *, by_record: bool
+) -> Wanted:
+    strata = torch.cat([data.task.strata(y) for _, y in parts]).numpy()
+    x, y = parts[0]
+    holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
+    is_test = numpy.arange(len(strata)) >= len(y) if len(parts) > 1 else None
+    most = math.inf if isinstance(x, Tensor) else HELD_OUT_ON_DISK
+    return Wanted(strata, is_test, holdout, most, seed, by_record)
+
+
+def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs, Tensor]:
+    """x and y for training, and those that are held out."""
+
+    def only(part: Part, chosen: digests.Mask) -> Part:
+        places = torch.from_numpy(numpy.flatnonzero(chosen))
+        return part if chosen.all() else (select(part[0], places), part[1][places])
+
+    training, tests = sides[: len(parts[0][1])], sides[-len(parts[-1][1]) :]
+    return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
+
+
+def _with_split(made: Dataset, found: Split, raw: sources.Raw) -> Dataset:
+    """The data set with what follows from the sides of its records."""
+    sides, units = found.history.sides, found.units
+    both = sides == TRAINING, sides == HELD_OUT
+    groups = [
+        None if units.of_record is None else torch.from_numpy(units.of_record[one]) for one in both
+    ]
+    ids = units.for_records(units.keys)[both[1]].view(numpy.int64)
+    return replace(
+        made,
+        train_groups=groups[0],
+        test_groups=groups[1],
+        choosing=choosing(made.y_test, torch.from_numpy(ids)),
+        held_out_by=found.history.held_out_by,
+        fingerprint=found.history.fingerprint,
+        changed=found.changed,
+        missing={
+            name: (int(both[0][rows].sum()), int(both[1][rows].sum()))
+            for name, rows in raw.empty.items()
+        },
+        rows_without_target=raw.rows_without_target,
     )
 
 
@@ -191,32 +299,6 @@ def samples(
             "data", f"{source}: x has {inputs.shape[0]} samples, y has {len(targets)}"
         )
     return inputs, targets
-
-
-def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
-    """Sorted indices int64 of the held-out samples: ⌈share · n⌉ of n, stratified by class.
-
-    Each class keeps at least one training sample. Raises LearnerError (data) if nothing can be held
-    out.
-    """
-    counts = torch.bincount(labels).double()
-    exact = counts * share
-    quota = torch.minimum(exact.floor(), (counts - 1).clamp_min(0)).long()
-    wanted = math.ceil(len(labels) * share - 1e-9)
-    # Rounding down leaves some samples over: one more for each of the largest remainders.
-    by_remainder = torch.argsort(exact - exact.floor(), descending=True, stable=True)
-    for label in by_remainder.tolist():
-        if int(quota.sum()) < wanted and quota[label] < counts[label] - 1:
-            quota[label] += 1
-    if not int(quota.sum()):
-        raise LearnerError(
-            "data", f"{len(labels)} samples are too few to hold any out for evaluation; every class"
-            " needs at least two",
-        )  # fmt: skip
-    generator = seeds.generator(seed, seeds.SHARED, "held-out samples")
-    order = torch.randperm(len(labels), generator=generator)
-    chosen = [order[labels[order] == label][:count] for label, count in enumerate(quota.tolist())]
-    return torch.cat(chosen).sort().values
 
 
 def _dataset(

@@ -58,7 +58,8 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own) -> str:
 
 
 def _of_images(path: Path) -> str:
-    from learner.data.disk.folders import found_images
+    from learner.data.disk.folders import found_images, training_files
+    from learner.data.disk.picture_groups import proposal
 
     if not path.is_dir():
         raise LearnerError("data", f"{path}: there is no such folder; check the path")
@@ -67,10 +68,12 @@ def _of_images(path: Path) -> str:
     if not classes:
         raise LearnerError("data", f"{path}: there is no folder with images of a class")
     size, colours = _form([file for _, files in found for file in files[:: len(files) // 20 + 1]])
+    likely = proposal(training_files(path).by_class())
+    groups = f"{likely.setting}  # {likely}, which are held out together\n" if likely else ""
     return (
         '[model]\nname = "cnn"\n\n[data]\nsource = "own"  # each owner\'s images\n'
         f"{PREPARATION}classes = {toml_value(classes)}  # list those of all owners\n"
-        f"image_size = {size}\n"
+        f"{groups}image_size = {size}\n"
         f'image_colours = "{colours}"  # rgb or grey\n'
         "image_white = 0  # the number of white in images of more than 8 bits, such as 4095\n"
     )

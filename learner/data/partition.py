@@ -12,11 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import numpy
 import torch
 from torch import LongTensor, Tensor
 
 from learner.data import splits
 from learner.data.dataset import Dataset
+from learner.data.held_out.records import Units
 from learner.data.split_report import SplitReport
 from learner.errors import LearnerError
 from learner.job import settings as job
@@ -37,6 +39,8 @@ RULES: dict[str, Rule] = {
     "classes": splits.classes,
     "ratios": splits.ratios,
 }
+# The kinds that allow every class in every part.
+MIXING = ("iid", "dirichlet", "contiguous", "quantity")
 # The setting that a report shows in addition to the kind.
 NAMED = {
     "dirichlet": "alpha", "quantity": "alpha", "gamma-similarity": "gamma", "shards": "shards",
@@ -63,6 +67,30 @@ def split(labels: Tensor, partition: job.Partition, seed: int) -> list[LongTenso
     return [_indices(part) for part in parts]
 
 
+def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[LongTensor]:
+    """As `split`, for the training samples of a data set. Its groups are dealt out whole, as each
+    patient is at one hospital, unless the kind deals out classes and a group has several."""
+    labels = dataset.strata
+    if not dataset.grouped_by or dataset.train_groups is None or partition.kind == "none":
+        return split(labels, partition, seed)
+    # Numbered in the order of the data, which some kinds follow.
+    _, first, group = numpy.unique(
+        dataset.train_groups.numpy(), return_index=True, return_inverse=True
+    )
+    group = numpy.argsort(numpy.argsort(first))[group]
+    of_group = torch.from_numpy(Units(first.astype(numpy.uint64), group).classes(labels.numpy()))
+    if partition.kind not in MIXING and not torch.equal(of_group[group], labels):
+        return split(labels, partition, seed)
+    if len(first) < partition.parts:
+        raise LearnerError(
+            "data",
+            f"{len(first)} groups ({dataset.grouped_by}) cannot be split into"
+            f" {partition.parts} parts; set partition.parts to at most {len(first)}",
+        )
+    parts = split(of_group, partition, seed)
+    return [_indices(torch.isin(torch.from_numpy(group), part).nonzero()[:, 0]) for part in parts]
+
+
 def take(dataset: Dataset, partition: job.Partition, part: int, seed: int) -> Dataset:
     """`dataset` with only the training samples of `part`, and all test samples.
 
@@ -76,7 +104,7 @@ def take(dataset: Dataset, partition: job.Partition, part: int, seed: int) -> Da
         )  # fmt: skip
     if partition.kind == "none" or not len(dataset.y_train):
         return dataset
-    return dataset.only(split(dataset.strata, partition, seed)[part])
+    return dataset.only(parts_of(dataset, partition, seed)[part])
 
 
 def report(dataset: Dataset, partition: job.Partition, seed: int) -> SplitReport:
@@ -86,7 +114,7 @@ def report(dataset: Dataset, partition: job.Partition, seed: int) -> SplitReport
     words = [partition.kind, *([f"{named} {getattr(partition, named):g}"] if named else [])]
     return SplitReport.of(
         dataset.strata,
-        split(dataset.strata, partition, seed),
+        parts_of(dataset, partition, seed),
         classes=dataset.classes if dataset.has_classes else 1,
         class_names=dataset.class_names if dataset.has_classes else (),
         title=", ".join([*words, f"seed {seed}"]),

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import functools
 import importlib.util
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +22,11 @@ from gossipd.inputs.limits import MAX_MOON_PEERS, MAX_MOON_SAMPLES
 from gossipd.inputs.preparation import UNNAMED
 from learner import imports
 from learner.data.disk import archives, folders
+from learner.data.disk.picture_groups import proposal
 from learner.data.disk.processes import InProcesses, call_factory
 from learner.data.disk.readers import FromDataset, Mapped, Reader
+from learner.data.held_out import of_sources
+from learner.data.held_out.records import Records
 from learner.errors import LearnerError
 from learner.job import reasons, references
 from learner.job import settings as job
@@ -47,7 +51,10 @@ class Raw:
     the classes, `inputs` those of the inputs if the job does not have them. `look`: how a picture
     becomes such a sample; `normal`: the mean and the deviation that pixels from 0 to 1 were
     normalised with. `depends_on_preparation`: the reader has found that another version of the
-    preparation would give other inputs."""
+    preparation would give other inputs.
+
+    `records`: what tells the samples apart, and the test samples, if x alone does not. `groups`:
+    their ids as the source gives them. `empty` and `rows_without_target`: of a table's columns."""
 
     x: Any
     y: Any
@@ -60,11 +67,24 @@ class Raw:
     look: folders.Look | None = None
     normal: tuple[float, float] | None = None
     depends_on_preparation: bool = False
+    records: tuple[Records, ...] = ()
+    groups: tuple[Any, Any] = (None, None)
+    empty: Mapping[str, Any] = field(default_factory=dict)
+    rows_without_target: int = 0
 
 
-def read(source: str, data: job.Data, data_dir: str, seed: int = 0, own: Own | None = None) -> Raw:
+def read(
+    source: str,
+    data: job.Data,
+    data_dir: str,
+    seed: int = 0,
+    own: Own | None = None,
+    *,
+    identify: bool = False,
+) -> Raw:
     """The arrays of `source` (see `job.Data.source`); `seed` is for the random transforms of a
-    torch Dataset, `own` what the owner says of a table. Raises LearnerError (data)."""
+    torch Dataset, `own` what the owner says of a table. `identify`: a Dataset may be read to tell
+    its samples apart. Raises LearnerError (data)."""
     kind, _, path = source.partition(":")
     preparation = data.preparation or UNNAMED
     if source == OWN:
@@ -83,16 +103,34 @@ def read(source: str, data: job.Data, data_dir: str, seed: int = 0, own: Own | N
         return _table(path, data, own or Own())
     if kind == "folder":
         look = folders.Look(data.image_size, data.image_white, data.image_colours, preparation)
-        return _folder(Path(path).expanduser(), data.classes, look)
+        return _folder(Path(path).expanduser(), data, look)
     if references.is_code_reference(source):
-        return _code(source, data.options, seed, preparation)
+        return _code(source, data.options, seed, preparation, identify=identify)
     raise LearnerError("data", check_source(source) or f"{source!r} is no data source")
 
 
-def _folder(path: Path, classes: tuple[str, ...], look: folders.Look) -> Raw:
-    found = folders.read(path, classes, look)
+def _folder(path: Path, data: job.Data, look: folders.Look) -> Raw:
+    found = folders.read(path, data.classes, look)
     raw = Raw(found.x, found.y, found.x_test, found.y_test, names=found.names, look=look)
-    return replace(raw, depends_on_preparation=found.depends_on_preparation)
+    parts = zip((found.x, found.x_test), found.files, strict=False)
+    known = [of_sources.of_pictures(x, files, data.groups) for x, files in parts if x is not None]
+    notes = []
+    if without := sum(count for _, count in known):
+        notes.append(
+            f"{without:,} images have no id where data.groups expects it"
+            f" ({', '.join(data.groups)}); each counts as its own group. If they belong together,"
+            " rename them, or ask the job's author to add your pattern"
+        )
+    if not data.groups and (likely := proposal(found.files[0].by_class())):
+        notes.append(
+            f"{likely}; then the held-out figures are too good without data.{likely.setting}"
+        )
+    return replace(
+        raw,
+        depends_on_preparation=found.depends_on_preparation,
+        records=tuple(records for records, _ in known),
+        notes=tuple(notes),
+    )
 
 
 def _table(path: str, data: job.Data, own: Own) -> Raw:
@@ -104,7 +142,11 @@ def _table(path: str, data: job.Data, own: Own) -> Raw:
         found = tables.of_numbers(path, data, own)
     # Without a copy, because the memory is its own.
     x, y = (torch.from_numpy(array) for array in (found.x, found.y))
-    return Raw(x, y, names=found.classes, inputs=found.inputs, notes=found.notes)
+    raw = Raw(x, y, names=found.classes, inputs=found.inputs, notes=found.notes)
+    if (made := found.by_columns) is None:
+        return raw
+    left = made.rows_without_target
+    return replace(raw, records=(made.records,), empty=made.empty, rows_without_target=left)
 
 
 def _digits() -> Raw:
@@ -195,7 +237,8 @@ def _mnist_pixels(pixels: torch.Tensor) -> torch.Tensor:
 
 
 def _npz(path: Path, preparation: int) -> Raw:
-    """Arrays x, y, and optionally x_test, y_test, and the names of the `columns` of x."""
+    """Arrays x, y, and optionally x_test, y_test, groups, groups_test, and the names of the
+    `columns` of x."""
     arrays: dict[str, Any] = {
         name: array.prepared_by(preparation) if isinstance(array, Mapped) else array
         for name, array in archives.read(path).items()
@@ -209,10 +252,13 @@ def _npz(path: Path, preparation: int) -> Raw:
         raise LearnerError(
             "data", f"{path}: there is no array {', '.join(sorted(missing))} in it (found: {found})"
         )
-    return Raw(arrays["x"], arrays["y"], arrays.get("x_test"), arrays.get("y_test"), inputs=inputs)
+    raw = Raw(arrays["x"], arrays["y"], arrays.get("x_test"), arrays.get("y_test"), inputs=inputs)
+    return replace(raw, groups=(arrays.get("groups"), arrays.get("groups_test")))
 
 
-def _code(reference: str, options: dict[str, Any], seed: int, preparation: int) -> Raw:
+def _code(
+    reference: str, options: dict[str, Any], seed: int, preparation: int, *, identify: bool
+) -> Raw:
     """The arrays that a factory returns, or its one or two torch Datasets (training, test)."""
     made = call_factory(reference, options)
     both = made if isinstance(made, (tuple, list)) else (made,)
@@ -232,7 +278,16 @@ def _code(reference: str, options: dict[str, Any], seed: int, preparation: int) 
                     preparation=preparation,
                 )
             found += [x, reader.targets()]
-        return replace(Raw(*found), depends_on_preparation=readers[0].has_channels_last)
+        pairs = zip(both, readers, strict=True) if identify else ()
+        known = [of_sources.of_dataset(one, reader, reference) for one, reader in pairs]
+        groups = [getattr(one, "groups", None) for one in (*both, None)]
+        return replace(
+            Raw(*found),
+            depends_on_preparation=readers[0].has_channels_last,
+            records=tuple(records for records, _ in known),
+            notes=known[0][1] if known else (),
+            groups=(groups[0], groups[1]),
+        )
     if not isinstance(made, (tuple, list)) or len(made) not in (2, 4):
         raise LearnerError(
             "data", f"{reference}() must return (x, y) or (x, y, x_test, y_test), or a torch"

@@ -7,7 +7,8 @@ from pathlib import Path
 from learner.job.references import is_code_reference
 
 OWN = "own"  # each peer's own data; a peer without any cannot train
-SOURCES = ("digits", "two-moons", "mnist", "none", OWN)
+BUILT_IN = ("digits", "two-moons", "mnist", "none")  # their records never change
+SOURCES = (*BUILT_IN, OWN)
 PATHS = ("folder", "npz", "csv")  # sources with a path, as in folder:/data/scans
 TABLES = {".csv", ".tsv", ".txt", ".xlsx", ".xls", ".xlsb", ".xlsm", ".ods", ".parquet"}
 # What a job that downloads MNIST is called in `learner.allow`; no code reference looks like this.

@@ -56,7 +56,7 @@ LATER = (
     "data.augment",
     "data.image_white", "data.image_colours", "data.columns", "data.attached", "gossip.wire",
     "gossip.fraction", "gossip.fragments", "model.trained", "model.personal", "model.code",
-    "model.attached", "data.preparation",
+    "model.attached", "data.preparation", "data.groups",
     "privacy.mechanism", "privacy.epsilon", "privacy.delta", "privacy.clip", "privacy.settle",
 )  # fmt: skip
 
@@ -168,6 +168,12 @@ class Data:
         'random changes of training images, as in ["flip", "crop"]: flip (left and right), crop'
         " (move by up to an eighth), brightness (by up to 20 %)",
         choices=AUGMENTATIONS,
+    )
+    groups: tuple[str, ...] = setting(
+        (),
+        "where the path of an image has the id of its patient, whose images are held out together:"
+        ' ["{group}/*"] for sub-folders of the class folders, ["{group}_*"] for P017_left.png. The'
+        " first pattern that fits counts",
     )
     preparation: int = setting(
         0,

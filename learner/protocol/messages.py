@@ -68,6 +68,10 @@ class Configured:
     (gossip.wire sparse). `fragment_values`: the length of a part of the model that joining peers
     fetch (`Snapshot.fragment`). `depends_on_preparation`: another version of the preparation
     would give other inputs. Payload: the model's tensors and these facts (`tensors`).
+
+    `fingerprint`: a digest of this peer's records and their split, which is never sent.
+    `test_groups`: the held-out groups, or records. `data_changed` tells the owner how the data last
+    changed in this run, after round `data_since`; '' and 0 if they never did.
     """
 
     layout: str
@@ -90,6 +94,10 @@ class Configured:
     start: str = ""
     fragment_values: int = 0
     depends_on_preparation: bool = False
+    fingerprint: str = ""
+    test_groups: int = 0
+    data_since: int = 0
+    data_changed: str = ""
 
 
 @dataclass(frozen=True, slots=True)

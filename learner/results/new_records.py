@@ -164,7 +164,7 @@ def _by_columns(
 ) -> tuple[Any, Any, list[Any]]:
     """The inputs of the usable rows, which these are, and the right answers of all rows."""
     count = len(table)
-    found = fit(table, columns, own)
+    found = fit(table, columns, own, is_split=False)
     found.problems, odd = _sorted_out(found, count)
     notes += [*found.notes, *odd]
     if found.problems:

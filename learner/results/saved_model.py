@@ -136,7 +136,8 @@ def _meaning(job: Job, found: Checkpoint) -> dict[str, Any]:
 
 
 def _data(job: Job, question: Question) -> Dataset:
-    return data.load(job.data, question.source, question.data_dir, job.seed, Own(**question.own))
+    own, run = Own(**question.own), Path(question.folder)
+    return data.load(job.data, question.source, question.data_dir, job.seed, own, run)
 
 
 def _model(job: Job, found: Checkpoint, meaning: dict[str, Any]) -> nn.Module:

@@ -16,16 +16,12 @@ import torch
 from gossipd.private import Secret
 from learner import algorithms
 from learner.attacks.live_attacker import Attacker, training_data
-from learner.data import dataset as data
-from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.exchange.influence import Influence
 from learner.exchange.merging import Merging
 from learner.exchange.peer import Exchange
-from learner.job.data_sources import check_source
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 from learner.model.vector import Layout
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
@@ -33,6 +29,7 @@ from learner.schema import SchemaError
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
 from learner.session.files import ModelFiles
+from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.session.pauses import Pause, Pauses
@@ -55,10 +52,18 @@ class Session:
         if command.threads > 0:
             torch.set_num_threads(command.threads)
         self._job = _job(command)
-        self._data = _data(self._job, command)
+        self._pauses = Pauses(pause)
+        self._build(command, Path(command.earlier[0][0]).name if command.earlier else "")
+        if not self._run_data.fits(self._continues):
+            self._build(command, self._continues)
+        self._run_data.begin(self._model.round, self._model.trained)
+
+    def _build(self, command: messages.Configure, continues: str) -> None:
+        """All parts, with the data split for a model that `continues` this earlier run."""
+        self._run_data = RunData(self._job, command, continues)
+        self._data = self._run_data.dataset
         if command.lie:
             self._data = training_data(self._data, command.lie)
-        self._pauses = Pauses(pause)
         self._script = self._script_trainer(command) if self._job.trains_script else None
         self._trainer: LocalTraining
         if self._script is not None:
@@ -125,10 +130,14 @@ class Session:
             device="" if self._script is not None else str(self._trainer.x.device),
             device_warning=self._device_warning,
             facts=tensors.digest(self._facts),
-            notes=self._data.notes,
+            notes=self._run_data.notes,
             merge_bytes=self._merging.message_bytes,
             start="" if self._exchange.copies is None else self._exchange.copies.start_digest,
             depends_on_preparation=self._data.depends_on_preparation,
+            fingerprint=self._data.fingerprint,
+            test_groups=self._data.held_out_groups,
+            data_since=self._run_data.since,
+            data_changed=self._run_data.changed,
         )
         facts = {"classes": self._data.class_names, **self._facts}
         if self._data.depends_on_preparation:  # so that older peers can name the mismatch
@@ -235,6 +244,7 @@ class Session:
         return self._files.import_model(command.path), NO_PAYLOAD
 
     def save(self, command: messages.SaveCheckpoint, payload: Received) -> Answer:
+        self._run_data.write()  # if the disk was full at the start
         return self._files.save(), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
@@ -287,9 +297,3 @@ def _job(command: messages.Configure) -> Job:
         return job_from_json(command.job, source="job", limit=MAX_WHOLE_JOB_BYTES)
     except SchemaError as error:
         raise LearnerError("job", str(error)) from error
-
-
-def _data(job: Job, command: messages.Configure) -> Dataset:
-    if command.source and (wrong := check_source(command.source)):
-        raise LearnerError("data", f"the configured data source: {wrong}")
-    return data.load(job.data, command.source, command.data_dir, job.seed, Own(**command.own))

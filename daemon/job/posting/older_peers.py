@@ -13,8 +13,10 @@ from collections.abc import Mapping
 from daemon.job.state.messages import MERGES_SINCE, PREPARATION_SINCE
 from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
+from learner.job.tables.columns import group_column
 from learner.schema import as_table
 
+GROUPS_SINCE = 18
 # The protocol version that added a setting ("training.delay") or a value ("gossip.wire=bf16"), for
 # all that came after version 12.
 ADDED_IN: dict[str, int] = dict.fromkeys(
@@ -22,6 +24,7 @@ ADDED_IN: dict[str, int] = dict.fromkeys(
     13,
 ) | {
     "data.preparation": PREPARATION_SINCE,
+    "data.groups": GROUPS_SINCE,
     "model.code": 17,
     "model.attached": 17,
     "training.merge": MERGES_SINCE,
@@ -42,6 +45,8 @@ def unknown_to(version: int, job: Job, added_in: Mapping[str, int] = ADDED_IN) -
         for name, added in added_in.items()
         if added > version and _uses(table, default, *name.partition("=")[::2])
     ]
+    if version < GROUPS_SINCE and group_column(job.data.columns):
+        unknown.append('a column of kind "group"')
     if version < 13:
         return unknown + added_in_13(job)
     return unknown + (refused_in_17(job) if version <= 17 else [])

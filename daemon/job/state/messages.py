@@ -12,7 +12,7 @@ from typing import Annotated
 
 import msgspec
 
-from gossipd.inputs.preparation import AS_SEEN, AS_STORED
+from gossipd.inputs.preparation import AS_SEEN, AS_STORED, SAME_INPUTS
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
 from overlay.wire.codec import Codec, Packed, since
 
@@ -114,7 +114,8 @@ class TrainState(Packed, frozen=True, tag="train"):
     def prepares_like(self, other: TrainState) -> bool:
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
-        differ = len({self.preparation, other.preparation} - {0}) > 1
+        versions = {SAME_INPUTS.get(one.preparation, one.preparation) for one in (self, other)}
+        differ = len(versions - {0}) > 1
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
     def from_version(self, version: int) -> TrainState:
@@ -128,7 +129,8 @@ class TrainState(Packed, frozen=True, tag="train"):
         """This state as it is sent to a peer with this protocol `version`. An older peer cannot
         compare preparations. If its preparation differs, it gets a changed `layout`, so that it
         refuses the trained model and shows the difference to its owner."""
-        is_other = version < PREPARATION_SINCE and self.preparation != _only_preparation(version)
+        mine = SAME_INPUTS.get(self.preparation)
+        is_other = version < PREPARATION_SINCE and mine != _only_preparation(version)
         if not (is_other and self.depends_on_preparation and self.trained):
             return self
         text = f"data of preparation {self.preparation} (upgrade gossipd), {self.layout_text}"

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import dataclasses
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -32,6 +33,8 @@ from learner.protocol.shared_memory import Payload
 from learner.schema import SchemaError
 
 COMPARED = "compared_run"  # in the store: the run in which peers compare their models' inputs
+CHANGE = "data_change"  # in the store: the last change of the data that was reported
+OF_HELD_OUT = ("accuracy_before", "accuracy_after", "test_loss", "reported")
 
 
 class Configuration:
@@ -163,7 +166,12 @@ class Configuration:
         if ready.notes and ready.notes != progress.notes:
             local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
         progress.notes = ready.notes
+        has_changed = await self._note_data(posted.run, ready)
         history = await self._history(posted.run) if ready.round else []
+        history = [
+            _without_figures(result) if has_changed or result.round <= ready.data_since else result
+            for result in history
+        ]
         return Start(
             posted,
             ready,
@@ -184,6 +192,22 @@ class Configuration:
         progress.preparation = choice.version
         progress.depends_on_preparation = ready.depends_on_preparation
         return dataclasses.replace(ready, notes=(*ready.notes, *notes))
+
+    async def _note_data(self, run: str, ready: Configured) -> bool:
+        """Show what the learner says of this peer's data, and report a change once. Returns whether
+        that was now."""
+        local, progress = self._local, self._local.progress
+        progress.fingerprint, progress.held_out = ready.fingerprint, ready.test_groups
+        progress.data_since, progress.data_changed = ready.data_since, ready.data_changed
+        change = f"{run} {ready.data_since} {ready.fingerprint}"
+        if not ready.data_changed or await self._store.in_thread(self._store.get, CHANGE) == change:
+            return False
+        progress.figures = {k: v for k, v in progress.figures.items() if k not in OF_HELD_OUT}
+        progress.worse = ""
+        about = {"run": run, "round": ready.data_since, "message": ready.data_changed}
+        local.report("data.changed", about)
+        local.remember({CHANGE: change})
+        return True
 
     async def _history(self, run: str) -> list[RoundResult]:
         """The newest stored metrics of a run, oldest first."""
@@ -206,3 +230,9 @@ class Configuration:
         """Whether this peer has trained a run with others; earlier versions only stored rounds."""
         known = await self._store.in_thread(self._store.get, TOGETHER)
         return run in known.split() or any(result.mixed for result in history)
+
+
+def _without_figures(result: RoundResult) -> RoundResult:
+    """A round that was evaluated on other data: later rounds are not compared with it."""
+    none: dict[str, Any] = dict.fromkeys(OF_HELD_OUT)
+    return dataclasses.replace(result, **none)

@@ -21,7 +21,7 @@ from daemon.job.state.messages import TrainState
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
-from gossipd.inputs.preparation import AS_SEEN, AS_STORED, UNNAMED, VERSIONS
+from gossipd.inputs.preparation import AS_SEEN, AS_STORED, SAME_INPUTS, UNNAMED, VERSIONS
 from learner.job import reasons
 from learner.protocol.checkpoint_facts import NoCheckpoint, read_meaning
 from learner.protocol.messages import Configured
@@ -30,7 +30,7 @@ UNKNOWN = 0
 QUESTION = (
     "run {run} was not trained by one release alone, so it is not known how its model expects this"
     " peer's data to be prepared; choose with: gossipctl train prepare VERSION {run} ("
-    + ". ".join(f"{version}: {meaning}" for version, meaning in VERSIONS.items())
+    + ". ".join(f"{version}: {VERSIONS[version]}" for version in (AS_STORED, AS_SEEN))
     + ". The other owners see theirs in gossipctl train status)"
 )
 CHANGED = (
@@ -61,7 +61,8 @@ class Choice:
         run = ready.continues or self._posted.run
         trained_with = self._of_model(run) if ready.trained else UNNAMED
         if self._fixed:
-            differs = ready.continues and trained_with not in (self._fixed, UNKNOWN)
+            before = SAME_INPUTS.get(trained_with, UNKNOWN)
+            differs = ready.continues and before not in (SAME_INPUTS[self._fixed], UNKNOWN)
             note = CHANGED.format(now=self._fixed, before=trained_with)
             return (note,) if differs and ready.depends_on_preparation else ()
         if trained_with == UNKNOWN and ready.depends_on_preparation:

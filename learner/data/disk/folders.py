@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass
-from pathlib import Path
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
 
 import numpy
@@ -40,6 +40,22 @@ SAMPLED = 500
 
 
 @dataclass(frozen=True, slots=True)
+class Files:
+    """Images in the class folders of `folder`."""
+
+    folder: Path
+    paths: Sequence[Path]
+
+    def by_class(self) -> list[list[PurePath]]:
+        """For each class the paths below its folder."""
+        found: dict[str, list[PurePath]] = {}
+        for path in self.paths:
+            name, *below = path.parts[len(self.folder.parts) :]
+            found.setdefault(name, []).append(PurePath(*below))
+        return list(found.values())
+
+
+@dataclass(frozen=True, slots=True)
 class Folder:
     """Images and their classes; without test images some are held out."""
 
@@ -49,6 +65,7 @@ class Folder:
     x_test: Inputs | None = None
     y_test: Tensor | None = None
     depends_on_preparation: bool = False
+    files: tuple[Files, ...] = ()  # of the training images, and perhaps of the test images
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,10 +126,18 @@ def read(path: Path, names: tuple[str, ...], look: Look) -> Folder:
     classes = names or _class_names(train, version)
     files, y = _files(train, classes, version)
     depends = any(map(depends_on_preparation, files[:: len(files) // SAMPLED + 1]))
+    found = Folder(classes, _images(files, look), y, None, None, depends, (Files(train, files),))
     if test is None:
-        return Folder(classes, _images(files, look), y, depends_on_preparation=depends)
+        return found
     held_out, y_test = _files(test, classes, version)
-    return Folder(classes, _images(files, look), y, _images(held_out, look), y_test, depends)
+    both = (*found.files, Files(test, held_out))
+    return replace(found, x_test=_images(held_out, look), y_test=y_test, files=both)
+
+
+def training_files(path: Path) -> Files:
+    """The images that are not in a folder of test images."""
+    paths = [file for is_test, _, files in found_images(path) if not is_test for file in files]
+    return Files(_parts(path, UNNAMED)[0], paths)
 
 
 def found_images(path: Path, preparation: int = UNNAMED) -> Iterator[tuple[bool, str, list[Path]]]:

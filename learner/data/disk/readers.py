@@ -117,13 +117,18 @@ class FromDataset:
         stored = torch.stack([self._x(i, epoch) for i in chosen.tolist()])
         return arrays.inputs(stored, self._source, preparation=self._preparation)
 
+    def read_unchanged(self, chosen: Tensor) -> Tensor:
+        """The samples as stored, with the same random numbers for each: so a sample is the same
+        wherever it stands, and in every job."""
+        return torch.stack([self._x(index, None) for index in chosen.tolist()]).float()
+
     def targets(self) -> Any:
         """The y of all samples: the data set's attribute `targets`, else every sample is read."""
         if (known := getattr(self._dataset, "targets", None)) is not None:
             return known
         return numpy.array([numpy.asarray(self._sample(i, 0)[1]) for i in range(self.shape[0])])
 
-    def _x(self, index: int, epoch: int) -> Tensor:
+    def _x(self, index: int, epoch: int | None) -> Tensor:
         try:
             return torch.as_tensor(self._sample(index, epoch)[0])
         except (TypeError, ValueError, RuntimeError) as error:
@@ -132,8 +137,9 @@ class FromDataset:
                 " add a transform such as torchvision's ToTensor",
             ) from error  # fmt: skip
 
-    def _sample(self, index: int, epoch: int) -> Any:
-        with _seeded(seeds.integer(self._seed, seeds.SHARED, f"sample {index} in epoch {epoch}")):
+    def _sample(self, index: int, epoch: int | None) -> Any:
+        purpose = f"sample {index} in epoch {epoch}"
+        with _seeded(0 if epoch is None else seeds.integer(self._seed, seeds.SHARED, purpose)):
             try:
                 sample = self._dataset[index]
             except Exception as error:

@@ -13,10 +13,12 @@ string hashing is fast", 2014), mixed as in SplitMix64.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy
+
+from gossipd.inputs.columns import NONE, NUMBER, is_missing
 
 Digests = numpy.ndarray[Any, numpy.dtype[numpy.uint64]]
 Mask = numpy.ndarray[Any, numpy.dtype[numpy.bool_]]
@@ -24,6 +26,7 @@ Numbers = numpy.ndarray[Any, numpy.dtype[numpy.int64]]
 
 HALF = numpy.uint64(32)
 LOW_HALF = numpy.uint64(2**32 - 1)
+EXACT_DIGITS = 15  # of a float64
 BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processor's cache
 
 
@@ -55,6 +58,18 @@ def of_texts(texts: Iterable[str]) -> Digests:
 def of_numbers(values: Any) -> Digests:
     """A digest of each number, with all the digits of a float64."""
     return mixed((numpy.asarray(values, numpy.float64) + 0.0).view(numpy.uint64))
+
+
+def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
+    """A digest of each id, and which are not empty. "007" is 7, as a spreadsheet saves it, and
+    capital letters do not count."""
+    words = [text.strip().casefold() for text in texts]
+    is_number = numpy.array(
+        [len(word) <= EXACT_DIGITS and NUMBER.fullmatch(word) is not None for word in words], bool
+    )
+    found = of_texts(words)
+    found[is_number] = of_numbers([float(words[place]) for place in numpy.flatnonzero(is_number)])
+    return found, numpy.array([not is_missing(word) and word != NONE for word in words], bool)
 
 
 def of_rows(rows: Any) -> Digests:
@@ -110,6 +125,17 @@ def among(digests: Digests, known: Digests) -> Mask:
         wanted = digests[order]
         found[order] = known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
     return found
+
+
+def numbered(digests: Digests) -> Digests:
+    """Digests that tell equal ones apart: the first of them, the second, …"""
+    counts = numpy.zeros(len(digests), numpy.uint64)
+    if not are_different(digests):
+        order, places = numpy.argsort(digests, kind="stable"), numpy.arange(len(digests))
+        ordered = digests[order]
+        begins = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
+        counts[order] = places - begins
+    return mixed(mixed(digests) + counts)
 
 
 def are_different(digests: Digests) -> bool:

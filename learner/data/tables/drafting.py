@@ -15,8 +15,11 @@ import numpy
 
 from gossipd.inputs.columns import UNIT, days, is_missing, number, yes_or_no
 from learner.data.tables.cells import Cells, Numbers, number_text
+from learner.data.tables.groups import RECORD, repeating
+from learner.data.tables.matching import Fit
 from learner.data.tables.notation import MOSTLY, Unclear, named
 from learner.data.tables.reading import NO_NAME, Table
+from learner.job.tables import scales
 from learner.job.tables.columns import Column
 from learner.job.tables.scales import rounded
 from learner.schema import toml_value
@@ -24,8 +27,6 @@ from learner.schema import toml_value
 LEAST_ROWS = 5
 # A text with more different values is no category, and whole numbers are no classes.
 MOST_VALUES = 20
-# Names of columns that number records: patient_id, Case No.
-RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
 SUFFIX = re.compile(r"[\d.]\s?([^\W\d_][^\d]{0,9}|%)$")
 
 
@@ -48,6 +49,7 @@ def draft(
         )
     found: dict[str, Draft] = {}
     short = Counter(UNIT.sub("", name) for name in table.columns)
+    ids = _identifiers(table, predict)
     for name, cells in table.columns.items():
         if table.unclear.get(name) == NO_NAME:
             continue
@@ -58,11 +60,22 @@ def draft(
         elif name in predict:
             drafted = _predicted(name, cells, kind)
         else:
-            drafted = _input(name, cells, fewest)
+            drafted = ids.get(name) or _input(name, cells, fewest)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
         found[plain if is_unique else name] = drafted
     return dict(sorted(found.items()))
+
+
+def _identifiers(table: Table, predict: Sequence[str]) -> dict[str, Draft]:
+    """The repeating identifiers: one is the group."""
+    names = [name for name in table.columns if name not in predict and name not in table.unclear]
+    return {
+        one.name: Draft(Column("left out"), f"another id: {one}")
+        if place
+        else Draft(Column("group"), f"{one}; the rows of an id are held out together")
+        for place, one in enumerate(repeating(table, names))
+    }
 
 
 def _input(name: str, cells: Cells, fewest: int) -> Draft:
@@ -156,6 +169,20 @@ def _scaled(kind: str, unit: str, known: Numbers) -> Column:
     it."""
     typical, spread = rounded(float(known.mean()), float(known.std()))
     return Column(kind, unit=unit, typical=typical, spread=spread)
+
+
+def figures(found: Fit, *, least: int = scales.LEAST_ROWS) -> dict[str, tuple[float, float]]:
+    """The rounded figures of the numbers that at least `least` rows have, from which one
+    scale for all owners is agreed (`learner.job.tables.scales`)."""
+    shown = {}
+    for name, column in found.columns.items():
+        if column.kind not in ("number", "date") or name not in found.values:
+            continue
+        values = found.values[name]
+        known = values[~numpy.isnan(values)]
+        if len(known) >= least:
+            shown[name] = rounded(float(known.mean()), float(known.std()))
+    return shown
 
 
 def as_toml(columns: Mapping[str, Draft]) -> str:

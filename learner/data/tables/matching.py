@@ -20,7 +20,11 @@ import numpy
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import beyond_memory
-from learner.data.tables.cells import Cells, Mask, Numbers, number_text
+from learner.data.held_out import digests
+from learner.data.held_out.digests import Digests
+from learner.data.held_out.records import Records, with_groups
+from learner.data.tables import groups
+from learner.data.tables.cells import Cells, Mask, Numbers, Places, number_text
 from learner.data.tables.notation import MOSTLY, named
 from learner.data.tables.reading import NO_NAME, Table, missing
 from learner.errors import LearnerError
@@ -64,24 +68,34 @@ class Fit:
     values: dict[str, Numbers] = field(default_factory=dict)
     unused: list[str] = field(default_factory=list)
     missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
+    group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
 
 
 @dataclass(frozen=True, slots=True)
 class Samples:
-    """x float32 [n, inputs]; y int64 [n] classes, or float32 [n, k] numbers or labels."""
+    """x float32 [n, inputs]; y int64 [n] classes, or float32 [n, k] numbers or labels. `empty`: for
+    each input column the rows in which it has no value."""
 
     x: Any
     y: Any
+    records: Records
+    empty: Mapping[str, Places]
+    rows_without_target: int
 
 
-def fit(table: Table, columns: Mapping[str, Column], own: Own | None = None) -> Fit:
-    """How the table fits the columns. It takes the cells out of the table, to need less memory."""
+def fit(
+    table: Table, columns: Mapping[str, Column], own: Own | None = None, *, is_split: bool = True
+) -> Fit:
+    """How the table fits the columns. It takes the cells out of the table, to need less memory.
+    Groups matter only if it `is_split` for training."""
     own = own or Own()
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     found = Fit(columns)
-    wanted = {name: column for name, column in columns.items() if column.kind != "left out"}
+    wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
     pairs = rules.matched([name for name in columns if name not in own.names], table.columns)
     pairs |= {name: own.names[name] for name in columns if name in own.names}
+    if is_split:
+        _read_group(found, table, pairs, own)
     for name, column in wanted.items():
         here = pairs.get(name, "")
         if here not in names and len(found.problems) >= MOST_HINTS:
@@ -97,6 +111,36 @@ def fit(table: Table, columns: Mapping[str, Column], own: Own | None = None) -> 
     used = set(pairs.values())
     found.unused = [name for name in names if name not in used]
     return found
+
+
+def _read_group(found: Fit, table: Table, pairs: Mapping[str, str], own: Own) -> None:
+    """Read the ids of the job's group. A table can do without them: its rows may all be of
+    different patients. Without a group, a column that should be one is noted."""
+    name = next((name for name, column in found.columns.items() if column.kind == "group"), "")
+    here = pairs.get(name, "")
+    if here in table.columns:
+        ids, has_id = groups.ids_in(table.columns[here])
+        if empty := int((~has_id).sum()):
+            found.notes.append(f"{name}: {empty} rows have no id; each counts as its own group")
+        found.group = (name, ids, has_id) if has_id.any() else None
+        return
+    if name in own.names:
+        found.problems.append(_absent(name, own.names[name], table, pairs))
+        return
+    predicted = {pairs.get(name) for name, column in found.columns.items() if column.predict}
+    likely = groups.repeating(table, table.columns.keys() - predicted, by_name=True)[:1]
+    if name:
+        other = likely[0].name if likely else "…"
+        found.notes.append(
+            f"{name}: {ABSENT}, so each row counts as its own group. If rows belong together, the"
+            " held-out figures are too good; then write under [data.names]:"
+            f" {toml_value(name)} = {toml_value(other)}"
+        )
+    elif likely:
+        found.notes.append(
+            f"{likely[0].name} has {likely[0]}. If it names patients (or customers, devices), the"
+            ' held-out figures are too good until the job has it with kind = "group"'
+        )
 
 
 def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> Problem:
@@ -261,8 +305,19 @@ def samples(found: Fit) -> Samples:
         raise ValueError(f"no row has a value for {named(targets)}")
     if left := int((~usable).sum()):
         found.notes.append(f"{left} rows without {named(targets)} are left out")
+    rows = slice(None) if not left else usable
+    read = {name: values for name, values in found.values.items() if name not in targets}
+    records = Records(
+        digests.of_columns(read)[rows],
+        digests.of_columns({name: found.values[name] for name in targets})[rows],
+    )
+    if found.group is not None:
+        name, ids, has_id = found.group
+        records = with_groups(records, ids[rows], has_id[rows], name)
+    empty = {name: numpy.flatnonzero(numpy.isnan(values[rows])) for name, values in read.items()}
+    del read
     y = _targets(found, targets, usable)
-    return Samples(inputs(found, usable), y)
+    return Samples(inputs(found, usable), y, records, empty, left)
 
 
 def inputs(found: Fit, usable: Mask) -> Any:

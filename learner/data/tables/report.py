@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 
 import numpy
 
-from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, UNIT, days, is_missing, number
+from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, UNIT, UNSEEN, days, is_missing, number
 from learner.data.tables.cells import Cells, number_text
 from learner.data.tables.drafting import Draft, draft
 from learner.data.tables.matching import fit, samples
@@ -50,7 +50,7 @@ def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
         if (odd := numpy.isnan(values) & ~missing(cells)).any():
             texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
             yield f"{int(odd.sum())} other cells: {named(texts, 3)} ({table.places(odd)})"
-    elif column.kind != "left out":
+    elif column.kind not in UNSEEN:
         known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
         often = sorted(known, key=lambda text: -known[text])
         yield named([f"{text} ({known[text]})" for text in often], SHOWN_VALUES)
@@ -99,6 +99,11 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) ->
         except ValueError as error:
             return False, [*lines, f"  {error}"]
         lines.append(f"  fits the job: {len(made.x)} samples with {made.x.shape[1]} inputs")
+        if made.records.groups is not None:
+            count = len(numpy.unique(made.records.groups))
+            lines.append(
+                f"  {made.records.grouped_by}: {count} groups, each on one side of the split"
+            )
         (predicted,) = [c for c in columns.items() if c[1].predict][:1]
         if made.y.ndim == 1:
             counts = numpy.bincount(made.y, minlength=len(predicted[1].classes)).tolist()

@@ -13,7 +13,7 @@ from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.tasks import Task
 from learner.data.tables import plain_numbers
-from learner.data.tables.matching import Fit, Problem, fit, samples
+from learner.data.tables.matching import Fit, Problem, Samples, fit, samples
 from learner.data.tables.notation import Unclear, named
 from learner.data.tables.reading import Table, missing, read
 from learner.errors import LearnerError
@@ -40,6 +40,7 @@ class TableSamples:
     classes: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    by_columns: Samples | None = None
 
 
 def by_columns(source: str, columns: Mapping[str, Any], own: Own) -> TableSamples:
@@ -55,7 +56,7 @@ def by_columns(source: str, columns: Mapping[str, Any], own: Own) -> TableSample
         raise LearnerError("data", f"{source}: {error}", UNREADABLE) from None
     predicted = [column for column in wanted.values() if column.predict]
     classes = predicted[0].classes if len(predicted) == 1 else ()
-    return TableSamples(made.x, made.y, classes, notes=_notes(table, found))
+    return TableSamples(made.x, made.y, classes, notes=_notes(table, found), by_columns=made)
 
 
 def does_not_fit(source: str, problems: Sequence[Problem], own: Own) -> LearnerError:

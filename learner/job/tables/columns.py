@@ -15,11 +15,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from gossipd.inputs.columns import folded
+from gossipd.inputs.columns import UNSEEN, folded
 from gossipd.tasks import TASKS, Task
+from learner.job.files import name_patterns
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
-KINDS = ("number", "date", "yes/no", "category", "left out")
+KINDS = ("number", "date", "yes/no", "category", "group", "left out")
 YES_OR_NO = ("no", "yes")
 
 
@@ -29,7 +30,8 @@ class Column:
 
     kind: str = setting(
         "number",
-        "number, date, yes/no, category (one of `values`), or left out, which the model never sees",
+        "number, date, yes/no, category (one of `values`), group (an id whose rows are held out"
+        " together), or left out; the model never sees the last two",
         choices=KINDS,
     )
     unit: str = setting("", "the unit of a number; an owner's other unit is noticed")
@@ -113,13 +115,18 @@ def _wrong(name: str, column: Column) -> str:
         return "a category needs its values, and only a category has them"
     if len({folded(value) for value in column.values}) < len(column.values):
         return "two of its values are the same, apart from capital letters"
-    if column.predict and column.kind in ("left out", "date"):
+    if column.predict and column.kind in (*UNSEEN, "date"):
         return f"a column of kind {column.kind} cannot be predicted"
     if column.predict and column.kind == "category" and len(column.values) < 2:
         return "a predicted category needs at least two values: list those of all owners"
     if not math.isfinite(column.typical):
         return "typical must be a finite number"
     return ""
+
+
+def group_column(table: Mapping[str, Any]) -> str:
+    """The name of the column of kind group in a job's `data.columns`, or ''."""
+    return next((name for name, given in table.items() if given.get("kind") == "group"), "")
 
 
 def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
@@ -147,6 +154,11 @@ def check_columns(data: Any, source: str) -> list[Problem]:
     """Every mistake in the columns of a job's section `data`."""
     if data.attached and not re.fullmatch("[0-9a-f]{64}", data.attached):
         return [Problem(source, "data.attached", "must be a SHA-256 hash; leave it out")]
+    if wrong := name_patterns.wrong_with(data.groups):
+        return [Problem(source, "data.groups", wrong, f"such as {name_patterns.EXAMPLE}")]
+    if data.groups and (data.columns or data.attached):
+        hint = 'in a table, give the column with the ids kind = "group"'
+        return [Problem(source, "data.groups", "is for folders of images", hint)]
     if not data.columns:
         return []
     try:
@@ -164,6 +176,10 @@ def check_columns(data: Any, source: str) -> list[Problem]:
     if data.classes:
         hint = "leave it out"
         problems.append(Problem(source, "data.classes", "are those of data.columns", hint))
-    if all(column.predict or column.kind == "left out" for column in columns.values()):
+    if all(column.predict or column.kind in UNSEEN for column in columns.values()):
         problems.append(Problem(source, "data.columns", "there is no column to predict from"))
+    if len(groups := [name for name, column in columns.items() if column.kind == "group"]) > 1:
+        wrong = f"only one column can be the group, not {' and '.join(groups[:2])}"
+        hint = "take the one that has the others in it (the patient, not the stay)"
+        problems.append(Problem(source, "data.columns", wrong, hint))
     return problems

@@ -1,0 +1,102 @@
+"""The `Records` of arrays, readers and pictures. Tables make their own (`tables.matching`)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from pathlib import Path, PurePath
+from typing import Any
+
+import numpy
+import torch
+from torch import Tensor
+
+from learner.data.disk.folders import Files
+from learner.data.disk.readers import Inputs, fits_in_memory
+from learner.data.held_out import digests
+from learner.data.held_out.digests import Digests, Mask
+from learner.data.held_out.records import Records, with_groups
+from learner.job.files.name_patterns import ids_in
+
+# Of a picture that stays on disk, its size and so many pieces of so many bytes are read.
+PIECES, PIECE_BYTES = 4, 1024
+READ_AT_ONCE = 1 << 22  # numbers
+
+
+def of_inputs(x: Inputs, *, may_read: bool) -> Records:
+    """Samples on disk are known by their positions unless they may be read."""
+    if isinstance(x, Tensor):
+        return Records(digests.of_rows(x.numpy()))
+    count = x.shape[0]
+    if not may_read:
+        return Records(digests.mixed(numpy.arange(count)), has_halves=False)
+    read = getattr(x, "read_unchanged", lambda chosen: x.read(chosen, 0))
+    step = max(1, READ_AT_ONCE // int(numpy.prod(x.shape[1:])))
+    blocks = [
+        digests.of_rows(read(chosen).numpy()) for chosen in torch.split(torch.arange(count), step)
+    ]
+    return Records(numpy.concatenate(blocks))
+
+
+def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tuple[str, ...]]:
+    """The records of a torch Dataset, and notes for its owner. They are known by its attribute
+    `ids`, else by their contents. A large one that spares the reading by `targets` is not read."""
+    if (given := getattr(dataset, "ids", None)) is not None:
+        with contextlib.suppress(ValueError):  # its `ids` mean something else
+            ids, has_id = _of_ids(given, reader.shape[0])
+            if has_id.all():
+                return Records(ids, has_halves=False), ()
+    may_read = fits_in_memory(reader.shape) or getattr(dataset, "targets", None) is None
+    note = (
+        f"the samples of {source} are known by their positions: add new ones at the end only, or"
+        " give the Dataset an attribute `ids`"
+    )
+    return of_inputs(reader, may_read=may_read), () if may_read else (note,)
+
+
+def grouped(records: Records, given: Any) -> Records:
+    """The records with the ids of their groups: numbers or texts [n]. Raises ValueError."""
+    return with_groups(records, *_of_ids(given, len(records)), "groups")
+
+
+def of_pictures(x: Inputs, files: Files, patterns: Sequence[str]) -> tuple[Records, int]:
+    """The records, and how many fit none of the `patterns` of `data.groups`. Pictures are known by
+    their pixels, or on disk by their bytes, and by their names."""
+    if isinstance(x, Tensor):
+        keys = digests.of_bytes(picture.tobytes() for picture in x.numpy())
+    else:
+        keys = digests.of_bytes(map(_pieces, files.paths))
+    depth = len(files.folder.parts)
+    parts = [file.parts[depth:] for file in files.paths]
+    names = digests.of_texts("/".join(one).rpartition(".")[0] for one in parts)
+    records = Records(keys, names=names, has_halves=False)
+    if not patterns:
+        return records, 0
+    ids, has_id = digests.of_ids(ids_in([PurePath(*one[1:]) for one in parts], patterns))
+    return with_groups(records, ids, has_id, "data.groups"), int((~has_id).sum())
+
+
+def _of_ids(given: Any, count: int) -> tuple[Digests, Mask]:
+    """The digests of `count` ids, numbers or texts, and which are not empty. Raises ValueError."""
+    ids = numpy.asarray(given)
+    if ids.shape != (count,):
+        raise ValueError(f"must have one number or text for each of the {count} samples")
+    if ids.dtype.kind == "f":
+        return digests.of_numbers(ids), numpy.isfinite(ids)
+    if ids.dtype.kind in "biu" and -(2**53) < ids.min() <= ids.max() < 2**53:
+        return digests.of_numbers(ids), numpy.ones(count, numpy.bool_)
+    texts, places = numpy.unique(ids.astype(str), return_inverse=True)
+    found, has_id = digests.of_ids(texts.tolist())
+    return found[places], has_id[places]
+
+
+def _pieces(file: Path) -> bytes:
+    try:
+        with file.open("rb") as opened:
+            size, found = opened.seek(0, 2), []
+            for piece in range(PIECES):
+                opened.seek(size * piece // PIECES)
+                found.append(opened.read(PIECE_BYTES))
+    except OSError:  # reported when the picture is needed
+        return bytes(file)
+    return b"".join([size.to_bytes(8), *found])

@@ -1,0 +1,166 @@
+"""What tells records apart, and which of them must stay on one side of the split.
+
+Rules kept here:
+- a record is known by its inputs. Its target, its place, and columns that the model does not see
+  may change;
+- records with equal inputs stay together, as do those of one group, and groups that share a record;
+- where inputs have so few values that different people often have the same (age, sex, smoker),
+  equal rows are no copies. Keeping them together would hold out only combinations that the model
+  has never seen, which new records are not like. They are told apart by counting them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy
+
+from learner.data.held_out import digests
+from learner.data.held_out.digests import Digests, Mask, Numbers
+
+# Equal rows count as different records if a record has so many equals by chance alone. Below it,
+# too few rows are joined by mistake to change a figure.
+EQUAL_BY_CHANCE = 0.05
+SAMPLED = 20_000  # records from which that is estimated
+# A record that more groups have is an empty form, not a patient under several ids.
+MOST_SHARING = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Records:
+    """Digests [n]: `keys` of the inputs, `targets` of what is predicted, `groups` of the ids that
+    `grouped_by` names, and `names` of files, which stay when a picture is saved anew. `has_halves`:
+    the keys are those of rows of numbers (`digests.of_rows`)."""
+
+    keys: Digests
+    targets: Digests | None = None
+    groups: Digests | None = None
+    grouped_by: str = ""
+    names: Digests | None = None
+    has_halves: bool = True
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def __add__(self, other: Records) -> Records:
+        """These records and then the others. A record without a group is its own."""
+        both = (self, other)
+        groups = [one.keys if one.groups is None else one.groups for one in both]
+        return replace(
+            self,
+            keys=numpy.concatenate([self.keys, other.keys]),
+            targets=_both(self.targets, other.targets),
+            groups=None if self.groups is None else numpy.concatenate(groups),
+            names=_both(self.names, other.names),
+        )
+
+    @property
+    def contents(self) -> Digests:
+        """A digest of all that is known of each record, except its file's name."""
+        found = self.keys
+        for more in (self.targets, self.groups):
+            found = found if more is None else digests.mixed(found) + more
+        return found
+
+    def are_equal_by_chance(self) -> bool:
+        """Whether different records often have the same inputs. The chance is estimated from how
+        often they share a half of them, which copies of one record do not change."""
+        if not self.has_halves or len(self) < 2:
+            return False
+        some = self.keys
+        if len(self) > SAMPLED:
+            some = some[digests.mixed(some, 3) < numpy.uint64(2**64 * SAMPLED // len(self))]
+        share = 1.0 if len(self) <= SAMPLED else SAMPLED / len(self)
+        if len(different := numpy.unique(some)) < 2:
+            return True
+        first, second = map(_chance_of_equal, digests.halves(different))
+        is_one_input = max(first, second) == 1.0
+        return is_one_input or len(different) / share * first * second >= EQUAL_BY_CHANCE
+
+    def counted(self, is_test: Mask | None) -> Records:
+        """The records with keys that tell equal ones apart: the first, the second, … Those of a
+        test set are counted by themselves."""
+        alike = self.contents if is_test is None else self.contents + is_test
+        return replace(self, keys=digests.numbered(alike), has_halves=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Units:
+    """The sets of records that stay together. `keys`: a digest of each, from which its side
+    follows. `of_record`: the number of each record's unit, None if each record is one."""
+
+    keys: Digests
+    of_record: Numbers | None = None
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def having(self, chosen: Mask) -> Mask:
+        """Which units have one of the `chosen` records."""
+        if self.of_record is None:
+            return chosen
+        found = numpy.zeros(len(self), numpy.bool_)
+        found[self.of_record[chosen]] = True
+        return found
+
+    def for_records(self, values: Any) -> Any:
+        """For each record the value of its unit."""
+        return values if self.of_record is None else values[self.of_record]
+
+    def classes(self, labels: Numbers) -> Numbers:
+        """The rarest class of each unit: a patient who once had the event counts as an event."""
+        if self.of_record is None:
+            return labels
+        by_rarity = numpy.argsort(numpy.bincount(labels), kind="stable")
+        ranks = numpy.full(len(self), len(by_rarity) - 1)
+        numpy.minimum.at(ranks, self.of_record, numpy.argsort(by_rarity)[labels])
+        found: Numbers = by_rarity[ranks]
+        return found
+
+
+def units_of(records: Records) -> Units:
+    """See the module."""
+    has_equals = not digests.are_different(records.keys)
+    if records.groups is None:
+        if not has_equals:
+            return Units(records.keys)
+        return Units(*numpy.unique(records.keys, return_inverse=True))
+    keys, group = numpy.unique(records.groups, return_inverse=True)
+    if not has_equals:
+        return Units(keys, group)
+    first, unit = numpy.unique(_first_linked(records.keys, group, len(keys)), return_inverse=True)
+    return Units(keys[first], unit[group])
+
+
+def with_groups(records: Records, groups: Digests, has_id: Mask, name: str) -> Records:
+    """The records with these groups. One without an id is its own group."""
+    return replace(records, groups=numpy.where(has_id, groups, records.keys), grouped_by=name)
+
+
+def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
+    """For each of `count` groups the first one that equal records link it with."""
+    key = numpy.unique(keys, return_inverse=True)[1]
+    key, group = numpy.divmod(numpy.unique(key * count + group), count)
+    sharing = numpy.bincount(key)[key]
+    is_link = (sharing > 1) & (sharing <= MOST_SHARING)
+    key, group = numpy.unique(key[is_link], return_inverse=True)[1], group[is_link]
+    first = numpy.arange(count)
+    while True:
+        of_key, lower = numpy.full(len(key), count), first.copy()
+        numpy.minimum.at(of_key, key, first[group])
+        numpy.minimum.at(lower, first[group], of_key[key])
+        while not numpy.array_equal(lower[lower], lower):
+            lower = lower[lower]
+        if numpy.array_equal(lower, first):
+            return first
+        first = lower
+
+
+def _chance_of_equal(values: Digests) -> float:
+    counts = numpy.unique(values, return_counts=True)[1]
+    return float((counts * (counts - 1)).sum()) / (len(values) * (len(values) - 1))
+
+
+def _both(first: Digests | None, second: Digests | None) -> Digests | None:
+    return None if first is None or second is None else numpy.concatenate([first, second])

@@ -1,0 +1,248 @@
+"""Decide the side of each record: training, or held out.
+
+Rules kept here:
+- a record that a run has trained on is never held out in it, or in a run that continues it;
+- a peer's own data are split by their records' digests (`drawing`), and then keep their sides
+  (`changes`);
+- peers that share a data set must train on the same records, so the job alone splits it: by
+  digests from version 3 of the preparation on, by position before. So does the laboratory. If such
+  a split, or the source's own test set, has a record that was trained on, the record is not used;
+- a run keeps its split while its data stay the same, also one of an earlier release.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+
+import numpy
+
+from learner.data.held_out import changes, digests, drawing
+from learner.data.held_out.digests import Digests, Mask, Numbers, among
+from learner.data.held_out.history import HELD_OUT, TRAINING, UNUSED, History, Past, Sides
+from learner.data.held_out.records import Records, Units, units_of
+
+ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
+NOT_COMPARED = "figures from before are not compared with later ones"
+LOST = (
+    "the run's list of the records that it has trained on is damaged or gone, so the held-out"
+    f" figures may be too good; {ANEW}"
+)
+APPENDED = (
+    "an earlier release has not noted which records it trained on; unless the new ones stand below"
+    f" the others, the held-out figures are too good; {ANEW}"
+)
+ALL_EQUAL = "all test records are training records too, so their figures are too good"
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """What the job and the source ask for. `strata`: the class of each record, or 0. `is_test`:
+    the source's own test set. Without one, `holdout` of the records are held out, but `most` at
+    most. `by_record`: by their digests, not by their positions and the `seed`."""
+
+    strata: Numbers
+    is_test: Mask | None
+    holdout: float
+    most: float
+    seed: int
+    by_record: bool
+
+    @property
+    def share(self) -> float:
+        """The share of the records that is held out."""
+        return min(self.holdout, self.most / len(self.strata))
+
+
+@dataclass(frozen=True, slots=True)
+class Split:
+    """`history` has the sides, for the run to remember. `changed` and `notes` are for the owner."""
+
+    history: History
+    units: Units
+    changed: str
+    notes: tuple[str, ...]
+
+
+def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
+    """`past` is None outside a run. Raises LearnerError (data) if nothing can be held out."""
+    before = past.history if past is not None else None
+    is_counted = before.is_counted if before is not None else records.are_equal_by_chance()
+    if is_counted:
+        records = records.counted(wanted.is_test)
+    units = units_of(records)
+    is_own = past is not None and not past.is_shared
+    fixed = wanted.is_test
+    if fixed is None and not is_own:
+        fixed = _drawn(units, wanted)
+    reading = _reading(records, fixed, wanted.share)
+    if past is not None and past.by_position is not None:
+        before = _of_earlier_release(records, wanted, past, reading)
+    doubt = LOST if past is not None and past.is_lost else before.doubt if before else ""
+
+    if before is not None and before.reading == reading and not (past and past.is_inherited):
+        sides = before.sides
+    elif fixed is not None:
+        sides = _without_trained(
+            records, units, fixed, before, is_strict=wanted.by_record or is_own
+        )
+    elif before is None:
+        sides = _drawn(units, replace(wanted, by_record=True)).astype(numpy.uint8)
+    else:
+        known, classes = changes.recognised(records, before), units.classes(wanted.strata)
+        held, new_doubt = changes.held_out_now(
+            units, classes, known, share=wanted.share, share_before=before.share
+        )
+        sides, doubt = units.for_records(held).astype(numpy.uint8), new_doubt or doubt
+
+    now = replace(
+        _history(records, sides, before),
+        share=wanted.share,
+        is_counted=is_counted,
+        is_shared=not is_own,
+        held_out_by=_decided_by(wanted, before if is_own else None, is_own=is_own),
+        reading=reading,
+        doubt=doubt,
+    )
+    changed = _difference(before, now) if before and before.fingerprint != now.fingerprint else ""
+    notes = _notes(now, units, wanted) if wanted.by_record or past is not None else []
+    return Split(now, units, changed, tuple(notes))
+
+
+def _decided_by(wanted: Wanted, before: History | None, *, is_own: bool) -> str:
+    if wanted.is_test is not None:
+        return "source"
+    if before is not None and before.held_out_by == "position":
+        return "position"
+    return "digest" if wanted.by_record or is_own else "position"
+
+
+def _drawn(units: Units, wanted: Wanted) -> Mask:
+    """The held-out records, whatever a run has trained on."""
+    if not wanted.by_record:
+        return drawing.by_position(wanted.strata, wanted.share, wanted.seed)
+    held = drawing.by_digest(units.keys, units.classes(wanted.strata), wanted.share)
+    if not held.any():
+        what = "samples" if units.of_record is None else "groups (or different samples)"
+        raise drawing.too_few(len(units), what)
+    found: Mask = units.for_records(held)
+    return found
+
+
+def _without_trained(
+    records: Records, units: Units, held: Mask, before: History | None, *, is_strict: bool
+) -> Sides:
+    """The sides if the job or the source says what is `held` out. `is_strict`: records that belong
+    with one of today's training records are not held out either."""
+    trained = numpy.zeros(len(records), numpy.bool_)
+    if is_strict:
+        trained = units.for_records(units.having(~held))
+        if trained.all():  # the owner's choice, which a note warns of
+            return held.astype(numpy.uint8)
+    if before is not None:
+        trained |= units.for_records(units.having(changes.recognised(records, before).trained))
+    return numpy.where(held & trained, UNUSED, held).astype(numpy.uint8)
+
+
+def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: str) -> History:
+    """The history that such a run would have written. Only the number of its training records
+    tells whether the data are still the same."""
+    assert past.by_position is not None
+    run, count = past.by_position, len(records)
+
+    def held_of(first: int) -> Mask:
+        share = min(run.holdout, wanted.most / first)
+        return drawing.by_position(wanted.strata[:first], share, run.seed)
+
+    held = held_of(count) if wanted.is_test is None else wanted.is_test
+    found = _history(records, held.astype(numpy.uint8), None)
+    found = replace(found, share=min(run.holdout, wanted.most / count), held_out_by="position")
+    if run.samples in (0, count - int(held.sum())):
+        return replace(found, reading=reading)
+    if wanted.is_test is not None:
+        return replace(found, fingerprint="")
+    # Up to a few sizes of the data leave that many training records.
+    guess = int(min(run.samples / (1 - run.holdout), run.samples + wanted.most))
+    near = range(max(guess - 1, run.samples + 1), min(count, guess + 12))
+    sizes = [
+        n for n in near if n - math.ceil(min(run.holdout * n, wanted.most) - 1e-9) == run.samples
+    ]
+    if not sizes or records.names is not None:  # new pictures are anywhere in a folder
+        sides = numpy.full(count, TRAINING, numpy.uint8)
+        return replace(found, sides=sides, fingerprint="")
+    sides = numpy.full(sizes[-1], HELD_OUT, numpy.uint8)
+    for size in sizes:
+        sides[:size][~held_of(size)] = TRAINING
+    keys, groups = found.keys[: len(sides)], found.groups[: len(sides)]
+    return replace(found, sides=sides, keys=keys, groups=groups, fingerprint="", doubt=APPENDED)
+
+
+def _reading(records: Records, fixed: Mask | None, share: float) -> str:
+    """A digest of all that decides a split, in its order."""
+    places = numpy.arange(len(records), dtype=numpy.uint64) * numpy.uint64(2)
+    places += numpy.uint64(0) if fixed is None else fixed
+    return f"{digests.total(digests.mixed(places) ^ records.contents)} {share}"
+
+
+def _history(records: Records, sides: Sides, before: History | None) -> History:
+    none = numpy.empty(0, numpy.uint64)
+    found = History(
+        sides,
+        records.keys,
+        none if records.groups is None else records.groups,
+        none if records.names is None else records.names,
+        fingerprint=digests.total(records.contents + sides),
+    )
+    if before is None:
+        return found
+    found = replace(found, changed=before.changed, since=before.since)
+    if found.fingerprint == before.fingerprint:
+        return replace(found, former_keys=before.former_keys, former_groups=before.former_groups)
+    return replace(
+        found,
+        former_keys=_without(changes.trained_keys(before), changes.trained_keys(found)),
+        former_groups=_without(changes.trained_groups(before), changes.trained_groups(found)),
+    )
+
+
+def _without(digests: Digests, others: Digests) -> Digests:
+    return numpy.unique(digests[~among(digests, others)])
+
+
+def _difference(before: History, now: History) -> str:
+    """What the owner is told when the data or their split are not as before."""
+    new, gone = (int((~among(a.keys, b.keys)).sum()) for a, b in ((now, before), (before, now)))
+    corrected = min(new, gone)
+    counts = {"more": len(now.keys) - len(before.keys), "fewer": len(before.keys) - len(now.keys)}
+    words = [f"{count:,} {word}" for word, count in counts.items() if count > 0]
+    words += [f"{corrected:,} corrected or replaced"] * (corrected > 0)
+    what = f"records: {', '.join(words)}"
+    if not words:
+        what = "the records' targets, groups or sides" if before.fingerprint else "their number"
+    held = int((now.sides == HELD_OUT).sum())
+    return f"the data have changed ({what}; {held:,} are held out now); {NOT_COMPARED}"
+
+
+def _notes(now: History, units: Units, wanted: Wanted) -> list[str]:
+    held, notes = now.sides == HELD_OUT, [now.doubt] * bool(now.doubt)
+    count, unused = int(held.sum()), int((now.sides == UNUSED).sum())
+    if unused:
+        notes.append(
+            f"{unused:,} of {unused + count:,} held-out records are not used: they, equal ones or"
+            " others of their group are or were trained on"
+        )
+    due = wanted.share * len(units) if wanted.is_test is None else 0
+    if not count or (units.having(held).sum() < due / 3 and due >= 3):
+        how_many = f"only {count:,} records are" if count else "nothing is"
+        notes.append(f"{how_many} held out, because the others may have been trained on; {ANEW}")
+    elif units.of_record is not None:
+        both = units.for_records(units.having(now.sides == TRAINING)) & held
+        if both.sum() == count and wanted.is_test is not None:
+            notes.append(ALL_EQUAL)
+        elif both.any():
+            notes.append(
+                f"{int(both.sum()):,} of {count:,} held-out records have equal ones, or others of"
+                " their group, in training, so their figures are too good; submit the job with"
+                ' data.preparation = 3 and training.start = "fresh"'
+            )
+    return notes

@@ -1,0 +1,119 @@
+"""Columns that say whose a row is: read their ids, and recognise them.
+
+Ages, postcodes and scores repeat too, so repeating is not enough. A column is taken for a group if
+its name says so ("patient", "customer_id", "MRN"). With another name for an id ("pnr_key"), or
+with codes as its values, rows with the same value must also resemble each other.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+import numpy
+
+from gossipd.inputs.columns import NONE, is_missing, plain
+from learner.data.held_out import digests
+from learner.data.held_out.digests import Digests
+from learner.data.tables.cells import Cells, Mask
+from learner.data.tables.reading import Table
+
+_WHO = (
+    "pat|patient|patienten|paciente|paziente|subject|subj|participant|proband|person|individual|"
+    "respondent|customer|cust|client|kunde|kunden|user|member|account|student|employee|household|"
+    "donor|animal|speaker|device|machine|vehicle|case|fall|mrn|eid|pid|usubjid|pseudonym"
+)
+_ID = "id|ids|identifier|nr|nbr|no|num|number|nummer|code|key|uuid|guid|ref|hash|name"
+# These are matched with names in lower case and without separators.
+WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|medicalrecord({_ID})")
+PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag")
+# Names of columns that number records: patient_id, Case No.
+RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
+# Fewer ids cannot be split; "patient" is then rather a kind of person.
+FEWEST_NAMED, FEWEST_OTHERS = 5, 21
+# Two rows of one id resemble each other in a column if they differ less than this share of what
+# any two rows do.
+CLOSER = 0.5
+COMPARED_COLUMNS, COMPARED_PAIRS = 30, 5000
+
+
+@dataclass(frozen=True, slots=True)
+class Repeating:
+    """A column of which `ids` different values stand in `rows` rows."""
+
+    name: str
+    ids: int
+    rows: int
+
+    def __str__(self) -> str:
+        return f"{self.ids:,} ids in {self.rows:,} rows"
+
+
+def ids_in(cells: Cells) -> tuple[Digests, Mask]:
+    """A digest of each row's id, and which rows have one."""
+    if cells.numbers is not None:
+        return digests.of_numbers(cells.numbers), numpy.isfinite(cells.numbers)
+    found, has_id = digests.of_ids(cells.texts)
+    return found[cells.places], has_id[cells.places]
+
+
+def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> list[Repeating]:
+    """Which of these columns are repeating identifiers, the likeliest first. `by_name`: only those
+    whose names say so, which is fast."""
+    found = []
+    for name in names:
+        cells, is_named = table.columns[name], WHO.fullmatch(plain(name)) is not None
+        if not is_named and (by_name or not _may_be_id(name, cells)):
+            continue
+        if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
+            continue
+        ids, has_id = ids_in(cells)
+        one = Repeating(name, len(numpy.unique(ids[has_id])), int(has_id.sum()))
+        if not (FEWEST_NAMED if is_named else FEWEST_OTHERS) <= one.ids < one.rows:
+            continue
+        if is_named or _are_alike(table, name, ids, has_id):
+            # Among several, the one with the fewest ids has the others in it: a patient's stays.
+            found.append((not is_named, one.ids, name, one))
+    return [one for *_, one in sorted(found)]
+
+
+def _may_be_id(name: str, cells: Cells) -> bool:
+    if PLACE.search(plain(name)):
+        return False
+    if RECORD.search(name.strip()) or RECORD.search(name.lower()):
+        return True
+    texts = [text for text in cells.texts[:100] if not is_missing(text) and text.lower() != NONE]
+    return bool(texts) and all(re.fullmatch(r"[A-Za-z][\w-]*\d[\w-]*", text) for text in texts)
+
+
+def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
+    """Whether rows with the same id resemble each other in at least half of the other columns."""
+    rows = numpy.flatnonzero(has_id)
+    rows = rows[numpy.argsort(ids[rows], kind="stable")]
+    pairs = numpy.flatnonzero(ids[rows[1:]] == ids[rows[:-1]])
+    pairs = pairs[:: len(pairs) // COMPARED_PAIRS + 1]
+    if len(pairs) < FEWEST_OTHERS:
+        return False
+    first, second = rows[pairs], rows[pairs + 1]
+    anyone = numpy.random.default_rng(0).permutation(second)
+    others = [cells for other, cells in table.columns.items() if other != name]
+    alike = list(_closer(others[:COMPARED_COLUMNS], first, second, anyone))
+    return sum(alike) >= max(2, len(alike) / 2)
+
+
+def _closer(
+    columns: Iterable[Cells],
+    first: digests.Numbers,
+    second: digests.Numbers,
+    anyone: digests.Numbers,
+) -> Iterator[bool]:
+    for cells in columns:
+        if cells.numbers is not None:
+            values = numpy.nan_to_num(cells.numbers[numpy.stack([first, second, anyone])])
+            near, far = (abs(values[0] / 2 - other / 2).mean() for other in values[1:])
+        else:
+            assert cells.places is not None
+            near, far = ((cells.places[first] != cells.places[b]).mean() for b in (second, anyone))
+        if far:
+            yield bool(near < CLOSER * far)

@@ -1,0 +1,54 @@
+"""`data.groups`: patterns that find the id of a patient in the path of a picture.
+
+    "{group}/*"     ill/P017/scan-1.png
+    "{group}_*"     ill/P017_left.png
+    "*-{group}-*"   ill/xray-017-2.png
+
+A pattern with a slash is for the path below the class folder, any other for the file's name; both
+without the ending. They are no regular expressions, because a job's author could stall a peer with
+one of those.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import PurePath
+
+GROUP = "{group}"
+MOST_PATTERNS, MOST_STARS, MOST_CHARACTERS = 10, 2, 100
+EXAMPLE = '"{group}/*" for a sub-folder of each patient, or "{group}_*" for P017_left.png'
+
+
+def wrong_with(patterns: Sequence[str]) -> str:
+    """Why these cannot be used, or ''."""
+    if len(patterns) > MOST_PATTERNS:
+        return f"has more than {MOST_PATTERNS} patterns"
+    for pattern in patterns:
+        if pattern.count(GROUP) != 1 or pattern.count("*") > MOST_STARS:
+            return f"a pattern has {GROUP} once, and * at most {MOST_STARS} times"
+        if len(pattern) > MOST_CHARACTERS or not pattern.isprintable():
+            return f"a pattern has at most {MOST_CHARACTERS} printable characters"
+        if any(pair in pattern for pair in ("**", f"*{GROUP}", f"{GROUP}*")):
+            return (
+                f"a pattern needs a character between * and {GROUP}, which says where the id ends"
+            )
+    return ""
+
+
+def ids_in(paths: Sequence[PurePath], patterns: Sequence[str]) -> list[str]:
+    """The id in each path below a class folder, by the first pattern that fits; '' if none does."""
+    rules = [("/" in pattern, _compiled(pattern)) for pattern in patterns]
+
+    def id_in(path: PurePath) -> str:
+        for is_path, rule in rules:
+            if found := rule.fullmatch(path.with_suffix("").as_posix() if is_path else path.stem):
+                return found[1]
+        return ""
+
+    return list(map(id_in, paths))
+
+
+def _compiled(pattern: str) -> re.Pattern[str]:
+    before, after = (".*?".join(map(re.escape, part.split("*"))) for part in pattern.split(GROUP))
+    return re.compile(f"{before}([^/]+?){after}", re.IGNORECASE)

@@ -1,0 +1,82 @@
+"""A run's data, split so that it never holds out what its model was trained on."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from learner.data import dataset as data
+from learner.data.held_out import history
+from learner.data.held_out.history import Past, past_of
+from learner.errors import LearnerError
+from learner.job.data_sources import check_source
+from learner.job.settings import Job
+from learner.job.tables.columns import Own
+from learner.protocol import messages
+
+NOT_WRITTEN = (
+    "the list of the records that this run trains on is not written yet ({reason}); do not change"
+    " the data until a checkpoint is saved"
+)
+
+
+class RunData:
+    """The `dataset` of a learner. Which earlier run it goes on with is known only once the model is
+    built, so the one with this name is assumed: `continues`, '' for none."""
+
+    def __init__(self, job: Job, command: messages.Configure, continues: str) -> None:
+        """Raises LearnerError."""
+        if command.source and (wrong := check_source(command.source)):
+            raise LearnerError("data", f"the configured data source: {wrong}")
+        self._job, self._command = job, command
+        self._folder = Path(command.checkpoint_dir)
+        self._past = self._past_with(continues)
+        self._continues = continues
+        own = Own(**command.own)
+        self.dataset, self._history = data.load_for_run(
+            job.data, command.source, command.data_dir, job.seed, own, self._past
+        )
+        self.notes = (*self.dataset.notes, *data.privacy_notes(job, self.dataset))
+        self.changed, self.since = "", 0
+
+    def fits(self, continues: str) -> bool:
+        """Whether the split is right for a model of this earlier run."""
+        if continues == self._continues or self._history is None:
+            return True
+        if not (self._past.is_new or self._past.is_inherited):  # the run has a past of its own
+            return True
+        return self._past.is_new and self._past_with(continues).is_new
+
+    def begin(self, round: int, trained: int) -> None:
+        """Note the split, before the model is trained. It has had `round` rounds in this run, and
+        `trained` in all."""
+        if (now := self._history) is None:
+            return
+        if self._past.is_inherited:
+            now = replace(now, changed="", since=0)
+        if self.dataset.changed and trained:
+            now = replace(now, changed=self.dataset.changed, since=round)
+        self.changed, self.since = now.changed, now.since
+        before = None if self._past.is_inherited else self._past.history
+        is_known = before is not None and before.reading == now.reading
+        self._history, self._past = None if is_known else now, Past(now.is_shared)
+        if reason := self.write():
+            self.notes += (NOT_WRITTEN.format(reason=reason),)
+
+    def write(self) -> str:
+        """Write the split if that is still to do. Returns why it failed, or ''."""
+        try:
+            if self._history is not None:
+                history.write(self._folder, self._history)
+        except OSError as error:
+            return str(error.strerror or error)
+        self._history = None
+        return ""
+
+    def _past_with(self, continues: str) -> Past:
+        command, is_shared = self._command, self._job.partition.kind != "none"
+        past = past_of(self._folder, command.source) if command.resume else Past(is_shared)
+        for folder, _, _ in command.earlier if past.is_new and command.resume else ():
+            if Path(folder).name == continues:
+                past = replace(past_of(Path(folder), command.source), is_inherited=True)
+        return replace(past, is_shared=is_shared)
