@@ -46,7 +46,7 @@ def export_model(target: Target, path: Path, **params: Any) -> dict[str, Any]:
     if not _can_transfer(target):
         return _export_by_path(target, path, params)
     size = 0
-    with _write_errors(path), written(path) as file, _get(target, "/model", params) as body:
+    with write_errors(path), written(path) as file, _get(target, "/model", params) as body:
         while piece := body.read(PIECE_BYTES):
             size += file.write(piece)
     return {"path": str(path), "size_bytes": size}
@@ -74,7 +74,7 @@ def gather_models(target: Target, folder: Path, **params: Any) -> Any:
     if not _can_transfer(target):
         with _older_paths():
             return call(target, "model.gather", {"folder": str(folder), **params})
-    with _write_errors(folder), _get(target, "/models", params) as body:
+    with write_errors(folder), _get(target, "/models", params) as body:
         try:
             with tarfile.open(fileobj=body, mode="r|") as archive:  # type: ignore[call-overload]
                 for member in archive:
@@ -164,7 +164,8 @@ def _unreadable(message: str) -> ControlError:
 
 
 @contextmanager
-def _write_errors(path: Path) -> Iterator[None]:
+def write_errors(path: Path) -> Iterator[None]:
+    """Turn an OSError into a ControlError that names the path."""
     try:
         yield
     except OSError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import json
 import os
 import socket
 import time
@@ -20,6 +19,7 @@ from gossipd.segments import BYTES_PER_VALUE, Segments
 from gossipd.tensors import Weights, dimension
 from gossipd.training.agreement import facts_of
 from gossipd.training.attached import remember, take_place
+from gossipd.training.compared import write_figures
 from gossipd.training.evaluations import Figures
 from gossipd.training.momentum import has_nesterov_momentum
 from gossipd.training.optimizers import Optimizers
@@ -71,7 +71,9 @@ def attach(
     if alone or os.environ.get("GOSSIPD_ALONE", "") not in ("", "0"):
         peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=figures)
         if (file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
-            atexit.register(lambda: Path(file).write_text(json.dumps(peer.evaluated()["figures"])))
+            # Other weights cannot be put into a model without the script's other processes.
+            weights = trained.weights if ranks.count == 1 else None
+            atexit.register(write_figures, Path(file), peer.evaluated, weights)
         return peer
     target = locate(data_dir=data_dir)
 

@@ -17,9 +17,10 @@ from cli.control.command import (
     shows,
     takes_run,
 )
+from cli.results.own_models import export_own
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model
-from gossipd.client import MAX_TIMEOUT_S, ControlError, Target, call
+from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 
 
 def add_commands(commands: Commands) -> None:
@@ -37,10 +38,18 @@ def add_commands(commands: Commands) -> None:
     )  # fmt: skip
     export.add_argument("file", type=Path, help="the file to write")
     takes_run(export)
-    export.add_argument(
+    which = export.add_mutually_exclusive_group()
+    which.add_argument(
         "--best", action="store_true",
         help="not the last model, but the best one on this peer's held-out data",
     )  # fmt: skip
+    for flag, name, text in (
+        ("--home", "at home", "the last model, trained a little more on this peer's data"),
+        ("--alone", "alone", "a model trained on this peer's data alone"),
+    ):
+        which.add_argument(
+            flag, action="store_const", const=name, dest="own", help=f"{text}, as in 'compare'"
+        )
     import_ = group.add(
         "import", "continue from the model of a file or of an earlier run", _import,
         "gossipctl model import model.safetensors",
@@ -67,7 +76,12 @@ def _evaluate(target: Target, arguments: Arguments) -> None:
 def _export(target: Target, arguments: Arguments) -> None:
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     patient, file = _patient(target, arguments), arguments.file
-    present(lambda: export_model(patient, file, **wanted), plain, arguments, doing="exporting")
+    if arguments.own and chosen_run(arguments):
+        raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
+    if arguments.own:
+        present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
+    else:
+        present(lambda: export_model(patient, file, **wanted), plain, arguments, doing="exporting")
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
 

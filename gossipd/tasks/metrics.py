@@ -22,6 +22,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from gossipd.tasks import Task, task_named
+from gossipd.tasks.intervals import ANY, POSITIVE, SHARE, Bounds
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -45,6 +46,8 @@ class Metric(NamedTuple):
     """Whether it judges decisions, so that it depends on the threshold."""
     needs_event: bool = False
     """Whether it is about events: more than two classes have none."""
+    bounds: Bounds | None = ANY
+    """Its lowest and highest value. None if few records bias it: it then gets no interval."""
 
 
 METRICS: dict[str, Metric] = {}
@@ -57,6 +60,7 @@ def metric(
     form: Form = "number",
     decides: bool = False,
     needs_event: bool = False,
+    bounds: Bounds | None = ANY,
 ) -> Callable[[Compute], Compute]:
     """Make a function a metric of these tasks. Raises ValueError for an unknown task, and for a
     name that another figure has."""
@@ -66,7 +70,7 @@ def metric(
         if compute.__name__ in (*METRICS, "accuracy", "loss", "records"):
             raise ValueError(f"there is a figure called {compute.__name__} already")
         METRICS[compute.__name__] = Metric(
-            compute, names, larger_is_better, title, form, decides, needs_event
+            compute, names, larger_is_better, title, form, decides, needs_event, bounds
         )
         return compute
 
@@ -86,6 +90,11 @@ def metrics_of(task: Task, width: int = 0) -> dict[str, Metric]:
 def is_larger_better(name: str) -> bool:
     """The direction of a figure. Larger is better for accuracy and for a script's own figures."""
     return METRICS[name].larger_is_better if name in METRICS else name != "loss"
+
+
+def bounds_of(name: str) -> Bounds | None:
+    """See `Metric.bounds`."""
+    return METRICS[name].bounds if name in METRICS else SHARE if name == "accuracy" else ANY
 
 
 def title_of(name: str, event: str = "") -> str:
@@ -120,13 +129,13 @@ def risks(outputs: Tensor, y: Tensor) -> Risks:
 # Classes and labels.
 
 
-@metric("class", "labels", larger_is_better=True, title="AUROC")
+@metric("class", "labels", larger_is_better=True, title="AUROC", bounds=SHARE)
 def auroc(outputs: Tensor, y: Tensor) -> float:
     """The area under the ROC curve; of more classes, the mean of each against the rest."""
     return risks(outputs, y).auroc()
 
 
-@metric("class", "labels", larger_is_better=True, title="average precision{}")
+@metric("class", "labels", larger_is_better=True, title="average precision{}", bounds=SHARE)
 def average_precision(outputs: Tensor, y: Tensor) -> float:
     """The area under the curve of precision and recall."""
     return risks(outputs, y).average_precision()
@@ -140,6 +149,7 @@ def average_precision(outputs: Tensor, y: Tensor) -> float:
     form="percent",
     decides=True,
     needs_event=True,
+    bounds=SHARE,
 )
 def sensitivity(outputs: Tensor, y: Tensor) -> float:
     """The share of the events that the model finds."""
@@ -154,20 +164,21 @@ def sensitivity(outputs: Tensor, y: Tensor) -> float:
     form="percent",
     decides=True,
     needs_event=True,
+    bounds=SHARE,
 )
 def specificity(outputs: Tensor, y: Tensor) -> float:
     """The share of the other records that it does not take for events."""
     return risks(outputs, y).recall(of_events=False)
 
 
-@metric("class", "labels", larger_is_better=True, form="percent", decides=True)
+@metric("class", "labels", larger_is_better=True, form="percent", decides=True, bounds=SHARE)
 def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
     """The mean of the accuracies in each class that the records have."""
     found = risks(outputs, y)
     return found.recall(of_events=True) if found.are_classes else _of_both(found.recall)
 
 
-@metric("class", "labels", larger_is_better=True, title="macro F1", decides=True)
+@metric("class", "labels", larger_is_better=True, title="macro F1", decides=True, bounds=SHARE)
 def macro_f1(outputs: Tensor, y: Tensor) -> float:
     """The mean F1 score of the classes or labels that the records have or the model names."""
     found = risks(outputs, y)
@@ -181,20 +192,20 @@ def _of_both(figure: Callable[..., float]) -> float:
     return sum(known) / len(known) if known else math.nan
 
 
-@metric("class", "labels", larger_is_better=False)
+@metric("class", "labels", larger_is_better=False, bounds=POSITIVE)
 def log_loss(outputs: Tensor, y: Tensor) -> float:
     """The cross-entropy in nats. A training script's `loss` may be another one."""
     task = task_named("class" if y.ndim == 1 else "labels")
     return float(task.losses(outputs, y).double().mean())
 
 
-@metric("class", "labels", larger_is_better=False, title="Brier score")
+@metric("class", "labels", larger_is_better=False, title="Brier score", bounds=POSITIVE)
 def brier(outputs: Tensor, y: Tensor) -> float:
     """The mean squared error of the probabilities."""
     return risks(outputs, y).brier()
 
 
-@metric("class", "labels", larger_is_better=False)
+@metric("class", "labels", larger_is_better=False, bounds=None)
 def calibration_error(outputs: Tensor, y: Tensor) -> float:
     """How far probabilities are from how often they come true (ECE; Naeini et al., 2015)."""
     bins = risks(outputs, y).calibration_bins()
@@ -204,7 +215,7 @@ def calibration_error(outputs: Tensor, y: Tensor) -> float:
 # Values.
 
 
-@metric("value", larger_is_better=True, title="R²")
+@metric("value", larger_is_better=True, title="R²", bounds=(-math.inf, 1.0))
 def r2(outputs: Tensor, y: Tensor) -> float:
     """The share of the variance that the model explains; the mean of the columns that vary."""
     truth = y.double()
@@ -213,7 +224,7 @@ def r2(outputs: Tensor, y: Tensor) -> float:
     return float(explained[(y != y[0]).any(0)].mean())
 
 
-@metric("value", larger_is_better=False, form="unit")
+@metric("value", larger_is_better=False, form="unit", bounds=POSITIVE)
 def mean_absolute_error(outputs: Tensor, y: Tensor) -> float:
     """In the column's unit; of several columns, their mean."""
     return float((outputs - y).double().abs().mean())

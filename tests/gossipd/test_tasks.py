@@ -12,8 +12,8 @@ from safetensors.torch import save_file
 from torch import nn
 
 import gossipd
-from cli.results.comparison import comparison
 from cli.results.prediction import answers, write_csv
+from cli.results.verdict import comparison
 from gossipd import tasks
 from gossipd.tasks import metrics
 from gossipd.tasks.scoring import Scoring

@@ -152,6 +152,8 @@ async def _gather(
         "names": names,
         "part": local.progress.part,
         "round": local.progress.round + local.progress.earlier,
+        "run": run.run,
+        "partners": local.progress.was_joint,
         "own": job.config.own_table,
         "reach": None if reach is None else asdict(reach),
         "not_prevented": list(not_prevented()),

@@ -1,63 +1,120 @@
+import json
 from pathlib import Path
 
 import pytest
+import torch
+from safetensors.torch import save_file
 
-from cli.results.comparison import comparison
+from cli.results.verdict import interval, verdict
 from gossipd.client import ControlError
+from learner.errors import LearnerError
+from learner.results.comparison.scripts import compared_script
 
 ROOT = Path(__file__).parents[3]
+ROUNDS = [
+    {"accuracy_after": 0.9, "test_loss": 0.4, "round": 7, "mixed": 2},
+    {"accuracy_after": None, "test_loss": None, "round": 8, "mixed": 0},
+]
+JOB = {"model": {"name": "script"}, "data": {"source": "none"}, "partition": {"kind": "none"}}
+# It has learnt the wrong one of two columns, and goes through its records in a random order.
+SCRIPT = """
+import gossipd, numpy
+random = numpy.random.default_rng(0)
+x = random.normal(size=(100, 2))
+y = (3 * x[:, 0] > random.logistic(size=100)).astype(int)
+model = {"w": numpy.array([0.0, 1.0], "f4")}
+def evaluate():
+    order = numpy.random.permutation(100)
+    return {"outputs": (x @ model["w"])[order], "targets": y[order], "groups": order // 2}
+gossipd.attach(model, evaluate=evaluate)
+"""
 
 
-def answer(better, error=0.02, *, figure="accuracy", done=30):
-    return {
-        "figure": figure,
-        "records": 360,
-        "all": {
-            "alone": {"mean": 0.8, "error": 0.03},
-            "together": {"mean": 0.8 + better, "error": 0.03},
-            "at home": {"mean": 0.79, "error": 0.03},
-        },
-        "gains": {
-            "together": {"mean": better, "error": error},
-            "at home": {"mean": -0.5 if figure == "accuracy" else 0.5, "error": error},
-        },
-        "classes": [],
-        "rounds": {"alone": [done, 30], "at home": [3, 3]},
-        "seconds": 7.0,
-    }
+def answer(word, value, low, high, main="auroc"):
+    gain = {main: {"value": value, "low": low, "high": high}}
+    counts = {"records": 360, "groups": 90, "events": None}
+    last = {"over_alone": gain, "over_constant": gain, "counts": counts}
+    return {"verdict": word, "main": main, "unit": "", "event": None, "models": {"last": last}}
 
 
 @pytest.mark.parametrize(
-    ("better", "verdict"),
+    ("given", "words"),
     [
-        (0.08, "Joining has paid: the joint model is better than yours alone by 8.0 ± 2.0 points."),
-        (-0.08, "Joining has not paid yet: your model alone is better by 8.0 ± 2.0 points."),
-        (0.01, "360 records show no clear difference: the joint model is better"),
+        (
+            ("paid", 0.08, 0.02, 0.15),
+            "Joining has paid: the joint model is better than yours alone by 0.080 (0.020 to 0.150)"
+            " in AUROC.",
+        ),
+        (("paid", -0.2, -0.3, -0.1, "loss"), "better than yours alone by 0.200 (0.100 to 0.300)"),
+        (
+            ("not_paid", -0.08, -0.1, -0.05, "accuracy"),
+            "not paid yet: the joint model is worse than yours alone by 8.0 points (5.0 to 10.0)",
+        ),
+        (
+            ("unclear", 0.01, -0.02, 0.04),
+            "360 held-out records (90 groups) show no clear difference",
+        ),
+        (("unclear", 0.0, -0.02, 0.02), "the joint model is as good as yours alone"),
     ],
 )
-def test_the_verdict_counts_differences_above_chance(better, verdict):
-    assert verdict in comparison(answer(better))
+def test_the_verdict_has_its_difference_and_interval(given, words):
+    assert words in verdict(answer(*given))
 
 
-def test_equal_models_are_not_called_better():
-    equal = {"mean": 0.0, "error": 0.02}
-    text = comparison(answer(0.0) | {"gains": {"at home": equal, "together": equal}})
-    assert "360 records show no difference between the joint model and yours alone." in text
+def test_a_figure_of_too_few_records_has_no_interval():
+    assert interval("accuracy", {"value": 0.5, "low": None, "high": None}) == "50.0 %"
+    assert interval("accuracy", {"value": 0.5, "low": 0.4, "high": 0.6}) == "50.0 % (40.0 to 60.0)"
 
 
-def test_the_owner_learns_how_to_export_the_model_that_was_compared():
-    assert "--best" not in comparison(answer(0.08) | {"last": None})
-    text = comparison(answer(0.08) | {"last": {"mean": 0.7, "error": 0.04}})
-    assert "the last one (70.0 ± 4.0 %). To take it home: gossipctl model export --best" in text
+@pytest.fixture
+def daemon(monkeypatch):
+    """The calls that a daemon gets, whose job is finished and has the right model for SCRIPT. The
+    learner's program runs in this process."""
+    train = {"state": "finished", "round": 8, "rounds": 8, "earlier_rounds": 0}
+    answers = {
+        "metrics.get": {"history": ROUNDS},
+        "train.status": train | {"accuracy_after": None, "test_loss": None},
+        "job.show": {"job": JOB},
+        "model.compared": {},
+    }
+
+    def call(target, method, given=None):
+        answers[f"given to {method}"] = given
+        if answers[method] is None:
+            raise ControlError(1, "no such method", {"kind": "method_not_found"})
+        return answers[method]
+
+    def studied(folder, *_):
+        try:
+            return compared_script(folder)
+        except LearnerError as error:
+            raise ControlError(1, str(error)) from None
+
+    for module in ("comparison", "own_models", "sites", "models"):
+        monkeypatch.setattr(f"cli.results.{module}.call", call)
+    monkeypatch.setattr(
+        "cli.results.own_models.export_model",
+        lambda _, path, **__: save_file({"w": torch.tensor([3.0, 0.0])}, path),
+    )
+    monkeypatch.setattr("cli.results.comparison.studied", studied)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    return answers
 
 
-def test_a_lower_loss_is_better():
-    assert "Joining has paid" in comparison(answer(-0.08, figure="loss"))
+@pytest.mark.long
+def test_a_script_that_gives_outputs_gets_intervals_and_a_verdict(daemon, ctl, tmp_path):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    code, out, _ = ctl("compare", tmp_path / "train.py")
+    assert code == 0
+    assert "Joining has paid: the joint model is better than yours alone by" in out
+    assert "100 held-out records (50 groups" in out
+    found = json.loads(json.dumps(daemon["given to model.compared"]["whole"]))
+    assert found["models"]["last"]["figures"]["auroc"]["low"] > 0.75
 
-
-def test_a_baseline_without_enough_time_is_said():
-    text = comparison(answer(0.08, done=12))
-    assert "a model trained on your data alone had time for 12 of 30 rounds; see --limit" in text
+    daemon["train.status"]["test_loss"] = 0.9  # so it held out other records in the network
+    code, out, err = ctl("compare", tmp_path / "train.py")
+    assert (code, out) == (1, "")
+    assert "give its split a fixed seed" in err
 
 
 @pytest.mark.long
@@ -70,26 +127,14 @@ def test_a_baseline_without_enough_time_is_said():
         ({}, "returned neither an accuracy nor a loss"),
     ],
 )
-def test_a_script_is_compared_by_its_own_figures(figures, said, ctl, monkeypatch, tmp_path):
-    script, kept = tmp_path / "train.py", []
+def test_a_script_is_compared_by_its_own_figures(figures, said, daemon, ctl, tmp_path):
+    script = tmp_path / "train.py"
     attach = f"gossipd.attach({{'w': numpy.zeros(1)}}, evaluate=lambda: {figures})"
     script.write_text(f"import gossipd, numpy\n{attach}\n")
-    rounds = [{"accuracy_after": 0.9, "test_loss": 0.4, "round": 7},
-              {"accuracy_after": None, "test_loss": None, "round": 8}]  # fmt: skip
-
-    def call(target, method, given=None):
-        kept.append((method, given))
-        if method == "model.compared" and "loss" not in figures:
-            raise ControlError(1, "no such method", {"kind": "method_not_found"})
-        return {"history": rounds}
-
-    monkeypatch.setattr("cli.results.comparison.call", call)
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    if "loss" not in figures:
+        daemon["model.compared"] = None
     code, out, err = ctl("compare", script)
     assert said in out + err
+    assert code == (0 if figures else 1)
     if figures:
-        assert code == 0
-        method, given = kept[-1]
-        assert (method, given["result"]["round"]) == ("model.compared", 7)
-    else:
-        assert code == 1
+        assert daemon["given to model.compared"]["result"]["round"] == 7

@@ -1,0 +1,94 @@
+"""Train the models `alone` and `at home` beside the daemon, for `compare` and `model export`.
+
+All functions raise ControlError.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from cli.control.study import study
+from cli.transfers import export_model, gather_models, write_errors
+from cli.whole_files import written
+from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+
+PROGRAM = "learner.results.comparison"
+LIMIT_S = 600
+LOOKED_AT = 10_000  # rounds
+
+
+def export_own(target: Target, path: Path, name: str) -> dict[str, Any]:
+    """Train a model as `gossipctl compare` does, and write it to a file. The result is that of
+    model.export, and says `which` model it is."""
+    with gathered(target) as folder:
+        answer = studied(folder, str(LIMIT_S), "--export", "--train", name)
+        if name not in answer["models"]:
+            raise ControlError(REFUSED, "there is no joint model yet; wait for the first round")
+        if not answer["models"][name]["picked"]["complete"]:
+            raise ControlError(
+                REFUSED,
+                f"{LIMIT_S} seconds were too few to train this model; give it more: gossipctl"
+                " compare --limit SECONDS --export FOLDER",
+            )
+        size = copy_model(folder / f"{name}.safetensors", path)
+    return {"path": str(path.absolute()), "size_bytes": size, "which": name}
+
+
+def copy_model(file: Path, path: Path) -> int:
+    """Write a model to where its owner wants it. Returns its size in bytes."""
+    with write_errors(path), written(path) as copy, file.open("rb") as model:
+        shutil.copyfileobj(model, copy)
+    return file.stat().st_size
+
+
+@contextmanager
+def gathered(target: Target) -> Iterator[Path]:
+    """A folder with the joint models, and what the daemon says about them."""
+    patient = target._replace(timeout_s=MAX_TIMEOUT_S)
+    with tempfile.TemporaryDirectory(prefix="gossipctl-") as name:
+        folder = Path(name)
+        gather_models(patient, folder, moments=1, neighbours=False)
+        about = json.loads((folder / "about.json").read_text())
+        if "partners" not in about:  # an older daemon
+            about["partners"] = had_partners(history_of(target))
+            (folder / "about.json").write_text(json.dumps(about))
+        keeps_buffers = json.loads(about["job"])["model"]["buffers"] == "keep"
+        export_joint(patient, folder, ("last", "best") if keeps_buffers else ("best",))
+        yield folder
+
+
+def export_joint(target: Target, folder: Path, names: Sequence[str]) -> None:
+    """Write those of the models `last` and `best` that exist, as NAME.safetensors."""
+    for name in names:
+        try:
+            wanted = {"best": True} if name == "best" else {}
+            export_model(target, folder / f"{name}.safetensors", **wanted)
+        except ControlError as error:
+            kind = error.data.get("kind") if isinstance(error.data, dict) else None
+            if kind != "not_training":  # else there is no such model yet
+                raise
+
+
+def studied(folder: Path, *arguments: str) -> dict[str, Any]:
+    """The result of the learner's program for a gathered folder."""
+    done = study(PROGRAM, folder, *arguments)
+    if done.returncode != 0:
+        raise ControlError(REFUSED, done.stderr.strip() or "the models could not be compared")
+    answer: dict[str, Any] = json.loads(done.stdout)
+    return answer
+
+
+def history_of(target: Target) -> list[dict[str, Any]]:
+    """The newest rounds."""
+    return list(call(target, "metrics.get", {"limit": LOOKED_AT})["history"])
+
+
+def had_partners(history: list[dict[str, Any]]) -> bool:
+    """Whether any of these rounds has mixed another peer's model."""
+    return any(row.get("mixed") for row in history)

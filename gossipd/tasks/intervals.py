@@ -1,0 +1,257 @@
+"""The 95 % interval of any figure on held-out records, and of the difference between two models.
+
+The groups are dealt into blocks, and the figure is computed without each block in turn: the
+delete-a-group jackknife (Kott, J. Official Statistics 17, 2001). So a figure need not be a mean
+over records, and the records of a group need not be independent. With many records the figure of
+each block alone gives the same, in one pass.
+
+Rules kept here:
+- a share gets the interval of Agresti & Coull (1998) for its effective number of records (Korn &
+  Graubard, 1998), so a perfect score has an interval too;
+- other figures and differences get Student's interval. On the side of a long tail it is longer
+  (Johnson, 1978), and has fewer degrees of freedom if a few blocks cause most of the variance
+  (Satterthwaite, 1946);
+- a figure rests on the classes without which it is not defined: sensitivity on the events. With too
+  few groups of them, `Estimate.holds` is False;
+- equal records in equal order give equal intervals.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# Figures by name, of outputs [n, k] and targets; one that does not apply is left out.
+Measure = Callable[["Tensor", "Tensor"], Mapping[str, float]]
+# The lowest and the highest value that a figure can have.
+Bounds = tuple[float, float]
+SHARE: Bounds = (0.0, 1.0)
+POSITIVE: Bounds = (0.0, math.inf)
+ANY: Bounds = (-math.inf, math.inf)
+
+Z = 1.959964  # the 97.5 % quantile of the normal distribution
+# Below these, the variance itself is too uncertain: intervals of losses cover less than 92 %.
+LEAST_GROUPS, LEAST_OF_CLASS = 10, 5
+# The loss of a model that is nearly always right comes from mistakes that few records do not show.
+LEAST_MISTAKES = 2
+# With b blocks, an interval's width is uncertain by 1 / sqrt(2 b): 7 % and 13 %.
+BLOCKS, BLOCKS_OF_MANY = 100, 30
+MANY_OUTPUTS = 1 << 16  # numbers
+LEAST_IN_BLOCK = 10  # groups of each class, for a block to have a figure of its own
+# The mean of two shares, of which one has no variance, has 4 times the other's effective records.
+MOST_EFFECTIVE = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Estimate:
+    """A figure with its 95 % interval. Unless it `holds`, records are too few to show that."""
+
+    value: float
+    low: float
+    high: float
+    standard_error: float
+    holds: bool
+
+    def to_json(self) -> dict[str, float | None]:
+        """None stands for what is not known."""
+        known = {"low": self.low, "high": self.high, "standard_error": self.standard_error}
+        return {"value": self.value, **(known if self.holds else dict.fromkeys(known))}
+
+
+@dataclass(frozen=True, slots=True)
+class Spread:
+    """One model's figure, and what each block adds to it: the `shifts`, whose squares sum to its
+    variance. It rests on `groups` with `records`. `is_exact`: it would be the same on any records.
+    """
+
+    value: float
+    shifts: tuple[float, ...]
+    groups: int
+    records: int
+    is_enough: bool
+    is_exact: bool
+    has_mistakes: bool
+
+
+class Blocks:
+    """Held-out records, dealt into blocks. Models that are measured on them can be compared."""
+
+    def __init__(self, y: Tensor, groups: Tensor | None, classes: Tensor) -> None:
+        """`y` are the targets of n ≥ 1 records, `groups` and `classes` int64 [n]. Without groups,
+        each record is one; without classes, all have the same."""
+        import torch
+
+        self._y, self._classes = y, classes
+        group = (
+            torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
+        )
+        self.groups = int(group.max()) + 1
+        generator = torch.Generator().manual_seed(0)
+        self._place = torch.randperm(self.groups, generator=generator)[group]
+        pairs = torch.unique(classes * self.groups + group)
+        numbers, counts = torch.unique(pairs // self.groups, return_counts=True)
+        self._groups_of = dict(zip(numbers.tolist(), counts.tolist(), strict=True))
+
+    def spreads(self, measure: Measure, outputs: Tensor) -> dict[str, Spread]:
+        """The figures of a model with these outputs [n, k]."""
+        whole = measure(outputs, self._y)
+        shifts = self._shifts(measure, outputs, whole)
+        is_constant = bool((outputs == outputs[:1]).all())
+        # Losses are mostly those of the rare one of two classes, also if none is among the records.
+        has_two = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
+        rarest = min(self._groups_of.get(number, 0) for number in (0, 1)) if has_two else math.inf
+        needs = list(self._needs(measure, outputs))
+        has_mistakes = (1 - whole.get("accuracy", -1.0)) * self._y.numel() > LEAST_MISTAKES - 0.5
+        found = {}
+        for name, value in whole.items():
+            needed = (sizes for sizes, without in needs if name not in without)
+            groups, records = min(needed, default=(self.groups, len(self._y)))
+            of_class = groups if name == "accuracy" else min(groups, rarest)
+            is_whole = all(map(math.isfinite, shifts[name]))
+            is_enough = is_whole and self.groups >= LEAST_GROUPS and of_class >= LEAST_OF_CLASS
+            known = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
+            is_exact = is_constant and name != "accuracy" and not any(known)
+            found[name] = Spread(value, known, groups, records, is_enough, is_exact, has_mistakes)
+        return found
+
+    def _shifts(
+        self, measure: Measure, outputs: Tensor, whole: Mapping[str, float]
+    ) -> dict[str, list[float]]:
+        """See `Spread`; NaN where a figure is not defined without a block."""
+        is_many = outputs.numel() > MANY_OUTPUTS
+        count = min(self.groups, BLOCKS_OF_MANY if is_many else BLOCKS)
+        if count < 2:
+            return {name: [math.nan] for name in whole}
+        each_alone = is_many and min(self._groups_of.values()) >= LEAST_IN_BLOCK * count
+        block, seen = self._place % count, []
+        for number in range(count):
+            chosen = (block == number if each_alone else block != number).nonzero().flatten()
+            seen.append(measure(outputs[chosen], self._y[chosen]))
+        scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
+        found = {}
+        for name, value in whole.items():
+            changes = [figures.get(name, math.nan) - value for figures in seen]
+            known = [change for change in changes if math.isfinite(change)]
+            mean = math.fsum(known) / max(1, len(known))
+            found[name] = [scale * (change - mean) for change in changes]
+        return found
+
+    def _needs(
+        self, measure: Measure, outputs: Tensor
+    ) -> Iterator[tuple[tuple[int, int], Mapping[str, float]]]:
+        """For the rarest and the most common class: its groups and records, and the figures that
+        are defined without it."""
+        by_size = sorted(self._groups_of, key=self._groups_of.__getitem__)
+        for number in (by_size[0], by_size[-1]) if len(by_size) > 1 else ():
+            others = self._classes != number
+            sizes = self._groups_of[number], int((~others).sum())
+            yield sizes, measure(outputs[others], self._y[others])
+
+
+def estimate(spread: Spread, bounds: Bounds) -> Estimate:
+    """A figure with its interval."""
+    value, error, (lowest, highest) = spread.value, math.hypot(*spread.shifts), bounds
+    if spread.is_exact:
+        low = high = value
+    elif bounds == SHARE:
+        low, high = _of_share(spread)
+    else:
+        below, above = _reach(spread.shifts)
+        # Near a bound, the error of a figure grows with its distance from the bound.
+        if 0 < (room := value - lowest) < math.inf:
+            below, above = -room * math.expm1(-below / room), _grown(above, room, spread.shifts)
+        elif 0 < (room := highest - value) < math.inf:
+            below, above = _grown(below, room, spread.shifts), -room * math.expm1(-above / room)
+        low, high = value - below, value + above
+    return Estimate(value, max(lowest, low), min(highest, high), error, _holds(spread, bounds))
+
+
+def difference(one: Spread, other: Spread, bounds: Bounds) -> Estimate:
+    """One model's figure minus another's, both of the same `Blocks`."""
+    value = one.value - other.value
+    shifts = [mine - theirs for mine, theirs in zip(one.shifts, other.shifts, strict=True)]
+    below, above = _reach(shifts)
+    if bounds == SHARE:
+        least_below, least_above = _reach_of_shares(one, other)
+        below, above = max(below, least_below), max(above, least_above)
+        if math.hypot(*shifts) < 1e-9:  # no record tells them apart: the rule of three
+            below = above = 3 / one.groups
+    span, holds = bounds[1] - bounds[0], _holds(one, bounds) and _holds(other, bounds)
+    low, high = max(-span, value - below), min(span, value + above)
+    return Estimate(value, low, high, math.hypot(*shifts), holds)
+
+
+def _holds(spread: Spread, bounds: Bounds) -> bool:
+    return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
+
+
+def _of_share(spread: Spread) -> Bounds:
+    share, variance = spread.value, math.hypot(*spread.shifts) ** 2
+    records = float(spread.groups)
+    if variance > 1e-18 and 0 < share < 1:
+        freedom = min(spread.groups, len(spread.shifts)) - 1
+        records = min(share * (1 - share) / variance, MOST_EFFECTIVE * spread.records)
+        records *= (Z / student(freedom)) ** 2
+    middle = (share * records + Z**2 / 2) / (records + Z**2)
+    half = Z * math.sqrt(middle * (1 - middle) / (records + Z**2))
+    return middle - half, middle + half
+
+
+def _reach_of_shares(one: Spread, other: Spread) -> Bounds:
+    """How far a difference's interval reaches down and up, from those of the two shares (Newcombe,
+    Statistics in Medicine 17, 1998, method 10)."""
+    first, second = estimate(one, SHARE), estimate(other, SHARE)
+    errors = first.standard_error * second.standard_error
+    together = sum(mine * theirs for mine, theirs in zip(one.shifts, other.shifts, strict=True))
+    correlation = together / errors if errors else 0.0
+
+    def reach(a: float, b: float) -> float:
+        return math.sqrt(max(0.0, a * a + b * b - 2 * correlation * a * b))
+
+    return (
+        reach(first.value - first.low, second.high - second.value),
+        reach(first.high - first.value, second.value - second.low),
+    )
+
+
+def _reach(shifts: Sequence[float]) -> Bounds:
+    """How far Student's interval reaches down and up."""
+    if not (error := math.hypot(*shifts)):
+        return 0.0, 0.0
+    skew = sum((shift / error) ** 3 for shift in shifts)
+    tail = abs(skew) * (2 * Z**2 + 1) / 6 * error
+    short, long = student(len(shifts) - 1) * error, _quantile(shifts) * error + tail
+    return (short, long) if skew > 0 else (long, short)
+
+
+def _grown(reach: float, room: float, shifts: Sequence[float]) -> float:
+    """`reach`, or that of the interval for the logarithm of `room`, if it is longer. Few records
+    mostly lack the largest losses, so there is room for one more block like the most extreme."""
+    logarithmic = room * math.expm1(min(Z * math.hypot(*shifts) / room, 10.0))
+    return max(reach, logarithmic) + max(map(abs, shifts))
+
+
+def _quantile(shifts: Sequence[float]) -> float:
+    """Student's quantile, with the degrees of freedom that the variance of `shifts` has."""
+    count, error = len(shifts), math.hypot(*shifts)
+    uneven = sum((shift / error) ** 4 for shift in shifts) - 1 / count
+    return student(min(count - 1, 2 / uneven) if uneven > 0 else count - 1)
+
+
+def student(freedom: float) -> float:
+    """The 97.5 % quantile of Student's t distribution (Abramowitz & Stegun, 26.7.5). It is right to
+    1 % from 2 degrees of freedom on."""
+    if freedom < 2:
+        return 12.706
+    terms = (
+        (Z**3 + Z) / 4,
+        (5 * Z**5 + 16 * Z**3 + 3 * Z) / 96,
+        (3 * Z**7 + 19 * Z**5 + 17 * Z**3 - 15 * Z) / 384,
+        (79 * Z**9 + 776 * Z**7 + 1482 * Z**5 - 1920 * Z**3 - 945 * Z) / 92160,
+    )
+    return Z + sum(term / freedom**power for power, term in enumerate(terms, 1))

@@ -1,0 +1,82 @@
+"""The ways to train that an owner would try on its own records. `tuning` picks one.
+
+The job's settings were made for the records of all owners. With fewer records, a stronger penalty,
+another rate, a shorter training or a linear model is often better.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+
+from learner.data.dataset import Dataset
+from learner.job.settings import Algorithm, Gossip, Job, Model, Optimizer
+
+# L2 penalties times the number of records: a prior on the weights. scikit-learn's default is 1.
+PENALTIES = (0.0, 3.0, 15.0, 75.0)
+RATE_STEP = 5.0  # between two rates that are tried
+# A short job still gets so many steps alone, and a long one no more than these rounds or passes.
+LEAST_STEPS, MOST_ROUNDS, MOST_PASSES = 1000, 300, 100
+# The model that is taken home trains this share of the job's rounds, with this share of its rate.
+HOME_ROUNDS, HOME_RATE = 0.1, 0.1
+# The linear model is trained until it has converged. Adam needs no scale of inputs or loss for it.
+LINEAR = Optimizer(name="adam", lr=0.1, schedule="cosine")
+LINEAR_BATCH, LINEAR_PASSES, LINEAR_ROUNDS, LINEAR_LEAST_STEPS = 256, 5, 10, 8
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A job without neighbours. It is tried with each of the `penalties`, in addition to its own,
+    and for several lengths up to its rounds."""
+
+    job: Job
+    penalties: tuple[float, ...] = (0.0,)
+    has_other_rates: bool = True
+
+    def with_rate(self, factor: float) -> Candidate:
+        """The same with a multiple of the learning rate."""
+        optimizer = replace(self.job.optimizer, lr=factor * self.job.optimizer.lr)
+        return replace(self, job=replace(self.job, optimizer=optimizer), has_other_rates=False)
+
+
+def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
+    """The job's model, and for a table a linear one. The joint model has `trained` rounds."""
+    records, steps = len(data.y_train), _steps(job, data)
+    least = min(job.training.rounds, math.ceil(LEAST_STEPS / steps))
+    passes = math.ceil(MOST_PASSES * records / (steps * job.training.batch_size))
+    rounds = min(max(trained, least) if trained else job.training.rounds, max(MOST_ROUNDS, passes))
+    penalties = tuple(penalty / records for penalty in PENALTIES)
+    optimizer = job.optimizer
+    if optimizer.schedule == "constant":  # no neighbour averages the noise of the last steps away
+        optimizer = replace(optimizer, schedule="cosine")
+    own = Candidate(_local(job, optimizer, rounds, steps), penalties)
+    if len(data.input_shape) != 1:
+        return [own]
+    steps = math.ceil(LINEAR_PASSES * records / (LINEAR_BATCH * LINEAR_ROUNDS))
+    linear = _local(job, LINEAR, LINEAR_ROUNDS, max(LINEAR_LEAST_STEPS, steps))
+    linear = replace(
+        linear,
+        model=Model("linear"),
+        algorithm=Algorithm("dpsgd"),
+        training=replace(linear.training, batch_size=LINEAR_BATCH, shuffle=True),
+    )
+    return [own, Candidate(linear, penalties, has_other_rates=False)]
+
+
+def for_home(job: Job, data: Dataset, trained: int) -> list[Candidate]:
+    """Fine-tuning of a joint model that has `trained` rounds."""
+    rate = HOME_RATE * job.optimizer.lr
+    optimizer = replace(job.optimizer, lr=rate, schedule="constant", warmup_steps=0)
+    rounds = math.ceil(HOME_ROUNDS * trained)
+    return [Candidate(_local(job, optimizer, rounds, _steps(job, data)), has_other_rates=False)]
+
+
+def _steps(job: Job, data: Dataset) -> int:
+    """The batches of a round."""
+    batches = math.ceil(len(data.y_train) / job.training.batch_size)
+    return job.training.local_epochs * batches or job.training.local_steps
+
+
+def _local(job: Job, optimizer: Optimizer, rounds: int, steps: int) -> Job:
+    training = replace(job.training, rounds=rounds, local_steps=steps, local_epochs=0)
+    return replace(job, optimizer=optimizer, training=training, gossip=Gossip())

@@ -1,0 +1,173 @@
+"""The models of a comparison: read the joint ones, train the others, and let them answer."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import safetensors
+import torch
+
+from gossipd.inputs.model_file import METADATA
+from gossipd.tasks.scoring import Predictions
+from learner.data import dataset as data
+from learner.data import partition
+from learner.data.dataset import Dataset
+from learner.errors import LearnerError
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.settings import Job, Privacy
+from learner.job.tables.columns import Own
+from learner.model import checkpoint, model_file
+from learner.model.model_file import Found
+from learner.model.origin import origin
+from learner.results.comparison import candidates
+from learner.results.comparison.figures import ALONE, AT_HOME, BEST, CONSTANT, LAST, counts, result
+from learner.results.comparison.tuning import Tuned, tuned
+from learner.session.files import meaning_of
+from learner.training.assembly import one_peer_on
+from learner.training.evaluation import predictions, scoring_of
+from learner.training.objective import Objective
+from learner.training.trainer import Trainer
+
+HOME_TIME = 0.25  # its share of the time limit
+NOT_PRIVATE = (
+    "the job is private, and this model is trained without noise, so it is not exported. Take the"
+    " joint one: gossipctl model export FILE"
+)
+OLDER_BEST = (
+    "The best model is left out: an earlier release has chosen it on all held-out records, so none"
+    " are left to report it."
+)
+
+
+def compared(
+    folder: Path,
+    limit_s: float,
+    *,
+    train: Collection[str] = (AT_HOME, ALONE),
+    export: bool = False,
+    only: Collection[str] | None = None,
+) -> dict[str, Any]:
+    """The result of a comparison (`figures`), for the files that the daemon wrote into `folder`.
+    `train` names the models to train, and `export` writes them there as NAME.safetensors. `only`:
+    the figures that are wanted, None for all. Raises LearnerError."""
+    about = json.loads((folder / "about.json").read_text())
+    posted = job_from_json(about["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
+    if posted.trains_script:
+        message = "the job trains a script, so say which one: gossipctl compare train.py"
+        raise LearnerError("job", message)
+    if export and posted.privacy.active:
+        raise LearnerError("job", NOT_PRIVATE)
+    job = replace(posted, privacy=Privacy())  # these models stay on this machine
+    own = _own_data(job, about, folder)
+    began, scoring, trained = time.monotonic(), scoring_of(job, own), about["round"]
+
+    def answers(module: torch.nn.Module) -> Predictions:
+        objective = Objective.of(job)
+        return predictions(module, own.x_test, own.y_test, own.test_groups, objective=objective)
+
+    seen: dict[str, Predictions] = {}
+    made: dict[str, Tuned] = {}
+    trainer, best, notes = one_peer_on(job, own, 0), facts_in(folder / f"{BEST}.safetensors"), []
+    if trained:
+        last = _joint(folder, LAST, trainer)
+        seen[LAST] = answers(trainer.module())
+        if is_chosen_apart(best) and own.choosing.any():
+            _joint(folder, BEST, trainer)
+            seen[BEST] = answers(trainer.module())
+        elif best and "which" not in best:
+            notes.append(OLDER_BEST)
+        if AT_HOME in train:
+            ways, until = candidates.for_home(job, own, trained), began + HOME_TIME * limit_s
+            made[AT_HOME] = tuned(ways, own, scoring, until=until, start=last)
+    if ALONE in train:
+        ways = candidates.for_alone(job, own, trained)
+        made[ALONE] = tuned(ways, own, scoring, until=began + limit_s)
+    seen |= {name: answers(one.module) for name, one in made.items()}
+    nothing = Predictions(torch.zeros(len(own.y_test), own.classes), own.y_test, own.test_groups)
+    found = result(
+        scoring,
+        {CONSTANT: scoring.constant(nothing, own.y_train), **seen},
+        classes=own.class_names,
+        choosing=own.choosing,
+        is_last_chosen=bool(trained and job.training.patience and own.choosing.any()),
+        has_partners=about.get("partners", True),
+        is_alone_finished=ALONE in made and made[ALONE].effort[0] == made[ALONE].effort[1],
+        only=only,
+    )
+    for name, number in ((LAST, trained), (BEST, best.get("trained"))):
+        found["models"].get(name, {})["round"] = number
+    for name, one in made.items():
+        found["models"][name]["picked"] = one.picked
+        if export:
+            _export(folder / f"{name}.safetensors", name, one, own, about, found)
+    names = own.class_names or [str(number) for number in range(own.classes)]
+    return found | {
+        "round": trained,
+        "rounds": {name: list(one.effort) for name, one in made.items()},
+        "training": counts(scoring, own.y_train, own.train_groups, names),
+        "fingerprint": own.fingerprint,
+        "data_changed": own.changed,
+        "grouped_by": own.grouped_by,
+        "missing": dict(own.missing),
+        "rows_without_target": own.rows_without_target,
+        "private": posted.privacy.active,
+        "notes": notes,
+        "seconds": time.monotonic() - began,
+    }
+
+
+def facts_in(file: Path) -> dict[str, Any]:
+    """What an exported file says of its model; {} without a file. Raises LearnerError."""
+    if not file.exists():
+        return {}
+    try:
+        with safetensors.safe_open(file, framework="pt") as opened:
+            return dict(json.loads((opened.metadata() or {}).get(METADATA, "{}")))
+    except (safetensors.SafetensorError, ValueError, TypeError) as error:
+        raise LearnerError("model", f"the daemon's {file.name} cannot be read: {error}") from None
+
+
+def is_chosen_apart(facts: dict[str, Any]) -> bool:
+    """Whether a file has a best model that was chosen on the records for choosing only."""
+    return (facts.get("which"), facts.get("chosen_on")) == (BEST, "other records")
+
+
+def _own_data(job: Job, about: dict[str, Any], folder: Path) -> Dataset:
+    """This peer's training records, and the held-out ones."""
+    source, own = about["source"], Own(**about["own"])
+    whole = data.load(job.data, source, about["data_dir"], job.seed, own, run=folder)
+    if not len(whole.y_test):
+        raise LearnerError("data", "there are no held-out records to compare models on")
+    return whole if source else partition.take(whole, job.partition, about["part"] or 0, job.seed)
+
+
+def _joint(folder: Path, name: str, trainer: Trainer) -> Found:
+    """Put a joint model into the trainer. Only an exported file has the buffers that peers keep."""
+    module, layout = trainer.module(), trainer.layout
+    if (file := folder / f"{name}.safetensors").exists():
+        found = model_file.read(file, module, layout)
+    else:
+        vector = torch.frombuffer(bytearray((folder / "own.000").read_bytes()), dtype=torch.float32)
+        found = Found(vector, {key: kept.clone() for key, kept in layout.kept(module).items()}, 1)
+    layout.put_kept(module, found.kept)
+    trainer.put(found.vector[None])
+    return found
+
+
+def _export(
+    file: Path, name: str, one: Tuned, own: Dataset, about: dict[str, Any], found: dict[str, Any]
+) -> None:
+    """Write a model as the learner would, with its name and the figures of the comparison."""
+    job, model = one.choice.candidate.job, found["models"][name]
+    figures = {figure: estimate["value"] for figure, estimate in model["figures"].items()}
+    trained = one.choice.rounds + (about["round"] if name == AT_HOME else 0)
+    facts = origin(
+        job, run=about.get("run", ""), round=one.choice.rounds, trained=trained, figures=figures
+    )
+    said = {"which": name, "chosen_on": found["chosen_on"], "picked": one.picked}
+    checkpoint.export(file, one.module, meaning_of(job, own) | facts | said)

@@ -1,0 +1,87 @@
+"""The comparison of a training script's models, from the outputs that its `evaluate` gave for each
+(`gossipd.training.compared`).
+
+gossipd cannot see which records a script holds out. So it checks what it can: the script must give
+the same targets for all models, and for the joint model the figures that it gave in the network.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from gossipd.tasks.scoring import Predictions, Scoring
+from learner.data import dataset as data
+from learner.data.held_out.choosing import choosing
+from learner.errors import LearnerError
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.results.comparison.figures import ALONE, BEST, CONSTANT, LAST, result
+from learner.results.comparison.models import facts_in, is_chosen_apart
+from learner.script.answers import evaluation_of
+from learner.training.evaluation import Evaluation, scoring_of
+
+TOLERANCE = 0.02  # for rounding on another device
+AS_IT_IS = (
+    "Alone, the script ran as it is; with other settings it may do better. The constant answer is"
+    " that of the held-out targets."
+)
+OTHER_RECORDS = (
+    "the script's `evaluate` gives other targets each time, so models cannot be compared record by"
+    " record; let it go through the same held-out records in the same order"
+)
+OTHER_FIGURES = (
+    "for the joint model, the script's `evaluate` now gives the {} {:.4g}, but gave {:.4g} in the"
+    " network. If it holds out other records in each run, the joint model has trained on them: give"
+    " its split a fixed seed, and run it with the arguments that it had in the network"
+)
+
+
+def compared_script(folder: Path) -> dict[str, Any]:
+    """The result of a comparison (`figures`). about.json has the `job`, its `round`, whether there
+    were `partners`, and the figures that are `expected` of the last model. Raises LearnerError."""
+    about = json.loads((folder / "about.json").read_text())
+    job = job_from_json(about["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
+    scoring = scoring_of(job, data.load(job.data, "none", "", job.seed))
+    best = facts_in(folder / f"{BEST}.safetensors")
+    seen: dict[str, Predictions] = {}
+    for name in (ALONE, LAST, BEST) if is_chosen_apart(best) else (ALONE, LAST):
+        if not (file := folder / f"{name}.json").exists():
+            continue
+        said, problem = evaluation_of(json.loads(file.read_text()), job.data.task)
+        if said.predictions is None:
+            raise LearnerError(
+                "script", problem or f"evaluate gave no outputs for the {name} model"
+            )
+        seen[name] = said.predictions
+        if not torch.equal(seen[name].y, seen[ALONE].y):
+            raise LearnerError("script", OTHER_RECORDS)
+        if name == LAST:
+            _check(about["expected"], said, scoring, seen[name])
+    records = seen[ALONE]
+    half = choosing(records.y, records.groups)
+    if not half.any():
+        seen.pop(BEST, None)
+    found = result(
+        scoring,
+        {CONSTANT: scoring.constant(records, records.y), **seen},
+        classes=job.data.classes if len(job.data.classes) == records.width else (),
+        choosing=half,
+        is_last_chosen=bool(job.training.patience and half.any()),
+        has_partners=about["partners"],
+    )
+    for name, number in ((LAST, about["round"]), (BEST, best.get("trained"))):
+        found["models"].get(name, {})["round"] = number
+    return found | {"round": about["round"], "rounds": {}, "training": None, "notes": [AS_IT_IS]}
+
+
+def _check(
+    expected: dict[str, float | None], said: Evaluation, scoring: Scoring, seen: Predictions
+) -> None:
+    for name, own in (("loss", said.loss), ("accuracy", said.accuracy)):
+        now, before = scoring.figure(name, seen) if own is None else own, expected.get(name)
+        if before is not None and not math.isclose(now, before, rel_tol=TOLERANCE, abs_tol=1e-4):
+            raise LearnerError("script", OTHER_FIGURES.format(name, now, before))
