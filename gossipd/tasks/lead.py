@@ -8,12 +8,12 @@ group count as one.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-import torch
+import numpy
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from numpy.typing import NDArray
 
     from gossipd.tasks.scoring import Predictions
     from gossipd.tasks.task import Task
@@ -24,33 +24,36 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     Mann-Whitney test of the AUROC). If the task cannot pair them: how much lower the loss is."""
     if not seen.outputs.isfinite().all():
         return 0.0
+    groups = None if seen.groups is None else seen.groups.numpy()
     if (paired := task.paired(seen.outputs, seen.y)) is None:
         gains = task.losses(constant.outputs, seen.y) - task.losses(seen.outputs, seen.y)
-        return _ratio(gains.sum(), _squares(gains.double(), seen.groups))
-    scores, targets = (columns - columns.mean(1, keepdim=True) for columns in map(_ranks, paired))
+        return _ratio(float(gains.sum()), _squares(gains.double().numpy(), groups))
+    scores, targets = (_centred_ranks(columns.numpy()) for columns in paired)
     products = (scores * targets).sum(0)
     # The variance over all permutations, if the columns are independent. It is exact for one.
-    variance = (scores.square().sum(1) * targets.square().sum(1)).sum() / max(1, len(seen) - 1)
-    if len(scores) > 1 or seen.groups is not None:
-        variance = variance.maximum(_squares(products, seen.groups))
-    return _ratio(products.sum(), variance)
+    variance = float((scores**2).sum(1) @ (targets**2).sum(1)) / max(1, len(seen) - 1)
+    if len(scores) > 1 or groups is not None:
+        variance = max(variance, _squares(products, groups))
+    return _ratio(float(products.sum()), variance)
 
 
-def _ranks(columns: Tensor) -> Tensor:
-    """Of values [n, m], twice the ranks in each column, float64 [m, n]; ties share their mean."""
-    rows = columns.T.contiguous()
-    ordered = rows.sort().values
-    return (
-        torch.searchsorted(ordered, rows) + torch.searchsorted(ordered, rows, right=True)
-    ).double()
+def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
+    """Of values [n, m], twice the rank in each column minus its mean, float64 [m, n]. Ties share
+    their mean rank."""
+    found = numpy.empty(columns.shape[::-1])
+    for ranks, values in zip(found, numpy.ascontiguousarray(columns.T), strict=True):
+        order = values.argsort()
+        ordered = values[order]
+        ranks[order] = ordered.searchsorted(ordered) + ordered.searchsorted(ordered, "right")
+    return found - len(columns)
 
 
-def _squares(terms: Tensor, groups: Tensor | None) -> Tensor:
+def _squares(terms: NDArray[Any], groups: NDArray[Any] | None) -> float:
     """The variance of the sum of terms with mean 0, which depend on each other within groups."""
     if groups is not None:
-        terms = torch.unique(groups, return_inverse=True)[1].bincount(terms)
-    return terms.square().sum()
+        terms = numpy.bincount(numpy.unique(groups, return_inverse=True)[1], terms)
+    return float(terms @ terms)
 
 
-def _ratio(total: Tensor, variance: Tensor) -> float:
-    return float(total) / math.sqrt(variance) if variance > 0 else 0.0
+def _ratio(total: float, variance: float) -> float:
+    return total / math.sqrt(variance) if variance > 0 else 0.0

@@ -9,7 +9,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import numpy
@@ -19,9 +22,20 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 BINS = 10  # of equal width, for calibration
+_KNOWN: ContextVar[dict[tuple[Tensor, Tensor], Risks] | None] = ContextVar("risks", default=None)
 
 
-@dataclass(frozen=True, slots=True)
+@contextmanager
+def shared() -> Iterator[None]:
+    """In this block, all metrics of the same two tensors use one `Risks`."""
+    token = _KNOWN.set({})
+    try:
+        yield
+    finally:
+        _KNOWN.reset(token)
+
+
+@dataclass(frozen=True)
 class Risks:
     """A model's answers to m questions about n records; all arrays are [m, n]."""
 
@@ -37,6 +51,14 @@ class Risks:
     @classmethod
     def of(cls, outputs: Tensor, y: Tensor) -> Risks:
         """From logits [n, k], and class numbers [n] or labels [n, k]."""
+        if (known := _KNOWN.get()) is None:
+            return cls._computed(outputs, y)
+        if (outputs, y) not in known:
+            known[outputs, y] = cls._computed(outputs, y)
+        return known[outputs, y]
+
+    @classmethod
+    def _computed(cls, outputs: Tensor, y: Tensor) -> Risks:
         logits, targets = outputs.numpy().T.astype(float, order="C"), y.numpy()
         if targets.ndim == 1 and len(logits) != 2:
             scores = logits - logits.max(0)
@@ -55,24 +77,27 @@ class Risks:
             [
                 (others.searchsorted(events) + others.searchsorted(events, "right")).sum()
                 / (2 * len(events) * len(others))
-                for events, others in self._ranked()
+                for events, others in self._ranked
             ]
         )
 
     def average_precision(self) -> float:
         """The mean over the events of the precision with that event's score as the cut-off."""
         found = []
-        for events, others in self._ranked():
+        for events, others in self._ranked:
             right = len(events) - events.searchsorted(events)
             wrong = len(others) - others.searchsorted(events)
-            found.append((right / (right + wrong)).mean())
+            found.append((right / (right + wrong)).sum() / len(events))
         return _mean(found)
 
-    def _ranked(self) -> Iterator[tuple[NDArray[Any], NDArray[Any]]]:
+    @cached_property
+    def _ranked(self) -> list[tuple[NDArray[Any], NDArray[Any]]]:
         """The sorted scores of the events and of the other records, of each question with both."""
-        for scores, truth in zip(self.scores, self.truth, strict=True):
-            if 0 < numpy.count_nonzero(truth) < len(truth):
-                yield numpy.sort(scores[truth]), numpy.sort(scores[~truth])
+        return [
+            (numpy.sort(scores[truth]), numpy.sort(scores[~truth]))
+            for scores, truth in zip(self.scores, self.truth, strict=True)
+            if 0 < numpy.count_nonzero(truth) < len(truth)
+        ]
 
     def recall(self, *, of_events: bool) -> float:
         """The share of the events, or of the other records, that the model gets right."""
@@ -105,10 +130,12 @@ class Risks:
     def roc_curve(self) -> list[tuple[float, float]]:
         """(1 − specificity, sensitivity) at each cut-off, from (0, 0) to (1, 1). Empty unless there
         is one question, with events and other records."""
-        if len(self.scores) != 1 or (ranked := next(self._ranked(), None)) is None:
+        if len(self.scores) != 1 or not self._ranked:
             return []
         cut_offs = numpy.unique(self.scores)[::-1]
-        found, false = (1 - scores.searchsorted(cut_offs) / len(scores) for scores in ranked)
+        found, false = (
+            1 - scores.searchsorted(cut_offs) / len(scores) for scores in self._ranked[0]
+        )
         return [(0.0, 0.0), *zip(false.tolist(), found.tolist(), strict=True)]
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from gossipd.tasks.metrics import METRICS, metrics_of, risks
+from gossipd.tasks.metrics import metrics_of, risks
 from gossipd.tasks.task import Task
 
 if TYPE_CHECKING:
@@ -126,17 +126,7 @@ class Scoring:
 
     def figure(self, name: str, seen: Predictions) -> float:
         """One figure; NaN if these records do not have it."""
-        if not len(seen):
-            return math.nan
-        if name == "loss":
-            return float(self.task.losses(seen.outputs, seen.y).double().mean())
-        if name == "accuracy":
-            right = self.task.correct(self._deciding(seen.outputs), seen.y)
-            return math.nan if right is None else float(right.double().mean())
-        if name not in metrics_of(self.task, seen.width) or math.isnan(seen.outputs.sum()):
-            return math.nan
-        outputs = self._deciding(seen.outputs) if METRICS[name].decides else seen.outputs
-        return float(METRICS[name].compute(*self.task.for_metrics(outputs, seen.y, self)))
+        return self._finite([name], seen).get(name, math.nan)
 
     def metrics(self, seen: Predictions) -> dict[str, float]:
         """The task's metrics that these records have."""
@@ -160,8 +150,24 @@ class Scoring:
         return risks(*self.task.for_metrics(seen.outputs, seen.y, self))
 
     def _finite(self, names: Sequence[str], seen: Predictions) -> dict[str, float]:
-        found = {name: self.figure(name, seen) for name in names}
-        return {name: value for name, value in found.items() if math.isfinite(value)}
+        from gossipd.tasks.risks import shared  # imported here: the daemon loads no numpy
+
+        if not len(seen) or math.isnan(seen.outputs.sum()):
+            return {}
+        task, y, known = self.task, seen.y, metrics_of(self.task, seen.width)
+        deciding = self._deciding(seen.outputs)
+        usual = task.for_metrics(seen.outputs, y, self)
+        decided = usual if deciding is seen.outputs else task.for_metrics(deciding, y, self)
+        found: dict[str, Any] = {}
+        with shared():
+            for name in names:
+                if name == "loss":
+                    found[name] = task.losses(seen.outputs, y).double().mean()
+                elif name == "accuracy" and (right := task.correct(deciding, y)) is not None:
+                    found[name] = right.double().mean()
+                elif name in known:
+                    found[name] = known[name].compute(*(decided if known[name].decides else usual))
+        return {name: float(value) for name, value in found.items() if math.isfinite(value)}
 
     def _deciding(self, outputs: Tensor) -> Tensor:
         """Outputs whose usual decisions are those at the threshold."""

@@ -8,9 +8,12 @@ import math
 from typing import TYPE_CHECKING
 
 from gossipd.tasks import TASKS
+from gossipd.tasks.metrics import is_larger_better, metrics_of
+from gossipd.tasks.scoring import event_of
 from learner.job.algorithms import QUASI_GLOBAL, Traits, can_use_script, those
 from learner.job.references import is_code_reference
-from learner.schema import Problem, SchemaError, parse
+from learner.job.tables import columns
+from learner.schema import Problem, SchemaError, parse, suggestion
 
 if TYPE_CHECKING:
     from learner.job.settings import Job, Partition
@@ -34,6 +37,41 @@ def check_data(job: Job, source: str) -> list[Problem]:
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]
     return []
+
+
+def _classes(job: Job) -> tuple[str, ...]:
+    """The names of the classes as far as the job has them."""
+    try:
+        predicted = [one for one in columns.read(job.data.columns).values() if one.predict]
+    except SchemaError:  # reported by `check_columns`
+        return ()
+    return predicted[0].classes if len(predicted) == 1 else job.data.classes
+
+
+def check_figures(job: Job, source: str) -> list[Problem]:
+    """Whether the job can have its `data.event` and `training.best_by`. If only the data tell the
+    classes, the learner checks the rest."""
+    if (task := TASKS.get(job.data.target)) is None:
+        return []
+    problems, classes = [], _classes(job) if task.has_classes else ()
+    if job.data.event and not task.has_classes:
+        problems.append(Problem(source, "data.event", "is for two classes", "leave it out"))
+    elif job.data.event and classes:
+        try:
+            event_of(classes, job.data.event)
+        except ValueError as error:
+            problems.append(Problem(source, "data.event", str(error)))
+    if job.trains_script:  # its evaluate may return any figure
+        return problems
+    by, name = job.training.best_by, job.training.best_by.removeprefix("-")
+    known = dict.fromkeys(["loss", task.main_metric, *metrics_of(task, len(classes))])
+    if name not in known:
+        message = f"this job has no figure {name!r:.80}"
+        problems.append(Problem(source, "training.best_by", message, suggestion(name, known)))
+    elif by != name and is_larger_better(name):
+        message = f"{by} would keep the worst model"
+        problems.append(Problem(source, "training.best_by", message, f'write "{name}"'))
+    return problems
 
 
 def class_numbers(text: str) -> tuple[int, ...]:

@@ -15,6 +15,7 @@ from typing import Any
 from learner.job.algorithms import those
 from learner.job.checks import (
     check_data,
+    check_figures,
     check_outside,
     check_partition,
     check_script,
@@ -49,15 +50,16 @@ def default_script_job() -> Job:
     return job_from_table(table, source="the default job for scripts")
 
 
-def job_from_table(table: dict[str, Any], *, source: str) -> Job:
-    """A checked job from a plain table. Raises SchemaError with every problem."""
+def job_from_table(table: dict[str, Any], *, source: str, is_posted: bool = False) -> Job:
+    """A checked job from a plain table. Raises SchemaError with every problem. A job that
+    `is_posted` may name a figure that it does not have, which earlier releases allowed."""
     if isinstance(name := table.get("algorithm"), str):
         table = {**table, "algorithm": {"name": name}}
     if isinstance(model := table.get("model"), dict) and model.get("name") == "script":
         table = {**SCRIPT_DEFAULTS, **table}
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
-    return parse(Job, table, source=source, check=_cross_check)
+    return parse(Job, table, source=source, check=_cross_check if is_posted else _check_new)
 
 
 def job_from_toml(text: str, *, source: str) -> Job:
@@ -95,7 +97,7 @@ def job_from_json(text: str, *, source: str, limit: int = MAX_JOB_BYTES) -> Job:
         raise SchemaError([Problem(source, "", f"is not valid JSON: {error}")]) from None
     if not isinstance(table, dict):
         raise SchemaError([Problem(source, "", "must be an object")])
-    return job_from_table(table, source=source)
+    return job_from_table(table, source=source, is_posted=True)
 
 
 def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
@@ -149,13 +151,17 @@ def _check_texts(job: Job, source: str) -> list[Problem]:
     shown = {
         "name": (job.name,), "model.name": (job.model.name,), "data.source": (job.data.source,),
         "data.classes": job.data.classes, "partition.classes": job.partition.classes,
-        "gossip.edges": job.gossip.edges,
+        "gossip.edges": job.gossip.edges, "data.event": (job.data.event,),
     }  # fmt: skip
     return [
         Problem(source, key, "must be printable: no line breaks or control characters")
         for key, texts in shown.items()
         if not all(text.isprintable() for text in texts)
     ]
+
+
+def _check_new(job: Job, source: str) -> list[Problem]:
+    return _cross_check(job, source) + check_figures(job, source)
 
 
 def _cross_check(job: Job, source: str) -> list[Problem]:

@@ -45,7 +45,7 @@ NOT_THE_TRAINING = (
     "name", "data.download", "training.start", "training.rounds", "training.min_peers",
     "training.evaluate_every", "training.checkpoint_every", "training.converged_change",
     "training.converged_distance", "training.converged_rounds", "training.on_converged",
-    "training.merge", "training.patience", "training.best_by",
+    "training.merge", "training.patience", "training.best_by", "data.event",
 )  # fmt: skip
 
 # Settings that came later. With their defaults they are not in a job's text, which then is as it
@@ -56,7 +56,7 @@ LATER = (
     "data.augment",
     "data.image_white", "data.image_colours", "data.columns", "data.attached", "gossip.wire",
     "gossip.fraction", "gossip.fragments", "model.trained", "model.personal", "model.code",
-    "model.attached", "data.preparation", "data.groups",
+    "model.attached", "data.preparation", "data.event", "data.groups",
     "privacy.mechanism", "privacy.epsilon", "privacy.delta", "privacy.clip", "privacy.settle",
 )  # fmt: skip
 
@@ -134,6 +134,11 @@ class Data:
         (),
         "names of the classes, in order; default: as found in the data. Required if a peer's data"
         " lacks a class, so that class numbers mean the same on all peers",
+    )
+    event: str = setting(
+        "",
+        "of two classes, the one that sensitivity, average precision and a threshold are about;"
+        " default: the one whose name says so (yes, died, positive, …), or else the second",
     )
     options: dict[str, Any] = setting(
         {},
@@ -390,8 +395,9 @@ class Training:
     best_by: str = setting(
         "loss",
         "by which figure on held-out samples the best model is kept, and patience counts: loss,"
-        " accuracy, or one that the training scripts' evaluate returns, such as dice. Larger is"
-        ' better; with a minus sign, as in "-wer", smaller is',
+        " accuracy, a metric such as auroc or r2 (docs/metrics.md), or one that the training"
+        " scripts' evaluate returns, such as dice. Of these, larger is better; with a minus sign,"
+        ' as in "-wer", smaller is',
     )
 
 

@@ -205,7 +205,7 @@ def scoring_of(job: Job, data: Dataset) -> Scoring:
     if not classes and len(data.y_train):
         classes = tuple(map(str, range(data.classes)))
     try:
-        scoring = Scoring.of(task, classes=classes, columns=job.data.columns)
+        scoring = Scoring.of(task, classes=classes, columns=job.data.columns, event=job.data.event)
     except ValueError as error:
         raise LearnerError("job", f"data.event: {error}") from None
     by = job.training.best_by

@@ -88,7 +88,7 @@ class Attachments:
                 if (value := self._value(name)) is None:
                     return None
                 table[part] |= {key: value, "attached": ""}
-        return job_from_table(table, source="the job with its attachments")
+        return job_from_table(table, source="the job with its attachments", is_posted=True)
 
     def _value(self, name: str) -> Any:
         """The content of an attachment, None if it is not here. Raises SchemaError."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from daemon.job.state.messages import MERGES_SINCE, PREPARATION_SINCE
+from gossipd.tasks.metrics import METRICS
 from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
 from learner.job.tables.columns import group_column
@@ -25,6 +26,7 @@ ADDED_IN: dict[str, int] = dict.fromkeys(
 ) | {
     "data.preparation": PREPARATION_SINCE,
     "data.groups": GROUPS_SINCE,
+    "data.event": 18,
     "model.code": 17,
     "model.attached": 17,
     "training.merge": MERGES_SINCE,
@@ -47,6 +49,8 @@ def unknown_to(version: int, job: Job, added_in: Mapping[str, int] = ADDED_IN) -
     ]
     if version < GROUPS_SINCE and group_column(job.data.columns):
         unknown.append('a column of kind "group"')
+    if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
+        unknown.append(f"training.best_by={job.training.best_by}")  # they do not compute it
     if version < 13:
         return unknown + added_in_13(job)
     return unknown + (refused_in_17(job) if version <= 17 else [])

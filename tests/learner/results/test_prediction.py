@@ -266,3 +266,9 @@ def test_values_have_their_error_in_the_columns_unit(exported, tmp_path):
     assert found["metrics"]["r2"]["constant"] == 0
     assert "7.5 bpm" in shown_answers(found)
     assert 3 < gossipd.load(file).facts["figures"]["mean_absolute_error"] < 15
+
+
+def test_the_jobs_event_is_in_the_file(ward, exported, tmp_path):
+    data = {"columns": COLUMNS | {"outcome": OUTCOME}, "event": "home"}
+    file, _ = exported({"data": data}, f"csv:{tmp_path}/ward.csv")
+    assert gossipd.load(file).scoring().event_name == "home"

@@ -210,7 +210,7 @@ TO_FACTORIES = {  # for built-in or allowed factories
 }  # fmt: skip
 TO_FOLDERS = {"data.classes"}  # for subfolders of the owner's folder: `sources` refuses paths
 COMPARED_ONLY = {
-    "training.best_by",
+    "training.best_by", "data.event", "data.groups",
     "name", "partition.classes", "gossip.edges", "robust.aggregator_info", "robust.pre_agg_list",
     "algorithm.traits", "data.columns", "data.attached", "model.personal", "model.attached",
 }  # fmt: skip
