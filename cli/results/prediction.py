@@ -15,6 +15,7 @@ from cli.printable import printable
 from cli.tables import number, pairs, percent, table
 from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
+from gossipd.inputs.columns import UNSEEN
 from gossipd.tasks import Task, task_named
 from gossipd.tasks.metrics import shown, title_of
 
@@ -254,7 +255,7 @@ def about(facts: dict[str, Any]) -> str:
     predicted = sorted(name for name, column in columns.items() if column.get("predict"))
     read = facts.get("inputs") or sorted(
         name for name, column in columns.items()
-        if not column.get("predict") and column.get("kind") != "left out"
+        if not column.get("predict") and column.get("kind") not in UNSEEN
     )  # fmt: skip
     job, figures = facts.get("job") or {}, facts.get("figures") or {}
     accuracy, loss = figures.get("accuracy"), figures.get("loss")

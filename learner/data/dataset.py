@@ -178,9 +178,7 @@ def load_for_run(
     records, notes = _records(raw, parts, source, preparation, identify=identify)
     wanted = _wanted(raw, parts, data, seed, by_record=by_record)
     found = split(records, wanted, past)
-    made = _dataset(
-        *_sides(parts, found.history.sides), source, data, data.classes or raw.names, seed
-    )
+    made = _dataset(parts, found.history.sides, source, data, data.classes or raw.names, seed)
     # Peers of earlier releases know no groups, and must find the same parts of a shared data set.
     keeps_groups = by_record or (past is not None and not past.is_shared)
     depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
@@ -302,22 +300,21 @@ def samples(
 
 
 def _dataset(
-    x: Inputs,
-    y: Tensor,
-    x_test: Inputs,
-    y_test: Tensor,
+    parts: Sequence[Part],
+    sides: Sides,
     source: str,
     data: job.Data,
     names: tuple[str, ...],
     seed: int,
 ) -> Dataset:
+    x, y, x_test, y_test = _sides(parts, sides)
     if x.shape[1:] != x_test.shape[1:]:
         raise LearnerError(
             "data", f"{source}: training samples are {tuple(x.shape[1:])}, test samples "
             f"{tuple(x_test.shape[1:])}; give both the same shape",
         )  # fmt: skip
     try:
-        classes = data.task.width(y, y_test, names)
+        classes = data.task.width(parts[0][1], parts[-1][1], names)
     except ValueError as error:
         raise LearnerError("data", f"{source}: {error}") from None
     if data.augment:

@@ -305,7 +305,7 @@ def peer_samples(job: Job, dataset: Dataset) -> list[Tensor]:
     """Each peer's training samples, indices int64; all samples for partition kind none."""
     if not len(dataset.y_train) or job.partition.kind == "none":
         return [torch.arange(len(dataset.y_train))] * job.partition.parts
-    return [part.long() for part in partition.split(dataset.strata, job.partition, job.seed)]
+    return [part.long() for part in partition.parts_of(dataset, job.partition, job.seed)]
 
 
 shares = peer_samples  # its first name, for programs that import it

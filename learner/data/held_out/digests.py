@@ -93,13 +93,15 @@ def of_columns(columns: Mapping[str, Any]) -> Digests:
     names = sorted(columns)
     count = len(columns[names[0]])
     factors = of_texts(names) | numpy.uint64(1)
-    sums = numpy.zeros((2, count), numpy.uint64)
+    found = numpy.empty(count, numpy.uint64)
     for begin in range(0, count, BLOCK):
+        sums = numpy.zeros((2, min(BLOCK, count - begin)), numpy.uint64)
         for place, name in enumerate(names):
             bits = _bits(columns[name][begin : begin + BLOCK])
             bits *= factors[place]
-            sums[place % 2, begin : begin + BLOCK] += bits
-    return joined(mixed(sums[0]), mixed(sums[1]))
+            sums[place % 2] += bits
+        found[begin : begin + BLOCK] = joined(mixed(sums[0]), mixed(sums[1]))
+    return found
 
 
 def joined(first: Digests, second: Digests) -> Digests:
@@ -114,7 +116,8 @@ def halves(digests: Digests) -> tuple[Digests, Digests]:
 
 def total(digests: Digests) -> str:
     """One digest of all, whatever their order."""
-    return f"{int(mixed(digests, 1).sum()):016x}"
+    blocks = (digests[begin : begin + BLOCK] for begin in range(0, len(digests), BLOCK))
+    return f"{sum(int(mixed(block, 1).sum()) for block in blocks) % 2**64:016x}"
 
 
 def among(digests: Digests, known: Digests) -> Mask:
@@ -136,6 +139,12 @@ def numbered(digests: Digests) -> Digests:
         begins = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
         counts[order] = places - begins
     return mixed(mixed(digests) + counts)
+
+
+def different(digests: Any) -> Any:
+    """Each of them once, sorted. numpy's `unique` takes twenty times as long for millions."""
+    ordered = numpy.sort(digests)
+    return numpy.concatenate([ordered[:1], ordered[1:][ordered[1:] != ordered[:-1]]])
 
 
 def are_different(digests: Digests) -> bool:

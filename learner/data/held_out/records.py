@@ -12,6 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 
 import numpy
@@ -23,11 +24,12 @@ from learner.data.held_out.digests import Digests, Mask, Numbers
 # too few rows are joined by mistake to change a figure.
 EQUAL_BY_CHANCE = 0.05
 SAMPLED = 20_000  # records from which that is estimated
+ODD = numpy.uint64(0x9E3779B97F4A7C15)  # times a key: a random number from both its halves
 # A record that more groups have is an empty form, not a patient under several ids.
 MOST_SHARING = 5
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Records:
     """Digests [n]: `keys` of the inputs, `targets` of what is predicted, `groups` of the ids that
     `grouped_by` names, and `names` of files, which stay when a picture is saved anew. `has_halves`:
@@ -55,7 +57,7 @@ class Records:
             names=_both(self.names, other.names),
         )
 
-    @property
+    @cached_property
     def contents(self) -> Digests:
         """A digest of all that is known of each record, except its file's name."""
         found = self.keys
@@ -70,7 +72,7 @@ class Records:
             return False
         some = self.keys
         if len(self) > SAMPLED:
-            some = some[digests.mixed(some, 3) < numpy.uint64(2**64 * SAMPLED // len(self))]
+            some = some[some * ODD < numpy.uint64(2**64 * SAMPLED // len(self))]
         share = 1.0 if len(self) <= SAMPLED else SAMPLED / len(self)
         if len(different := numpy.unique(some)) < 2:
             return True
@@ -141,7 +143,7 @@ def with_groups(records: Records, groups: Digests, has_id: Mask, name: str) -> R
 def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
     """For each of `count` groups the first one that equal records link it with."""
     key = numpy.unique(keys, return_inverse=True)[1]
-    key, group = numpy.divmod(numpy.unique(key * count + group), count)
+    key, group = numpy.divmod(digests.different(key * count + group), count)
     sharing = numpy.bincount(key)[key]
     is_link = (sharing > 1) & (sharing <= MOST_SHARING)
     key, group = numpy.unique(key[is_link], return_inverse=True)[1], group[is_link]

@@ -179,9 +179,10 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
 
 def _reading(records: Records, fixed: Mask | None, share: float) -> str:
     """A digest of all that decides a split, in its order."""
-    places = numpy.arange(len(records), dtype=numpy.uint64) * numpy.uint64(2)
+    places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
     places += numpy.uint64(0) if fixed is None else fixed
-    return f"{digests.total(digests.mixed(places) ^ records.contents)} {share}"
+    places += records.contents
+    return f"{digests.total(places)} {share}"
 
 
 def _history(records: Records, sides: Sides, before: History | None) -> History:
@@ -205,8 +206,9 @@ def _history(records: Records, sides: Sides, before: History | None) -> History:
     )
 
 
-def _without(digests: Digests, others: Digests) -> Digests:
-    return numpy.unique(digests[~among(digests, others)])
+def _without(some: Digests, others: Digests) -> Digests:
+    found: Digests = digests.different(some[~among(some, others)])
+    return found
 
 
 def _difference(before: History, now: History) -> str:

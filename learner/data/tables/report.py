@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 import numpy
 
 from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, UNIT, UNSEEN, days, is_missing, number
+from learner.data.held_out import digests
 from learner.data.tables.cells import Cells, number_text
 from learner.data.tables.drafting import Draft, draft
 from learner.data.tables.matching import fit, samples
@@ -100,7 +101,7 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) ->
             return False, [*lines, f"  {error}"]
         lines.append(f"  fits the job: {len(made.x)} samples with {made.x.shape[1]} inputs")
         if made.records.groups is not None:
-            count = len(numpy.unique(made.records.groups))
+            count = len(digests.different(made.records.groups))
             lines.append(
                 f"  {made.records.grouped_by}: {count} groups, each on one side of the split"
             )
