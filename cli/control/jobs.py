@@ -120,7 +120,9 @@ def job(answer: dict[str, Any]) -> str:
 def _share(target: Target, arguments: Arguments) -> None:
     found = call(target, "data.figures")
     if not found["figures"]:
-        raise ControlError(REFUSED, "no column has numbers in 200 rows or more; nothing is sent")
+        least = found.get("least", 200)  # the limit of older daemons
+        message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
+        raise ControlError(REFUSED, message)
     _confirm(figures(found), "Send these rounded figures to the other members?", arguments)
     params = {"run": found["run"], "figures": found["figures"]}
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
@@ -154,7 +156,11 @@ def figures(answer: dict[str, Any]) -> str:
     found = printable_answer(answer)
     rows = [(name, _scale(own), _scale(found["in_job"][name]))
             for name, own in found["figures"].items()]  # fmt: skip
-    return table(("COLUMN", "YOURS", "THE JOB'S"), rows)
+    text = table(("COLUMN", "YOURS", "THE JOB'S"), rows)
+    if withheld := found.get("withheld"):
+        few = f"fewer than {found['least']} rows (or groups) have numbers"
+        text += f"\n\nWithheld, because {few}: {', '.join(withheld)}"
+    return text
 
 
 def scales(answer: dict[str, Any]) -> str:

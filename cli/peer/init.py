@@ -9,6 +9,7 @@ from typing import Any
 
 from cli.arguments import described
 from cli.peer.data import add_notation, look, own_table
+from gossipd.tasks.withholding import LEAST_RECORDS
 
 
 def add_command(commands: Any) -> None:
@@ -37,13 +38,29 @@ def add_command(commands: Any) -> None:
         "--owners", type=int, default=2, metavar="N",
         help="training waits until so many owners are there (default: 2)",
     )  # fmt: skip
+    init.add_argument(
+        "--least-records",
+        type=_count,
+        default=LEAST_RECORDS,
+        metavar="N",
+        help="no figure in the job, or that others get later, rests on fewer records"
+        f" (share.least_records; default: {LEAST_RECORDS})",
+    )
     add_notation(init)
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal():
+        raise argparse.ArgumentTypeError(f"{text} is not a number of records")
+    return int(text)
 
 
 def _init(arguments: argparse.Namespace) -> int:
     job, config = arguments.directory / "job.toml", arguments.directory / "gossipd.toml"
     start = f"to start with them: gossipd start --config {config} --job {job}"
     if arguments.data is None:
+        if arguments.least_records != LEAST_RECORDS:
+            sys.exit("gossipd: --least-records needs --data; or set it in gossipd.toml afterwards")
         if not (status := _write(arguments.directory, _explained())):
             print(start)
         return status
@@ -66,7 +83,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     own = own_table(arguments)
     source = source_of(arguments.data)
     wishes = {name: getattr(arguments, name) for name in ("predict", "kind", "owners")}
-    done = look(do="draft", source=source, own=own, **wishes)
+    done = look(do="draft", source=source, own=own, least=arguments.least_records, **wishes)
     if done.returncode:
         return {}
     kind, _, path = source.partition(":")
@@ -76,6 +93,8 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
         f"source = {toml_value(f'{kind}:{Path(path).expanduser().absolute()}')}",
         *(f"{key} = {toml_value(value)}" for key, value in own.items()),
     ]
+    if arguments.least_records != LEAST_RECORDS:
+        lines += ["[share]", f"least_records = {arguments.least_records}"]
     return {"gossipd.toml": "\n".join(lines) + "\n", "job.toml": done.stdout}
 
 

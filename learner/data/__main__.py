@@ -2,8 +2,8 @@
 
 Reads a JSON object: `{"do": "check", "source": …, "job": JSON or "", "own": {…}}`, or
 `{"do": "draft", "source": …, "predict": […], "kind": "", "owners": 2, "own": {…}}`, or
-`{"do": "figures", …}` with the keys of check, answered with JSON. Exit code 0; 1 if the data
-cannot be used, with the reason.
+`{"do": "figures", …}` with the keys of check, answered with JSON. The last two may have `least`,
+the owner's share.least_records. Exit code 0; 1 if the data cannot be used, with the reason.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import sys
 from typing import Any
 
 from gossipd.printable import escaping, printable, printable_lines
+from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.check import check
 from learner.data.drafted_job import draft_job
 from learner.errors import LearnerError
@@ -27,13 +28,15 @@ def main() -> int:
     sys.stderr = escaping(sys.stderr)  # the standard output may be the text of a job
     asked: dict[str, Any] = json.load(sys.stdin)
     own, source = Own(**asked["own"]), asked["source"]
+    least = asked.get("least", LEAST_RECORDS)
     try:
         if asked["do"] == "draft":
-            print(draft_job(source, asked["predict"], asked["kind"], own, asked["owners"]), end="")
+            wishes = asked["predict"], asked["kind"], own, asked["owners"]
+            print(draft_job(source, *wishes, least=least), end="")
             return 0
         if asked["do"] == "figures":
             wanted = job_from_json(asked["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
-            print(json.dumps(_figures(source, wanted, own)))
+            print(json.dumps(_figures(source, wanted, own, least)))
             return 0
         text, limit = asked["job"], MAX_WHOLE_JOB_BYTES
         job = job_from_json(text, source="the job", limit=limit) if text else None
@@ -45,7 +48,7 @@ def main() -> int:
     return 0 if fits else 1
 
 
-def _figures(source: str, job: Job, own: Own) -> dict[str, Any]:
+def _figures(source: str, job: Job, own: Own, least: int) -> dict[str, Any]:
     """The rounded figures of a table. Raises LearnerError if it does not fit the job."""
     from learner.data.tables.drafting import figures
     from learner.data.tables.matching import fit
@@ -55,7 +58,7 @@ def _figures(source: str, job: Job, own: Own) -> dict[str, Any]:
     found = fit(opened(path, own), columns.read(job.data.columns), own)
     if found.problems:
         raise does_not_fit(path, found.problems, own)
-    return figures(found)
+    return figures(found, least=least)
 
 
 if __name__ == "__main__":

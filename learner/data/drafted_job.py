@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipd.inputs.preparation import NEWEST
+from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.errors import LearnerError
 from learner.job.tables.columns import Own, tasks_for
 from learner.schema import toml_value
@@ -25,19 +26,28 @@ FEWEST_PIXELS, MOST_PIXELS = 16, 64  # of a side, in a first model
 GREY = ("1", "L", "LA", "I", "F", "I;16", "I;16B", "I;16L")  # Pillow's modes
 
 
-def draft_job(source: str, predict: Sequence[str], kind: str, own: Own, owners: int) -> str:
-    """The job's TOML text. Raises LearnerError."""
+def draft_job(
+    source: str,
+    predict: Sequence[str],
+    kind: str,
+    own: Own,
+    owners: int,
+    *,
+    least: int = LEAST_RECORDS,
+) -> str:
+    """The job's TOML text, in which no figure rests on fewer than `least` records. Raises
+    LearnerError."""
     form, _, path = source.partition(":")
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
     head = f"{START}name = {name}\n\n{TRAINING.format(owners=owners)}\n"
     if form == "csv":
-        return head + _of_table(path, predict, kind, own)
+        return head + _of_table(path, predict, kind, own, least)
     if form == "folder":
         return head + _of_images(Path(path).expanduser())
     raise LearnerError("data", f"{source}: a job can be drafted from a table or a folder of images")
 
 
-def _of_table(path: str, predict: Sequence[str], kind: str, own: Own) -> str:
+def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int) -> str:
     from learner.data.tables.drafting import as_toml, draft
     from learner.data.tables.notation import Unclear, named
     from learner.data.tables.source import opened
@@ -49,7 +59,7 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own) -> str:
             f" (there are {named([*table.columns], 30)})",
         )  # fmt: skip
     try:
-        drafted = draft(table, predict, kind)
+        drafted = draft(table, predict, kind, fewest=least)
         task = tasks_for({name: one.column for name, one in drafted.items()})[0]
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error

@@ -20,7 +20,7 @@ from daemon.job.state.messages import MAX_NOTICE
 from learner.job.settings import Job
 from learner.job.tables import columns
 from learner.job.tables.columns import Column
-from learner.job.tables.scales import Figures, agreed, as_table, read
+from learner.job.tables.scales import LEAST_ROWS, Figures, agreed, as_table, read
 from learner.schema import SchemaError
 
 NO_COLUMNS = "the network's job does not say what columns mean (data.columns)"
@@ -29,12 +29,15 @@ PRIVATE = "the job is private: nothing is sent that was computed from records"
 
 @method("data.figures")
 async def figures(job: LocalJob, /) -> dict[str, Any]:
-    """This owner's rounded means and spreads, beside the job's scale; nothing is sent."""
+    """This owner's rounded means and spreads, beside the job's scale; nothing is sent.
+
+    `withheld` names the columns that have numbers in fewer than `least` rows or groups."""
     posted = _agreeing(job)
     whole = await _whole(job, posted)
     asked = {
         "do": "figures", "job": whole.to_json(), "own": job.config.own_table,
         "source": job.config.data.source or whole.data.source,
+        "least": job.config.share.least_records,
     }  # fmt: skip
     done = await trio.run_process(
         [sys.executable, "-P", "-m", "learner.data"],
@@ -48,7 +51,14 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
     wanted = await _columns_of(whole)
     found: Figures = json.loads(done.stdout)
     jobs = {name: [wanted[name].typical, wanted[name].spread] for name in found}
-    return {"run": posted.run, "figures": found, "in_job": jobs}
+    scaled = [name for name, column in wanted.items() if column.kind in ("number", "date")]
+    return {
+        "run": posted.run,
+        "figures": found,
+        "in_job": jobs,
+        "withheld": [name for name in scaled if name not in found],
+        "least": max(LEAST_ROWS, job.config.share.least_records),
+    }
 
 
 @method("data.share")

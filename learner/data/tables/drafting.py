@@ -1,7 +1,7 @@
 """Draft the columns of a job from the founder's table, for a person to read and correct.
 
-All members read the job, so it has rounded figures, and no value that fewer than LEAST_ROWS rows
-have (except the classes to predict, which every owner needs).
+All members read the job, so it has rounded figures, and no value or scale that rests on fewer rows
+or groups than the owner allows (except the classes to predict, which every owner needs).
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from dataclasses import dataclass, replace
 import numpy
 
 from gossipd.inputs.columns import UNIT, days, is_missing, number, yes_or_no
-from learner.data.tables.cells import Cells, Numbers, number_text
-from learner.data.tables.groups import RECORD, repeating
+from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.data.held_out.digests import Digests
+from learner.data.tables.cells import Cells, Mask, Numbers, number_text
+from learner.data.tables.groups import RECORD, are_enough, ids_in, repeating
 from learner.data.tables.matching import Fit
 from learner.data.tables.notation import MOSTLY, Unclear, named
 from learner.data.tables.reading import NO_NAME, Table
@@ -24,7 +26,6 @@ from learner.job.tables.columns import Column
 from learner.job.tables.scales import rounded
 from learner.schema import toml_value
 
-LEAST_ROWS = 5
 # A text with more different values is no category, and whole numbers are no classes.
 MOST_VALUES = 20
 SUFFIX = re.compile(r"[\d.]\s?([^\W\d_][^\d]{0,9}|%)$")
@@ -39,10 +40,11 @@ class Draft:
 
 
 def draft(
-    table: Table, predict: Sequence[str], kind: str = "", *, fewest: int = LEAST_ROWS
+    table: Table, predict: Sequence[str], kind: str = "", *, fewest: int = LEAST_RECORDS
 ) -> dict[str, Draft]:
     """A job's columns, by name. `kind` is that of the predicted columns if the owner has chosen it:
-    number or category. A value of a category needs `fewest` rows. Raises Unclear."""
+    number or category. A value of a category, or a scale, needs `fewest` rows or groups. Raises
+    Unclear."""
     if unknown := [name for name in predict if name not in table.columns]:
         raise Unclear(
             f"there is no column {named(unknown)}; there are {named([*table.columns], 30)}"
@@ -50,6 +52,7 @@ def draft(
     found: dict[str, Draft] = {}
     short = Counter(UNIT.sub("", name) for name in table.columns)
     ids = _identifiers(table, predict)
+    group = ids_in(table.columns[next(iter(ids))]) if ids else None
     for name, cells in table.columns.items():
         if table.unclear.get(name) == NO_NAME:
             continue
@@ -60,7 +63,8 @@ def draft(
         elif name in predict:
             drafted = _predicted(name, cells, kind)
         else:
-            drafted = ids.get(name) or _input(name, cells, fewest)
+            drafted = ids.get(name) or _input(name, cells)
+        drafted = _without_rare(drafted, cells, group, fewest)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
         found[plain if is_unique else name] = drafted
@@ -78,7 +82,31 @@ def _identifiers(table: Table, predict: Sequence[str]) -> dict[str, Draft]:
     }
 
 
-def _input(name: str, cells: Cells, fewest: int) -> Draft:
+def _without_rare(
+    drafted: Draft, cells: Cells, group: tuple[Digests, Mask] | None, fewest: int
+) -> Draft:
+    """A column without the values and the scale that too few rows or groups have."""
+    column, few = drafted.column, f"fewer than {fewest} {'groups' if group else 'rows'}"
+    if column.kind in ("number", "date"):
+        if cells.numbers is not None:
+            has_value = numpy.isfinite(cells.numbers)
+        else:
+            read = days if column.kind == "date" else lambda text: number(text, column.unit)
+            has_value = ~numpy.isnan(cells.converted(read))
+        if not are_enough(has_value, group, fewest):
+            why = f"{few} have a value: write typical and spread from general knowledge"
+            return Draft(replace(column, typical=0.0, spread=1.0), why)
+    if column.kind != "category" or column.predict:
+        return drafted
+    frequent = [one for one in column.values if are_enough(cells.rows_with([one]), group, fewest)]
+    if not frequent:
+        return Draft(Column("left out"), f"each of its texts is in {few}")
+    rare = len(column.values) - len(frequent)
+    why = f"{rare} rare values count as others" if rare else ""
+    return Draft(replace(column, values=tuple(frequent)), why)
+
+
+def _input(name: str, cells: Cells) -> Draft:
     if cells.numbers is not None:
         values = cells.numbers[numpy.isfinite(cells.numbers)]
         if len(numpy.unique(values[:1000])) > 2:  # without texts, for there may be many columns
@@ -100,14 +128,7 @@ def _input(name: str, cells: Cells, fewest: int) -> Draft:
         return Draft(_scaled("date", "", dates[~numpy.isnan(dates)]), why)
     if len(known) > min(MOST_VALUES, total / 2):
         return Draft(Column("left out"), f"{len(known)} different texts")
-    frequent = sorted(text for text, count in known.items() if count >= fewest)
-    if not frequent:
-        return Draft(Column("left out"), f"each of its texts is in fewer than {fewest} rows")
-    rare = len(known) - len(frequent)
-    return Draft(
-        Column("category", values=tuple(frequent)),
-        f"{rare} rare values count as others" if rare else "",
-    )
+    return Draft(Column("category", values=tuple(sorted(known))))
 
 
 def _is_mostly(values: Numbers, total: int) -> bool:
@@ -126,7 +147,7 @@ def _number(name: str, known: Numbers, unit: str) -> Draft:
 
 def _predicted(name: str, cells: Cells, kind: str) -> Draft:
     known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
-    drafted = _input(name, cells, 1).column
+    drafted = _input(name, cells).column
     if drafted.kind == "yes/no" and kind != "number":
         return Draft(replace(drafted, predict=True))
     unit = _unit(name, known)
@@ -171,16 +192,17 @@ def _scaled(kind: str, unit: str, known: Numbers) -> Column:
     return Column(kind, unit=unit, typical=typical, spread=spread)
 
 
-def figures(found: Fit, *, least: int = scales.LEAST_ROWS) -> dict[str, tuple[float, float]]:
-    """The rounded figures of the numbers that at least `least` rows have, from which one
-    scale for all owners is agreed (`learner.job.tables.scales`)."""
-    shown = {}
+def figures(found: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
+    """The rounded figures of the numbers that at least `least` rows or groups have, and at least
+    `scales.LEAST_ROWS`. From those of all owners, one scale is agreed."""
+    shown, group = {}, None if found.group is None else found.group[1:]
     for name, column in found.columns.items():
         if column.kind not in ("number", "date") or name not in found.values:
             continue
         values = found.values[name]
-        known = values[~numpy.isnan(values)]
-        if len(known) >= least:
+        has_value = ~numpy.isnan(values)
+        if are_enough(has_value, group, max(least, scales.LEAST_ROWS)):
+            known = values[has_value]
             shown[name] = rounded(float(known.mean()), float(known.std()))
     return shown
 

@@ -58,6 +58,17 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
     return found[cells.places], has_id[cells.places]
 
 
+def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bool:
+    """Whether these rows are of `least` groups or more. `group` is as `ids_in` returns it; a row
+    without an id is a group of its own."""
+    if group is None:
+        return int(rows.sum()) >= least
+    ids, has_id = group
+    missing, known = least - int((rows & ~has_id).sum()), ids[rows & has_id]
+    # Mostly the first rows tell.
+    return any(len(numpy.unique(some)) >= missing for some in (known[: 100 * least], known))
+
+
 def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> list[Repeating]:
     """Which of these columns are repeating identifiers, the likeliest first. `by_name`: only those
     whose names say so, which is fast."""

@@ -2,7 +2,8 @@ import tomllib
 
 import pytest
 
-from learner.data.tables.drafting import as_toml, draft
+from learner.data.tables.drafting import as_toml, draft, figures
+from learner.data.tables.matching import fit
 from learner.data.tables.notation import Unclear
 from learner.data.tables.reading import read
 from learner.job.tables import columns
@@ -53,9 +54,34 @@ def test_the_scale_is_rounded_to_the_first_digit_of_the_spread(table):
 
 
 def test_rare_values_stay_with_their_owner(table):
-    found = draft(table(ward=lambda n: "secret" if n < 4 else "ab"[n % 2], y=lambda n: n % 2), "y")
+    found = draft(table(ward=lambda n: "secret" if n < 9 else "ab"[n % 2], y=lambda n: n % 2), "y")
     assert found["ward"].column.values == ("a", "b")
     assert "secret" not in as_toml(found)
+
+
+def test_what_few_patients_have_stays_with_their_owner(table):
+    makers = {
+        "patient_id": lambda n: n // 5,
+        "ward": lambda n: "secret" if n < 45 else "open",
+        "dose": lambda n: 700 + 10 * (n % 5) if n < 45 else "",
+        "y": lambda n: n % 2,
+    }
+    found = draft(table(**makers), ["y"])
+    assert found["ward"].column.values == ("open",)
+    assert (found["dose"].column.typical, found["dose"].column.spread) == (0, 1)
+    assert "fewer than 10 groups have a value" in found["dose"].why
+    allowed = draft(table(**makers), ["y"], fewest=9)
+    assert allowed["ward"].column.values == ("open", "secret")
+    assert allowed["dose"].column.typical == 720
+
+
+@pytest.mark.parametrize(
+    ("rows_of_patient", "least", "shown"), [(1, 10, {"age"}), (1, 301, set()), (2, 10, set())]
+)
+def test_figures_for_a_common_scale_count_patients(table, rows_of_patient, least, shown):
+    made = table(300, patient=lambda n: n // rows_of_patient, age=lambda n: n % 70)
+    wanted = {"patient": columns.Column("group"), "age": columns.Column("number")}
+    assert figures(fit(made, wanted), least=least).keys() == shown
 
 
 def test_units_come_from_the_name_or_the_cells(table):
