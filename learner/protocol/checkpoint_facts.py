@@ -19,6 +19,8 @@ MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
 # In a checkpoint's metadata: what an exported file says of its model, without the columns, which
 # the job has. With it, an earlier run's model is exported without its data.
 MEANING = "gossipd.meaning"
+# Beside a run's checkpoints: which records it holds out (`learner.data.held_out.history`).
+RECORDS = "records.npz"
 _NAME = re.compile(r"checkpoint-(\d{8,})\.safetensors")
 
 

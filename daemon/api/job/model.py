@@ -28,6 +28,7 @@ from daemon.job.training.checkpoint_folders import (
 )
 from daemon.job.training.run import Run
 from daemon.results.stored_runs import StoredRuns
+from learner.protocol.checkpoint_facts import RECORDS
 from learner.protocol.confinement import not_prevented
 from learner.protocol.messages import (
     Evaluate,
@@ -142,6 +143,10 @@ async def _gather(
         name = local.name_of(peer)
         names[peer] = name if name not in names.values() else f"{name} {short(peer)}"
         await _write(folder / f"peer.{peer}", donation.model)
+    # With it, the other process holds out the same records. Built-in data sets need none.
+    with contextlib.suppress(FileNotFoundError):
+        records = checkpoint_dir(job.config.data_dir, run.run) / RECORDS
+        await trio.to_thread.run_sync(shutil.copy, records, folder / RECORDS)
     whole = await job.attachments.whole(posted.job, lambda reason: None)
     whole = whole.prepared_by(local.progress.preparation)
     reach = reach_of(job.config, whole, folder)
@@ -154,6 +159,8 @@ async def _gather(
         "round": local.progress.round + local.progress.earlier,
         "run": run.run,
         "partners": local.progress.was_joint,
+        "fingerprint": local.progress.fingerprint,
+        "least_records": local.least_records,
         "own": job.config.own_table,
         "reach": None if reach is None else asdict(reach),
         "not_prevented": list(not_prevented()),

@@ -38,6 +38,10 @@ NOT_PRIVATE = (
     "the job is private, and this model is trained without noise, so it is not exported. Take the"
     " joint one: gossipctl model export FILE"
 )
+OTHER_SPLIT = (
+    "the data are not those that the learner has read, so it is not known which records were held"
+    " out. Let it read them again: gossipctl train stop, gossipctl train start"
+)
 OLDER_BEST = (
     "The best model is left out: an earlier release has chosen it on all held-out records, so none"
     " are left to report it."
@@ -113,6 +117,7 @@ def compared(
         "fingerprint": own.fingerprint,
         "data_changed": own.changed,
         "grouped_by": own.grouped_by,
+        "held_out_by": own.held_out_by,
         "missing": dict(own.missing),
         "rows_without_target": own.rows_without_target,
         "private": posted.privacy.active,
@@ -141,6 +146,8 @@ def _own_data(job: Job, about: dict[str, Any], folder: Path) -> Dataset:
     """This peer's training records, and the held-out ones."""
     source, own = about["source"], Own(**about["own"])
     whole = data.load(job.data, source, about["data_dir"], job.seed, own, run=folder)
+    if about.get("fingerprint") not in (None, "", whole.fingerprint) and not whole.changed:
+        raise LearnerError("data", OTHER_SPLIT)
     if not len(whole.y_test):
         raise LearnerError("data", "there are no held-out records to compare models on")
     return whole if source else partition.take(whole, job.partition, about["part"] or 0, job.seed)
