@@ -213,7 +213,8 @@ def _records(
 ) -> tuple[Records, list[str]]:
     """What tells all samples apart, those for tests last, and notes on their groups."""
     found, notes = [], []
-    for place, ((x, y), ids) in enumerate(zip(parts, raw.groups, strict=False)):
+    given = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
+    for place, (x, (_, y), ids) in enumerate(given):
         one = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
         if one.targets is None:
             one = replace(one, targets=digests.of_rows(y.numpy()))

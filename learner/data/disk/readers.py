@@ -87,6 +87,10 @@ class Mapped:
         """The same array with this version of the preparation."""
         return Mapped(self._array, self._source, preparation)
 
+    def read_unchanged(self, chosen: Tensor) -> Tensor:
+        """The samples as stored, float32."""
+        return torch.from_numpy(numpy.asarray(self._array[chosen.numpy()], numpy.float32))
+
     def read(self, chosen: Tensor, epoch: int) -> Tensor:
         return arrays.inputs(
             self._array[chosen.numpy()],

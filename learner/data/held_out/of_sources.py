@@ -23,10 +23,13 @@ PIECES, PIECE_BYTES = 4, 1024
 READ_AT_ONCE = 1 << 22  # numbers
 
 
-def of_inputs(x: Inputs, *, may_read: bool) -> Records:
-    """Samples on disk are known by their positions unless they may be read."""
+def of_inputs(x: Any, *, may_read: bool) -> Records:
+    """The records of x as the source gives it, so they are the same in each version of the
+    preparation. Samples on disk are known by their positions unless they may be read."""
     if isinstance(x, Tensor):
-        return Records(digests.of_rows(x.numpy()))
+        x = (x.float() if x.dtype == torch.bfloat16 else x).numpy(force=True)
+    if isinstance(x, numpy.ndarray) or not hasattr(x, "read"):
+        return Records(digests.of_rows(numpy.asarray(x)))
     count = x.shape[0]
     if not may_read:
         return Records(digests.mixed(numpy.arange(count)), has_halves=False)

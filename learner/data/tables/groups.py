@@ -80,7 +80,7 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
             continue
         ids, has_id = ids_in(cells)
-        one = Repeating(name, len(numpy.unique(ids[has_id])), int(has_id.sum()))
+        one = Repeating(name, len(digests.different(ids[has_id])), int(has_id.sum()))
         if not (FEWEST_NAMED if is_named else FEWEST_OTHERS) <= one.ids < one.rows:
             continue
         if is_named or _are_alike(table, name, ids, has_id):

@@ -149,6 +149,11 @@ def test_arrays_have_groups_and_the_same_split_on_disk(tmp_path, monkeypatch):
         of_arrays(tmp_path, x=x, y=y, groups=groups[1:])
 
 
+def test_images_in_arrays_are_the_same_records_in_each_preparation(tmp_path):
+    x, y = numpy.random.default_rng(0).integers(0, 255, (20, 5, 5, 3)), numpy.arange(20) % 2
+    assert len({of_arrays(tmp_path, version, x=x, y=y).fingerprint for version in (1, 2)}) == 1
+
+
 class Noisy(torch.utils.data.Dataset):
     def __init__(self, numbers, **attributes):
         self.numbers = numbers
