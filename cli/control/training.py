@@ -7,6 +7,8 @@ from typing import Any
 
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.tables import DASH, number, pairs, percent, table
+from gossipd.tasks.metrics import METRICS, shown, title_of
+from learner.protocol.model_figures import OTHER, TOO_GOOD
 
 # What the answers of the first release lack.
 LATER: dict[str, Any] = {
@@ -79,7 +81,7 @@ def status(answer: dict[str, Any]) -> str:
          _influence(neighbour.get("influence")))
         for peer, neighbour in answer["neighbour_states"].items()
     ]  # fmt: skip
-    text = pairs(progress(answer))
+    text = "\n\n".join(filter(None, (pairs(progress(answer)), _all_figures(answer))))
     if rows:
         text += "\n\n" + table(("NEIGHBOUR", "STATE", "ROUND", "SAMPLES", "ITS MODEL"), rows)
     problems = _problems(answer["trust"])
@@ -90,7 +92,6 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
     """State, warnings, round and newest figures, by name."""
     train = LATER | train
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
-    before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
     return [
         ("training", state),
         # The state already shows one of them.
@@ -103,15 +104,61 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         ("samples", train["samples"] or None),
         ("data changed", train.get("data_changed") or None),
         ("loss", number(train["loss"])),
-        ("accuracy", f"{before or DASH} before mixing, {after} after" if after else None),
-        ("test loss", None if after else number(train["test_loss"])),
-        ("reported", reported(train) or None),
-        ("best model", _best(train["best"]) if train["best"] else None),
+        *(_last(train) if "last" in train else _last_of_older_daemon(train)),
+        ("best model", _best(train)),
+        ("patience", train.get("patience_off") or None),
         ("consensus", number(train["consensus_distance"], 3)),
         ("spectral gap", number(train["spectral_gap"], 3)),
         ("staleness", _staleness(train["staleness"])),
         ("round time", f"{train['round_s']:.3f} s" if train["round_s"] else None),
     ]
+
+
+def _last(train: dict[str, Any]) -> list[tuple[str, Any]]:
+    """The last model's main figure, what the newest mixing did, and a script's own figures."""
+    last = train["last"]
+    before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
+    is_mixing = train["state"] == "training" and before and after
+    own = {name: v for name, v in (train["reported"] or {}).items() if name not in METRICS}
+    return [
+        ("last model", f"round {last['round']}: {last['text']}" if last else None),
+        ("its mixing", f"accuracy {before} before, {after} after" if last and is_mixing else None),
+        ("reported", reported({"reported": own}) or None),
+    ]
+
+
+def _last_of_older_daemon(train: dict[str, Any]) -> list[tuple[str, Any]]:
+    before, after = percent(train["accuracy_before"]), percent(train["accuracy_after"])
+    return [
+        ("accuracy", f"{before or DASH} before mixing, {after} after" if after else None),
+        ("test loss", None if after else number(train["test_loss"])),
+        ("reported", reported(train) or None),
+    ]
+
+
+def _all_figures(train: dict[str, Any]) -> str:
+    """A table of the last and the best model, each beside the constant answer on its records."""
+    columns: list[tuple[str, dict[str, float], dict[str, Any]]] = []
+    for which in ("last", "best"):
+        if (found := train.get(which)) and found.get("constant"):
+            columns.append((f"{which.upper()} MODEL", found["figures"], found))
+            columns.append(("CONSTANT", found["constant"], found))
+    if not columns:
+        return ""
+    first = columns[0][2]
+    names = dict.fromkeys([first["main"], *(name for _, of, _ in columns[::2] for name in of)])
+    rows: list[list[str | None]] = []
+    for name in names:
+        cells = [
+            shown(name, of[name], first["unit"]) if name in of else None for _, of, _ in columns
+        ]
+        rows.append([title_of(name, first["event"]), *cells])
+    rows.append(["held-out records", *(_records(found) for _, _, found in columns)])
+    return table(("FIGURE", *(title for title, _, _ in columns)), rows)
+
+
+def _records(found: dict[str, Any]) -> str:
+    return f"{found['records']} ({'half' if found['chosen_on'] == OTHER else 'all'})"
 
 
 def reported(figures: dict[str, Any]) -> str:
@@ -131,14 +178,17 @@ def _round(train: dict[str, Any]) -> str:
     return f"{train['round']} of {train['rounds']}{before}{within}"
 
 
-def _best(best: dict[str, Any]) -> str:
+def _best(train: dict[str, Any]) -> str | None:
+    if not (best := train["best"]):
+        return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
-    figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "")
-    found = ", ".join(filter(None, (f"round {best['round']}", figure)))
+    figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "no figure")
     # Older daemons have no score: they always choose by the loss.
     is_by_loss = "score" not in best or -best["score"] == best["test_loss"]
-    why = "lowest loss" if is_by_loss else "best by training.best_by"
-    return f"{found} ({why}; gossipctl model export --best FILE)"
+    by = best.get("by", "loss" if is_by_loss else "training.best_by")
+    why = "lowest loss" if by == "loss" else f"best by {title_of(by)}"
+    text = best.get("text") or f"{figure}; {TOO_GOOD}"
+    return f"round {best['round']}: {text} ({why}; gossipctl model export --best FILE)"
 
 
 def _merge(merged: dict[str, Any]) -> str:

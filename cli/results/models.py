@@ -21,6 +21,7 @@ from cli.results.own_models import export_own
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from learner.protocol.model_figures import BEST, LAST, about_export
 
 
 def add_commands(commands: Commands) -> None:
@@ -41,7 +42,7 @@ def add_commands(commands: Commands) -> None:
     which = export.add_mutually_exclusive_group()
     which.add_argument(
         "--best", action="store_true",
-        help="not the last model, but the best one on this peer's held-out data",
+        help="not the last model, but the best one, if this peer has enough records to choose",
     )  # fmt: skip
     for flag, name, text in (
         ("--home", "at home", "the last model, trained a little more on this peer's data"),
@@ -78,12 +79,25 @@ def _export(target: Target, arguments: Arguments) -> None:
     patient, file = _patient(target, arguments), arguments.file
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
+
+    def ask() -> dict[str, Any]:
+        written = export_model(patient, file, **wanted)
+        reason = _why_not_chosen(target) if arguments.best and not chosen_run(arguments) else ""
+        which = BEST if arguments.best else LAST
+        return written | about_export(file, wanted=which, not_chosen=reason)
+
     if arguments.own:
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
-        present(lambda: export_model(patient, file, **wanted), plain, arguments, doing="exporting")
+        present(ask, plain, arguments, doing="exporting")
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
+
+
+def _why_not_chosen(target: Target) -> str:
+    with suppress(ControlError):  # the file is written
+        return str(call(target, "train.status").get("not_chosen", ""))
+    return ""
 
 
 def say_if_unfinished(target: Target, arguments: Arguments) -> None:

@@ -86,7 +86,10 @@ def _note_myself(record: dict[str, Any], job: LocalJob) -> None:
     if progress.is_ready:
         record |= {"records": progress.samples, "model": progress.layout_text}
         record["part"] = None if progress.part is None else progress.part + 1
-        record["best"] = progress.best
+        # While rounds go on, the last model changes too often to be written down.
+        last = None if progress.state == "training" else progress.last
+        record |= {"best": progress.best, "last": last}
+        record |= {"not_chosen": progress.not_chosen, "patience_off": progress.patience_off}
         record |= {"data_since": progress.data_since, "data_changed": progress.data_changed}
         record |= {"device": job.local.store.get("device"), "notes": list(progress.notes)}
     if (versions := _versions()) not in record["versions"]:

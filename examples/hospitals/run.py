@@ -93,12 +93,13 @@ def opinions(peers: list[LocalPeer]) -> str:
 
 
 def best(peers: list[LocalPeer]) -> str:
-    """The kept model of each site beside its last one."""
-    states = [(peer.name, peer.call("train.status")) for peer in peers]
-    rows = [
-        (name, state["round"], percent(state["accuracy_after"]), state["best"]["round"],
-         percent(state["best"]["accuracy"])) for name, state in states
-    ]  # fmt: skip
+    """The kept model of each site beside its last one, on the records that chose neither."""
+    rows = []
+    for peer in peers:
+        state = peer.call("train.status")
+        last, kept = state["last"]["figures"]["accuracy"], state["best"] or {}
+        accuracy = percent(kept.get("accuracy"))
+        rows.append((peer.name, state["round"], percent(last), kept.get("round"), accuracy))
     return table(("SITE", "ROUNDS", "LAST MODEL", "BEST ROUND", "BEST MODEL"), rows)
 
 

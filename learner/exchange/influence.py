@@ -35,7 +35,7 @@ from learner.exchange.peer import Share
 from learner.job.settings import Job
 from learner.model.fragments import take
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
-from learner.training.evaluation import losses
+from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
 
 SAMPLES = 512  # held-out samples that are compared
@@ -115,8 +115,7 @@ class Influence:
     def __init__(self, job: Job, algorithm: Algorithm, data: Dataset) -> None:
         self._job, self._algorithm, self._data = job, algorithm, data
         self._objective = Objective.of(job)
-        chosen = torch.randperm(len(data.y_test), generator=torch.Generator().manual_seed(job.seed))
-        self._rows = chosen[:SAMPLES].sort().values
+        self._rows = self._compared(len(data.y_test))
         self._verdicts = Verdicts()
         self._next: tuple[str, Share] | None = None
 
@@ -154,14 +153,26 @@ class Influence:
         """The current model's losses; None if a training script gives none."""
         trainer, data, rows = self._algorithm.trainer, self._data, self._rows
         if self._job.trains_script:
-            seen = trainer.evaluate(data)
-            has_loss = bool(seen) and seen[0].loss is not None
-            return Losses(torch.tensor([seen[0].loss]).double()) if has_loss else None
+            return next(map(self._of_script, trainer.evaluate(data)), None)
         x, y = select(data.x_test, rows), data.y_test[rows]
         portion = portion_size(x, SAMPLES)
         found = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
         groups = rows if data.test_groups is None else data.test_groups[rows]
         return Losses(found.double(), self._objective.task, y, groups)
+
+    def _of_script(self, seen: Evaluation) -> Losses | None:
+        """By records if it gives its outputs, else its mean loss."""
+        if seen.predictions is None:
+            return None if seen.loss is None else Losses(torch.tensor([seen.loss]).double())
+        rows, task = self._compared(len(seen.predictions)), self._objective.task
+        found = seen.predictions.only(rows)
+        groups = rows if found.groups is None else found.groups
+        return Losses(task.losses(found.outputs, found.y).double(), task, found.y, groups)
+
+    def _compared(self, count: int) -> Tensor:
+        """Which of so many held-out records are compared, always the same."""
+        chosen = torch.randperm(count, generator=torch.Generator().manual_seed(self._job.seed))
+        return chosen[:SAMPLES].sort().values
 
 
 def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:

@@ -18,16 +18,24 @@ from typing import Any
 import torch
 
 from learner.job.settings import Job
+from learner.protocol.model_figures import LAST
 
 RUN = re.compile(r"[0-9]+-[0-9a-f]{16}")  # VERSION-DIGEST, as daemon.job.posting.board names them
 
 
 def origin(
-    job: Job, *, run: str, round: int, trained: int, figures: Mapping[str, float]
+    job: Job,
+    *,
+    run: str,
+    round: int,
+    trained: int,
+    figures: Mapping[str, Any],
+    which: str = LAST,
+    chosen_on: str = "",
 ) -> dict[str, Any]:
     """The facts about a model after `round` rounds of `run`, and `trained` with those of earlier
-    runs; {} if `run` is no run of a network. `figures` are those on this peer's held-out
-    records."""
+    runs; {} if `run` is no run of a network. `figures` are the facts about those on this
+    peer's held-out records; `which` and `chosen_on` as in `learner.protocol.model_figures`."""
     if RUN.fullmatch(run) is None:
         return {}
     settings = json.loads(job.to_json())
@@ -39,7 +47,10 @@ def origin(
         "round": round,
         "trained": trained,
         "versions": {**versions, "python": platform.python_version()},
-        "figures": {} if job.privacy.active else dict(figures),
+        "which": which,
+        "chosen_on": chosen_on,
+        "figures": {},
+        **({} if job.privacy.active else figures),
     }
 
 

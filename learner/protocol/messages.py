@@ -49,6 +49,7 @@ class Configure:
     device: str = "cpu"
     last_device: str = ""
     own: dict[str, Any] = field(default_factory=dict)
+    least_records: int = 0  # behind a figure in a model's file (share.least_records)
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,7 +291,10 @@ class SnapshotTaken:
 
 @dataclass(frozen=True, slots=True)
 class Evaluate:
-    """Evaluate the current model on the held-out data. Answered by Evaluated."""
+    """Evaluate the current model on the held-out data. Answered by Evaluated. `if_changed`:
+    take the last one if it is of these weights, and none of a script that is ahead of them."""
+
+    if_changed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +313,8 @@ class Scores:
     choosing: dict[str, float] = field(default_factory=dict)
     reporting: dict[str, float] = field(default_factory=dict)
     reporting_constant: dict[str, float] = field(default_factory=dict)
+    # For "all", "choosing" and "reporting": the number of groups, and that of each class.
+    counts: dict[str, tuple[int, ...]] = field(default_factory=dict)
     lead: float = 0.0  # over the constant answer, in standard errors (`gossipd.tasks.lead`)
     dead: float = 0.0  # of the layer with most ReLU units that are 0 for all records, their share
 
@@ -325,6 +331,8 @@ class Evaluated:
     seconds: float = 0.0
     figures: dict[str, float] = field(default_factory=dict)
     scores: Scores | None = None  # None for a script that gives no outputs
+    last: dict[str, Any] = field(default_factory=dict)  # as the owner gets them (`model_figures`)
+    not_chosen: str = ""  # why no best model can be chosen, '' if one can
 
     def __post_init__(self) -> None:
         if isinstance(given := cast("object", self.scores), dict):  # as it is decoded
@@ -405,15 +413,18 @@ class Attacked:
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """Write the current model to `path` as safetensors. Answered by Exported."""
+    """Write the current model to `path` as safetensors: as the last one, or as the best one if it
+    was `chosen_on` records (`model_figures`). Answered by Exported."""
 
     path: str
+    chosen_on: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Exported:
     path: str
     size_bytes: int
+    figures: dict[str, Any] = field(default_factory=dict)  # of this model, if they are known
 
 
 @dataclass(frozen=True, slots=True)
@@ -439,7 +450,10 @@ class Imported:
 @dataclass(frozen=True, slots=True)
 class SaveCheckpoint:
     """Write a checkpoint, atomically. In the middle of a round, a resumed learner does the
-    remaining batches. Answered by CheckpointSaved or Failed('disk', …)."""
+    remaining batches. Answered by CheckpointSaved or Failed('disk', …). `evaluates`: first, so that
+    the model's figures are known."""
+
+    evaluates: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -447,6 +461,7 @@ class CheckpointSaved:
     path: str
     round: int
     seconds: float
+    figures: dict[str, Any] = field(default_factory=dict)  # as in Exported
 
 
 @dataclass(frozen=True, slots=True)

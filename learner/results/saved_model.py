@@ -35,8 +35,10 @@ from learner.model import checkpoint, model_file, networks
 from learner.model.checkpoint import Checkpoint
 from learner.model.origin import origin
 from learner.model.vector import Layout
+from learner.protocol.model_figures import LAST
 from learner.schema import SchemaError
 from learner.script.shared_model import NamedTensors, SharedModel, stored_layout
+from learner.session.figures import figures_of, last_chosen_on, why_not_chosen
 from learner.session.files import meaning_of
 from learner.training.evaluation import evaluate, scored, scoring_of
 from learner.training.objective import Objective
@@ -99,6 +101,8 @@ def answer(question: Question) -> dict[str, Any]:
             )  # fmt: skip
             module = _model(job, found, meaning)
         columns = {"columns": job.data.columns} if job.data.columns else {}
+        if "run" in meaning or not meaning:  # earlier releases did not say it
+            meaning = meaning | {"which": LAST}
         size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
         return {"path": question.export, "size_bytes": size}
     held_out = _data(job, question)
@@ -109,10 +113,13 @@ def answer(question: Question) -> dict[str, Any]:
     began = time.perf_counter()
     seen = evaluate(module, held_out.x_test, held_out.y_test, objective=objective, keeps=True)
     seen = scored(seen, scoring_of(job, held_out), held_out)
+    chosen_on = last_chosen_on(seen, job.training)
     return {
         "round": found.facts.round, "accuracy": seen.accuracy, "test_loss": seen.loss,
         "samples": seen.samples, "seconds": time.perf_counter() - began, "figures": seen.figures,
         "scores": seen.scores and dataclasses.asdict(seen.scores),
+        "last": figures_of(seen, found.facts.round, chosen_on, is_script=False),
+        "not_chosen": why_not_chosen(seen, job.training.best_by),
     }  # fmt: skip
 
 

@@ -245,6 +245,11 @@ class ScriptTrainer:
         return self._server.steps
 
     @property
+    def is_working(self) -> bool:
+        """Whether a turn is under way, so that the script's weights are not `x`."""
+        return self._is_working
+
+    @property
     def steps_left(self) -> int:
         """All of them: a script repeats an interrupted turn."""
         return 0 if self._rests else self.round_steps

@@ -28,6 +28,7 @@ from learner.protocol.channel import Received
 from learner.schema import SchemaError
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
+from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
 from learner.session.held_out import RunData
 from learner.session.joining import Joining
@@ -97,7 +98,9 @@ class Session:
             self._job, self._data, self._trainer, self._algorithm, self._exchange
         )
         self._joining = Joining(self._model, self._exchange, folder)
-        self._files = ModelFiles(self._model, folder, command.posted or command.job)
+        self._files = ModelFiles(
+            self._model, folder, command.posted or command.job, command.least_records
+        )
         self._trainer.between_steps = self._between_steps
         self._continues = self._files.resume(command.earlier) if command.resume else ""
         if self._model.trained:
@@ -215,12 +218,20 @@ class Session:
         return self._joining.snapshot(command)
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
-        started, seen = time.perf_counter(), self._model.evaluate()
+        started, model = time.perf_counter(), self._model
+        seen = model.evaluate_if_changed() if command.if_changed else model.evaluate()
         seconds, samples = time.perf_counter() - started, len(self._data.y_test)
         if seen is None:
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD
         reply = messages.Evaluated(
-            self.round, *accuracy_and_loss(seen), seen.samples, seconds, seen.figures, seen.scores
+            self.round,
+            *accuracy_and_loss(seen),
+            seen.samples,
+            seconds,
+            seen.figures,
+            seen.scores,
+            last=model.figures(seen),
+            not_chosen=why_not_chosen(seen, self._job.training.best_by),
         )
         return reply, NO_PAYLOAD
 
@@ -238,14 +249,14 @@ class Session:
         return messages.Attacked(**figures), NO_PAYLOAD
 
     def export(self, command: messages.Export, payload: Received) -> Answer:
-        return self._files.export(command.path), NO_PAYLOAD
+        return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
 
     def import_model(self, command: messages.Import, payload: Received) -> Answer:
         return self._files.import_model(command.path), NO_PAYLOAD
 
     def save(self, command: messages.SaveCheckpoint, payload: Received) -> Answer:
         self._run_data.write()  # if the disk was full at the start
-        return self._files.save(), NO_PAYLOAD
+        return self._files.save(evaluates=command.evaluates), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
         if self._script is not None:

@@ -16,8 +16,10 @@ from learner.model import checkpoint, fragments, model_file
 from learner.model.origin import origin
 from learner.protocol import messages
 from learner.protocol.checkpoint_facts import Facts
+from learner.protocol.model_figures import BEST, LAST
+from learner.session.figures import for_file
 from learner.session.local_model import LocalModel, accuracy_and_loss
-from learner.training.evaluation import scoring_of
+from learner.training.evaluation import Evaluation, scoring_of
 
 logger = logging.getLogger("learner")
 
@@ -30,18 +32,22 @@ NOT_PRIVATE = (
 class ModelFiles:
     """Writes and reads the files of one run's model. Its methods raise LearnerError."""
 
-    def __init__(self, model: LocalModel, folder: Path, posted_job: str) -> None:
+    def __init__(
+        self, model: LocalModel, folder: Path, posted_job: str, least_records: int
+    ) -> None:
         """`folder` has the run's checkpoints and is named after the run. `posted_job` is the JSON
-        text that each checkpoint carries."""
+        text that each checkpoint carries; `least_records` the limit for figures in files."""
+        self._least_records = least_records
         self._model, self._folder, self._posted_job = model, folder, posted_job
 
-    def export(self, path: str) -> messages.Exported:
-        """Write the model for `gossipd.load`, with its figures on the held-out samples."""
+    def export(self, path: str, chosen_on: str = "") -> messages.Exported:
+        """Write the model for `gossipd.load`, with its figures on the held-out samples: as the last
+        model, or as the best one if it was `chosen_on` records."""
         model = self._model
-        if not model.job.trains_script and model.figures is None:
-            model.evaluate()
-        size = checkpoint.export(Path(path), model.trainer.module(), self._metadata)
-        return messages.Exported(path, size)
+        seen = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
+        metadata = self._metadata(seen, chosen_on)
+        size = checkpoint.export(Path(path), model.trainer.module(), metadata)
+        return messages.Exported(path, size, model.figures(seen, chosen_on))
 
     def import_model(self, path: str) -> messages.Imported:
         """Replace the model by that of an exported file or a checkpoint."""
@@ -65,19 +71,21 @@ class ModelFiles:
         model.earlier_rounds = trained - model.round
         return messages.Imported(path, model.round, trained, *accuracy_and_loss(seen))
 
-    def save(self) -> messages.CheckpointSaved:
-        """Write a checkpoint. This works in the middle of a round too: a resumed learner does not
-        repeat its batches."""
+    def save(self, *, evaluates: bool = False) -> messages.CheckpointSaved:
+        """Write a checkpoint, with the model's figures if they are known or it `evaluates`. This
+        works in the middle of a round too: a resumed learner does not repeat its batches."""
         started, model = time.perf_counter(), self._model
+        seen = model.evaluate_if_changed() if evaluates else model.evaluation
         path = checkpoint.save(
             self._folder,
             checkpoint.Checkpoint(
                 Facts(model.round, self._posted_job, model.layout.digest, model.trained),
                 model.algorithm.state(copy=False),
-                {key: value for key, value in self._metadata.items() if key != "columns"},
+                {key: value for key, value in self._metadata(seen).items() if key != "columns"},
             ),
         )
-        return messages.CheckpointSaved(str(path), model.round, time.perf_counter() - started)
+        seconds = time.perf_counter() - started
+        return messages.CheckpointSaved(str(path), model.round, seconds, model.figures(seen))
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
         """Continue from this run's newest checkpoint. Without one, continue from the first of the
@@ -128,16 +136,18 @@ class ModelFiles:
         trainer.put(fragments.take(found.tensors["x"], unfrozen), unfrozen)
         self._model.earlier_rounds = found.facts.trained
 
-    @property
-    def _metadata(self) -> dict[str, Any]:
+    def _metadata(self, seen: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
         """What a file says of the model in it: its inputs and outputs, and where it comes from."""
         model = self._model
+        shown = model.figures(seen, chosen_on)
         return meaning_of(model.job, model.data) | origin(
             model.job,
             run=self._folder.name,
             round=model.round,
             trained=model.trained,
-            figures=model.figures or {},
+            figures=for_file(seen, shown, self._least_records),
+            which=BEST if chosen_on else LAST,
+            chosen_on=shown.get("chosen_on", chosen_on),
         )
 
 

@@ -14,6 +14,9 @@ from learner.data.dataset import Dataset
 from learner.exchange.peer import Exchange
 from learner.job.settings import Job
 from learner.model import fragments
+from learner.protocol.model_figures import Figures
+from learner.script.trainer import ScriptTrainer
+from learner.session.figures import figures_of, last_chosen_on
 from learner.training.evaluation import Evaluation, scored, scoring_of
 from learner.training.local_training import LocalTraining
 
@@ -52,20 +55,35 @@ class LocalModel:
 
     def evaluate(self) -> Evaluation | None:
         """Evaluate on the held-out samples. None if the job has none (consensus on values)."""
-        seen = next(iter(self.trainer.evaluate(self.data, keeps=True)), None)
-        self._evaluation = None if seen is None else scored(seen, self.scoring, self.data)
-        self._evaluated_checksum = self._checksum
-        return self._evaluation
+        if (seen := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
+            return None
+        seen = scored(seen, self.scoring, self.data)
+        if not self._is_script_ahead:
+            self._evaluation, self._evaluated_checksum = seen, self._checksum
+        return seen
 
     @property
-    def figures(self) -> dict[str, float] | None:
-        """The figures of the last evaluation; None if the weights have changed since."""
-        seen = self._evaluation
-        if seen is None or self._evaluated_checksum != self._checksum:
-            return None
-        found = {"accuracy": seen.accuracy, "loss": seen.loss, **seen.figures}
-        records = {"records": seen.samples} if seen.samples else {}
-        return {name: value for name, value in found.items() if value is not None} | records
+    def evaluation(self) -> Evaluation | None:
+        """The last evaluation; None if the weights have changed since."""
+        is_current = self._evaluation is not None and self._evaluated_checksum == self._checksum
+        return self._evaluation if is_current else None
+
+    def evaluate_if_changed(self) -> Evaluation | None:
+        """The evaluation of exactly the weights that an export writes, if there can be one."""
+        return self.evaluation or (None if self._is_script_ahead else self.evaluate())
+
+    def figures(self, seen: Evaluation | None, chosen_on: str = "") -> Figures:
+        """What is shown of the last model, or of the best one if it was `chosen_on` records. {} if
+        it was not evaluated."""
+        if seen is None:
+            return {}
+        chosen_on = chosen_on or last_chosen_on(seen, self.job.training)
+        return figures_of(seen, self.round, chosen_on, is_script=self.job.trains_script)
+
+    @property
+    def _is_script_ahead(self) -> bool:
+        """During its turn, a script evaluates weights that it has not handed over yet."""
+        return isinstance(self.trainer, ScriptTrainer) and self.trainer.is_working
 
     def replace(
         self, vector: Tensor, ranges: fragments.Ranges | None = None, *, is_complete: bool = True
@@ -74,7 +92,7 @@ class LocalModel:
         `is_complete`. Momentum, trackers and the local work of the current round belong to the old
         model and are dropped."""
         ranges = ranges or self.ranges(0)
-        before = fragments.take(self.trainer.x, ranges)
+        before, self._evaluation = fragments.take(self.trainer.x, ranges), None
         try:
             self.trainer.put(vector[None], ranges)
             seen = self.evaluate() if is_complete else None

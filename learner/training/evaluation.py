@@ -158,6 +158,11 @@ def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
         choosing=on(chooses, found),
         reporting=on(~chooses, found),
         reporting_constant=on(~chooses, constant),
+        counts={
+            "all": _counts(found, scoring),
+            "choosing": _counts(found.only(chooses), scoring),
+            "reporting": _counts(found.only(~chooses), scoring),
+        },
         lead=lead(scoring.task, found, constant),
         # Without a look at the layers (`with_dead_units`), only the last stage shows.
         dead=float(len(found) >= FEW and bool((found.outputs == found.outputs[0]).all())),
@@ -190,6 +195,18 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
                 hooks.enter_context(layer.register_forward_hook(look))
         model(inputs.to(next(model.parameters()).device))
     return max(shares)
+
+
+def _counts(found: Predictions, scoring: Scoring) -> tuple[int, ...]:
+    """How many groups the records have, and how many of them have each class that occurs."""
+    groups = torch.arange(len(found))
+    if found.groups is not None:
+        groups = torch.unique(found.groups, return_inverse=True)[1]
+    count = int(groups.max()) + 1 if len(groups) else 0
+    if not count or not scoring.task.has_classes:
+        return (count,)
+    of_classes = torch.bincount(torch.unique(found.y * count + groups) // count)
+    return (count, *of_classes[of_classes > 0].tolist())
 
 
 def _with_groups(found: Predictions, data: Dataset) -> Predictions:

@@ -320,7 +320,7 @@ async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_j
         with pytest.raises(NotTraining, match="stopped: by this peer's owner"):
             one.job.running()
         await one.job.stop(False)
-        await one.until(lambda: one.progress.round > kept)
+        await one.until(lambda: one.saw("train.resumed") and one.progress.round > kept)
         assert one.saw("train.resumed") == [{"round": kept}]
         assert len(one.learners) == 2
 
@@ -445,14 +445,17 @@ async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
         large = "INSERT INTO meta VALUES (new.id, hex(zeroblob(1000000)))"
         one.store._db.execute(f"CREATE TRIGGER full AFTER INSERT ON rounds BEGIN {large}; END")
         await one.until_state("finished")
+        await trio.sleep(1)
+        assert (told := len(one.saw("disk.full")))  # of the metrics, the best model and the record
         await trio.sleep(600)
-        assert len(one.saw("disk.full")) == 1
+        assert len(one.saw("disk.full")) == told
         assert not one.saw("store.recovered")
         one.store._db.execute("DROP TRIGGER full")
+        one.store._db.execute("PRAGMA max_page_count = 10000")
         run = one.job.board.posted.run
         await one.until(lambda: len(one.store.rounds(run, since=0, limit=9)) == 6)
         await one.until(lambda: one.saw("store.recovered"))
-        assert len(one.saw("disk.full")) == 1
+        assert len(one.saw("disk.full")) == told
 
 
 async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(peers, small_job):

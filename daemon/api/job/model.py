@@ -36,6 +36,7 @@ from learner.protocol.messages import (
     Snapshot,
     SnapshotTaken,
 )  # fmt: skip
+from learner.protocol.model_figures import BEST, about_export
 from overlay.identity.ids import short
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
@@ -57,19 +58,28 @@ async def evaluate(job: LocalJob, /, run: str = "") -> dict[str, Any]:
 async def export(job: LocalJob, /, path: str, best: bool = False, run: str = "") -> dict[str, Any]:
     """Write a model as safetensors to an absolute path on the daemon's machine.
 
-    The current one, or that of a `run` from model.list. With `best`, the one with the lowest
-    loss on this peer's held-out data (train.status)."""
+    The current one, or that of a `run` from model.list. With `best`, the best one of
+    train.status, or the last one if none was chosen: then `which` and `note` say so."""
     target = _absolute(path)
     if not await trio.Path(target.parent).is_dir():
         message = f"{path!r} must be an absolute path in a folder that exists"
         raise RpcError(Code.BAD_PATH, message)
-    if best:
-        return await _export_best(job, target, run)
+    if not best:
+        return await _export_last(job, target, run)
+    found = await _export_best(job, target, run) or await _export_last(job, target, run)
+    reason = job.local.progress.not_chosen if run in ("", job.run) else ""
+    return found | await trio.to_thread.run_sync(
+        lambda: about_export(target, wanted=BEST, not_chosen=reason)
+    )
+
+
+async def _export_last(job: LocalJob, target: Path, run: str) -> dict[str, Any]:
     if (saved := await _without_learner(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
     with _learner_errors(), _file_errors():
-        return asdict(await (await _run(job)).export_model(target))
+        written = await (await _run(job)).export_model(target)
+    return {"path": written.path, "size_bytes": written.size_bytes}
 
 
 async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
@@ -86,13 +96,13 @@ async def _without_learner(job: LocalJob, run: str) -> SavedRun | None:
     return None
 
 
-async def _export_best(job: LocalJob, target: Path, run: str) -> dict[str, Any]:
+async def _export_best(job: LocalJob, target: Path, run: str) -> dict[str, Any] | None:
+    """None if the run has no best model."""
     if run and run != job.run:
         await StoredRuns(job).named(run)
     kept = checkpoint_dir(job.config.data_dir, run or job.run) / FILE
     if not await trio.Path(kept).is_file():
-        message = "no model was evaluated yet on held-out data; leave out --best"
-        raise RpcError(Code.NOT_TRAINING, message)
+        return None
     with _file_errors():
         await trio.to_thread.run_sync(shutil.copyfile, kept, target)
     return {"path": str(target), "size_bytes": (await trio.Path(target).stat()).st_size}

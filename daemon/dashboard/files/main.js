@@ -17,7 +17,7 @@ const MOST_ROUNDS = 3000;
 const EVENTS = 6;
 const $ = (id) => document.getElementById(id);
 
-const state = { status: null, rounds: [], run: "", live: [], events: [] };
+const state = { status: null, rounds: [], run: "", title: "", live: [], events: [] };
 const overlay = new Overlay($("overlay"));
 let charts = {};
 
@@ -154,10 +154,13 @@ function showHeadline(text, tone) {
 function progress(train) {
   if (!train.rounds) return "";
   const left = train.left_s ? `, about ${duration(train.left_s)} left` : "";
-  const accuracy = train.accuracy_after == null ? "" :
-    ` The model gets ${percent(train.accuracy_after)} of the held-out samples right` +
-    (train.accuracy_before == null ? "." : `; before the last averaging, ${percent(train.accuracy_before)}.`);
-  return `Round ${train.round} of ${train.rounds}${left}.${accuracy}`;
+  const model = (name, found) => found && `The ${name} model (round ${found.round}): ${found.text}.`;
+  return [
+    `Round ${train.round} of ${train.rounds}${left}.`,
+    model("last", train.last),
+    model("best", train.best) ?? (train.not_chosen && `No best model is chosen: ${train.not_chosen}.`),
+    train.patience_off && `Patience is ${train.patience_off}.`,
+  ].filter(Boolean).join(" ");
 }
 
 function shared(train) {
@@ -231,7 +234,8 @@ function makeCharts() {
   $("charts").replaceChildren();
   const make = (title, lines, more = {}) => new Chart($("charts"), { title, lines, ...more });
   charts = {
-    accuracy: make("Accuracy", { accuracy_before: "before", accuracy_after: "after averaging" }),
+    main: make(`Last model: ${state.title}`, { constant: "constant answer", main: state.title }),
+    accuracy: make("Last model: accuracy", { accuracy_before: "before", accuracy_after: "after averaging" }),
     loss: make("Training loss", { loss: "loss" }),
     distance: make("Distance to the neighbours' models", { consensus_distance: "distance" }),
     rate: make("Rounds a second", { rate: "rounds a second" }),
@@ -241,10 +245,19 @@ function makeCharts() {
 }
 
 function showCharts() {
-  for (const [name, chart] of Object.entries(charts)) {
-    const now = { x: Date.now(), members: state.live.at(-1)?.members };
-    chart.show(name === "live" ? [...state.live, now] : state.rounds);
+  const { last, data_since: since = 0 } = state.status?.train ?? {};
+  if (last && last.main !== "accuracy" && last.title !== state.title) {
+    state.title = last.title;
+    makeCharts();
   }
+  // Figures on held-out records from before the data changed do not compare with later ones.
+  const accuracy = state.rounds.filter((row) => row.x > since);
+  const main = (last && last.main !== "accuracy" ? accuracy : [])
+    .map((row) => ({ x: row.x, main: last.main === "loss" ? row.test_loss : row.reported?.[last.main] }))
+    .filter((row) => row.main != null)
+    .map((row) => ({ ...row, constant: last.constant[last.main] }));
+  const live = [...state.live, { x: Date.now(), members: state.live.at(-1)?.members }];
+  for (const [name, chart] of Object.entries(charts)) chart.show({ main, accuracy, live }[name] ?? state.rounds);
 }
 
 function show(id, text) {

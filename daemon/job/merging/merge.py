@@ -14,6 +14,7 @@ import trio
 
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
+from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.mixing_graph import mixing_row
@@ -105,7 +106,7 @@ class MergeAtEnd:
             missing=0,
             merged=models,
             seen=seen,
-        )
+        ).with_halves(self._job.training.best_by)
 
     @property
     def _graph(self) -> Topology:
@@ -139,6 +140,8 @@ class MergeAtEnd:
 
     async def _until_merging(self) -> None:
         """Wait while training is paused."""
+        if self._local.pause:
+            await evaluate_last(self._local, self._learner)
         while pause := self._local.pause:
             self._local.enter("paused", pause)
             await self._local.changed()

@@ -1,8 +1,14 @@
-"""Keeps the best model of a run: by default the one with the lowest loss on this peer's held-out
-samples.
+"""Keeps the best model of a run: by default the one with the lowest loss.
 
 Training can make a model worse, for example if another owner's labels are wrong. The best one lies
 beside the checkpoints, as `gossipctl model export` would write it.
+
+Rules kept here:
+- it is chosen on one half of the held-out records, and its figures are of the other half. If they
+  are too few, none is chosen (`choice`);
+- a run keeps the way in which its best model was first chosen, so that scores compare. That of an
+  earlier release is marked as chosen on the records that report it;
+- when the data have changed, the choice begins anew. The earlier file is set aside, not deleted.
 """
 
 from __future__ import annotations
@@ -10,48 +16,59 @@ from __future__ import annotations
 import json
 import math
 from pathlib import Path
+from typing import Any
 
 import trio
 
+from daemon.job.monitors.choice import Choice
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
-from gossipd.tasks.metrics import is_larger_better
 from learner.protocol.messages import Export, Exported
+from learner.protocol.model_figures import SAME, Figures, model_figures
 
 FILE, STORED = "best.safetensors", "best_model"
+SET_ASIDE = "best-on-earlier-data.safetensors"
 # Writing takes at most this share of the time, so a large model may miss a better round.
 SHARE = 0.05
-
-
-def score(result: RoundResult, by: str) -> float | None:
-    """How good a round's model is by the job's `training.best_by`: more is better. None if that was
-    not measured."""
-    name = by.removeprefix("-")
-    known = {"loss": result.test_loss, "accuracy": result.accuracy_after}
-    value = known[name] if name in known else (result.reported or {}).get(name)
-    if value is None or not math.isfinite(value):
-        return None
-    return float(value) if is_larger_better(name) and not by.startswith("-") else -float(value)
 
 
 class BestModel:
     """The best model of one run so far."""
 
     def __init__(self, local: LocalPeer, learner: Learner, folder: Path, by: str) -> None:
-        """`folder` has the run's checkpoints; `by` as in `score`."""
-        self._by = by
+        """`folder` has the run's checkpoints; `by` is the job's `training.best_by`."""
+        self._choice = Choice(by)
         self._local, self._learner, self._path = local, learner, folder / FILE
         self._next_at = -math.inf
-        known = json.loads(local.store.get(STORED, "{}"))
-        if known.get("run") == local.progress.run and self._path.exists():
-            if "score" not in known:  # stored before jobs could name another figure
-                known["score"] = -known["test_loss"]
-            local.progress.best = known
+        local.progress.best = self._stored() if self._path.exists() else None
+
+    def _stored(self) -> Figures | None:
+        """What is known of the model in the file, unless it was chosen on other data."""
+        progress = self._local.progress
+        known: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
+        if known.get("run") != progress.run:
+            return None
+        is_same = known.pop("fingerprint", progress.fingerprint) == progress.fingerprint
+        if not is_same or ("chosen_on" not in known and known["round"] <= progress.data_since):
+            try:
+                self._path.rename(self._path.with_name(SET_ASIDE))
+            except OSError as error:
+                self._fail(error)
+            return None
+        if "chosen_on" in known:
+            return known
+        if "score" not in known:  # stored before jobs could name another figure
+            known["score"] = -known["test_loss"]
+        figures = {"accuracy": known.get("accuracy"), "loss": known["test_loss"]}
+        return model_figures(known["round"], figures, chosen_on=SAME) | known
 
     async def see(self, result: RoundResult) -> None:
         """After a round: keep the model if it is the best one."""
-        progress, found = self._local.progress, score(result, self._by)
+        progress, choice = self._local.progress, self._choice
+        choice.see(result)
+        chosen_on = choice.on if progress.best is None else progress.best["chosen_on"]
+        found = choice.score(result, chosen_on)
         if found is None or trio.current_time() < self._next_at:
             return
         if progress.best is not None and found <= progress.best["score"]:
@@ -60,19 +77,31 @@ class BestModel:
         part = self._path.with_suffix(".part")
         try:
             part.parent.mkdir(parents=True, exist_ok=True)
-            await self._learner.call(Export(str(part)), Exported)
+            written, _ = await self._learner.call(Export(str(part), chosen_on), Exported)
             part.rename(self._path)
         except (LearnerFailed, OSError) as error:
-            self._local.report("checkpoint.failed", {"reason": f"the best model: {error}"})
-            self._next_at = math.inf
+            self._fail(error)
             return
         now = trio.current_time()
         self._next_at = now + (now - began) / SHARE
-        progress.best = {
+        # A script may also be judged by a figure of its steps, without an evaluation.
+        shown = written.figures or model_figures(
+            result.round, result.reported or {}, chosen_on=SAME
+        )
+        figures = shown["figures"]
+        if chosen_on == SAME:
+            figures = {"loss": result.test_loss, "accuracy": result.accuracy_after}
+        progress.best = shown | {
             "run": progress.run,
             "round": result.round,
             "score": found,
-            "test_loss": result.test_loss,
-            "accuracy": result.accuracy_after,
+            "by": choice.name,
+            "test_loss": figures.get("loss"),
+            "accuracy": figures.get("accuracy"),
         }
-        self._local.remember({STORED: json.dumps(progress.best)})
+        stored = progress.best | {"fingerprint": progress.fingerprint}
+        self._local.remember({STORED: json.dumps(stored)})
+
+    def _fail(self, error: Exception) -> None:
+        self._local.report("checkpoint.failed", {"reason": f"the best model: {error}"})
+        self._next_at = math.inf

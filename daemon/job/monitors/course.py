@@ -1,17 +1,22 @@
-"""Whether the model gets worse on the owner's held-out samples, and when it was best.
+"""Whether the model gets worse on the owner's held-out records.
 
 Without I/O. A single evaluation says little, so means of WINDOW successive ones are compared, and a
-fall counts only if it is larger than chance.
+fall counts only if it is larger than chance. The best rounds are chosen on one half of the records,
+and compared with the last ones on the other half. If records are too few to choose, the last rounds
+are compared with the mean of all earlier ones.
 """
 
 from __future__ import annotations
 
 import math
+import statistics
 from collections import deque
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
+from learner.protocol.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
 WINDOW = 5
@@ -20,43 +25,75 @@ LEAST_FALL, ERRORS = 0.02, 3.0
 LEAST_RISE = 0.1  # of the loss, relative, if there is no accuracy
 
 
-@dataclass(slots=True)
-class Course:
-    """The evaluations of one run on `samples` held-out samples."""
+class _Seen(NamedTuple):
+    """An evaluation's accuracy or negative loss, on the records that choose and that report."""
 
-    samples: int
-    best_round: int = 0
-    _best: float = -math.inf  # accuracy, or negative loss
-    _last: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=WINDOW))
+    round: int
+    choosing: float
+    reporting: float
+
+
+class Course:
+    """The evaluations of one run. `samples` counts the held-out records where rounds do not."""
+
+    def __init__(self, samples: int) -> None:
+        self._samples = samples
+        self._begin(SAME)
+
+    def _begin(self, chosen_on: str) -> None:
+        self._chosen_on = chosen_on
+        self._last: deque[_Seen] = deque(maxlen=WINDOW)
+        self._best = _Seen(0, -math.inf, -math.inf)  # means of a window
+        self._earlier_sum, self._earlier = 0.0, 0  # of the evaluations before the window
 
     def add(self, result: RoundResult) -> Verdict:
-        """Warn while the last evaluations are worse than the best ones."""
-        accuracy, loss = result.accuracy_after, result.test_loss
-        value = accuracy if accuracy is not None else None if loss is None else -loss
-        if value is None or not math.isfinite(value):
+        """Warn while the last evaluations are worse than earlier ones."""
+        reporting = result.reporting or {
+            "accuracy": result.accuracy_after,
+            "loss": result.test_loss,
+        }
+        seen = _Seen(result.round, _value(result.choosing or reporting), _value(reporting))
+        if not math.isfinite(seen.choosing + seen.reporting):
             return Verdict()
-        self._last.append((result.round, value))
-        if len(self._last) < WINDOW:
-            return Verdict()
-        mean = sum(value for _, value in self._last) / WINDOW
-        if mean > self._best:
-            self._best, self.best_round = mean, self._last[WINDOW // 2][0]
-        return Verdict({WORSE: self._fall(mean, is_accuracy=accuracy is not None)})
-
-    def _fall(self, now: float, *, is_accuracy: bool) -> str:
-        """What is worse than in the best rounds, or ''."""
-        best, around = self._best, f"around round {self.best_round}"
-        if not is_accuracy:
-            if -now <= -best * (1 + LEAST_RISE):
-                return ""
-            return (
-                f"the loss on held-out samples has risen to {-now:.3g}; {around} it was {-best:.3g}"
-            )
-        between = (best + now) / 2
-        error = math.sqrt(between * (1 - between) / max(1, self.samples))
-        if best - now <= max(LEAST_FALL, ERRORS * error):
-            return ""
-        return (
-            f"the accuracy on held-out samples has fallen to {100 * now:.1f} %; {around} it was"
-            f" {100 * best:.1f} %"
+        chosen_on = SAME if result.choosing is None else OTHER if result.choosing else ""
+        if chosen_on != self._chosen_on:
+            self._begin(chosen_on)
+        if len(self._last) == WINDOW:
+            self._earlier_sum += self._last[0].reporting
+            self._earlier += 1
+        self._last.append(seen)
+        if len(self._last) < WINDOW or (not chosen_on and self._earlier < WINDOW):
+            return Verdict({WORSE: ""})
+        now = _Seen(
+            self._last[WINDOW // 2].round,
+            statistics.fmean(one.choosing for one in self._last),
+            statistics.fmean(one.reporting for one in self._last),
         )
+        if now.choosing > self._best.choosing:
+            self._best = now
+        return Verdict({WORSE: self._fall(now.reporting, reporting)})
+
+    def _fall(self, now: float, reporting: Mapping[str, float | None]) -> str:
+        """What is worse than before, or ''."""
+        before, then = self._best.reporting, f"around round {self._best.round} it was {{}}"
+        if self._chosen_on == SAME:
+            then += ", the best on these records"
+        elif not self._chosen_on:
+            before, then = self._earlier_sum / self._earlier, "before, it was {} on average"
+        records = "half of the held-out records" if self._chosen_on == OTHER else "held-out records"
+        if reporting.get("accuracy") is None:
+            if before - now <= abs(before) * LEAST_RISE:
+                return ""
+            then = then.format(f"{-before:.3g}")
+            return f"the last model's loss on {records} has risen to {-now:.3g}; {then}"
+        between, count = (before + now) / 2, reporting.get("groups") or self._samples
+        error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
+        if before - now <= max(LEAST_FALL, ERRORS * error):
+            return ""
+        then = then.format(f"{100 * before:.1f} %")
+        return f"the last model's accuracy on {records} has fallen to {100 * now:.1f} %; {then}"
+
+
+def _value(figures: Mapping[str, float | None]) -> float:
+    accuracy, loss = figures.get("accuracy"), figures.get("loss")
+    return accuracy if accuracy is not None else math.nan if loss is None else -loss

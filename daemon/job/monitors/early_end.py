@@ -1,44 +1,60 @@
 """A job with `training.patience` ends before its last round when no peer's model gets better.
 
-Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on its own
-held-out samples. When the best value is `patience` rounds old, the peer proposes a last round to
-all others: a few rounds later, so that the proposal arrives in time. When every training peer has
-made a proposal, the latest of these rounds is the last one for all.
+Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on the half
+of its held-out records that chooses (`choice`). When the best value is `patience` rounds old, the
+peer proposes a last round to all others: a few rounds later, so that the proposal arrives in time.
+When every training peer has made a proposal, the latest of these rounds is the last one for all.
 
 Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
-- a peer without held-out samples agrees from the beginning;
+- a peer whose held-out records are too few to choose, or fewer than its owner shares figures of,
+  leaves the decision to the others. If all peers do, the job has all its rounds;
 - all proposals are stored, so that a peer does not continue training after a restart.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 
-from daemon.job.monitors.best_model import score
+from daemon.job.monitors.choice import Choice
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.posting.notices import END, Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
+from gossipd.tasks.withholding import why_withheld
 from learner.job.settings import Training
 
 # A notice passes through the network in this time.
 TOLD_S, LEAST_ROUNDS = 3.0, 2
+ABSTAINS = 1  # the proposal of a peer that leaves the decision to the others
+OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
 
 class Patience:
     """Notices when this peer's model has stopped improving."""
 
     def __init__(self, local: LocalPeer, wanted: Training, *, can_evaluate: bool) -> None:
-        self._progress, self._rounds, self._by = local.progress, wanted.patience, wanted.best_by
-        self._best, self._best_at = -math.inf, 0
-        self._progress.ends_at = 1 if wanted.patience and not can_evaluate else 0
+        self._local, self._progress, self._rounds = local, local.progress, wanted.patience
+        self._choice = Choice(wanted.best_by)
+        self._begin("" if can_evaluate or not wanted.patience else "no records are held out")
+
+    def _begin(self, why_off: str) -> None:
+        self._why_off, self._best, self._best_at = why_off, -math.inf, 0
+        self._progress.ends_at = ABSTAINS if why_off else 0
+        self._progress.patience_off = OFF.format(why_off) if why_off else ""
 
     def add(self, result: RoundResult) -> Verdict:
         """Propose a last round, or withdraw the proposal. It stops nothing until all peers agree
         (`EarlyEnd`)."""
-        number = result.round
-        if (found := score(result, self._by)) is None or not self._rounds:
+        number, choice = result.round, self._choice
+        if not self._rounds:
+            return Verdict()
+        is_new = choice.see(result)
+        why_off = self._why_off if result.choosing is None else self._why_not(result.choosing)
+        if is_new or why_off != self._why_off:
+            self._begin("" if result.choosing is None else why_off)
+        if self._why_off or (found := choice.score(result)) is None:
             return Verdict()
         if found > self._best:
             self._best, self._best_at = found, number
@@ -48,6 +64,15 @@ class Patience:
             rounds = math.ceil(TOLD_S / pace_s) if pace_s else 0
             self._progress.ends_at = number + max(LEAST_ROUNDS, rounds)
         return Verdict()
+
+    def _why_not(self, choosing: Mapping[str, float | None]) -> str:
+        """Why these records must not end the job, '' if they may. A proposal goes to all peers."""
+        if not choosing:
+            return "too few records are held out to choose"
+        if choosing.get(self._choice.name, 0.0) is None:
+            return f"the records that choose have no {self._choice.name}"
+        groups = int(choosing["groups"] or 0)
+        return why_withheld(self._choice.name, self._local.least_records, groups)
 
 
 class EarlyEnd:
@@ -78,4 +103,5 @@ class EarlyEnd:
         trainers -= local.left_out
         if local.overlay.my_id not in told or not trainers <= told.keys():
             return 0
-        return max(int(text) for text in told.values() if text.isdecimal())
+        latest = max(int(text) for text in told.values() if text.isdecimal())
+        return 0 if latest == ABSTAINS else latest

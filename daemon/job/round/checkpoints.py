@@ -12,6 +12,7 @@ from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.settings import Job
 from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
+from learner.protocol.model_figures import Figures
 
 # If the learner crashes, at most this much training is lost, whatever the job says; or SAVE_FACTOR
 # times the duration of a save, so that saving a large model takes at most 5 % of the time.
@@ -25,6 +26,8 @@ class Checkpoints:
         self._local, self._learner, self._job = local, learner, job
         self._due_at = trio.current_time() + MAX_LOST_S
         self._is_postponed = False  # until the script has begun its next round
+        # Of the model in the newest checkpoint, which an export writes when the learner has ended.
+        self.figures: Figures | None = None
 
     def is_due(self, completed: int | None = None) -> bool:
         """Whether to save now, after `completed` rounds or (None) in the middle of a round."""
@@ -40,8 +43,9 @@ class Checkpoints:
             else:
                 await self.save()
 
-    async def save(self) -> None:
-        """Save the learner's state. A failure is reported, and training continues.
+    async def save(self, *, evaluates: bool = False) -> None:
+        """Save the learner's state, with the model's figures if they are known or it `evaluates`. A
+        failure is reported, and training continues.
 
         Before the first round, a training script's model is not saved: its owner may replace it by
         another one."""
@@ -50,11 +54,12 @@ class Checkpoints:
         if self._job.trains_script and not progress.round + progress.earlier:
             return
         try:
-            saved, _ = await self._learner.call(SaveCheckpoint(), CheckpointSaved)
+            saved, _ = await self._learner.call(SaveCheckpoint(evaluates), CheckpointSaved)
         except LearnerFailed as error:
             progress.checkpoint_error = str(error)
             self._local.report("checkpoint.failed", {"reason": str(error)})
         else:
             progress.checkpoint_round, progress.checkpoint_error = saved.round, ""
+            self.figures = saved.figures or None
         duration_s = trio.current_time() - began
         self._due_at = began + max(MAX_LOST_S, SAVE_FACTOR * duration_s)

@@ -89,10 +89,7 @@ class Rounds:
     async def finish(self) -> bool:
         """After the last round, complete the open exchanges. Returns whether another peer's model
         was added."""
-        if has_changed := await self._exchange.finish_run():
-            seen = await self._evaluator.evaluate()
-            self._local.progress.on_evaluated(seen.accuracy, seen.test_loss, seen.figures)
-        return has_changed
+        return await self._exchange.finish_run()
 
     async def _average(
         self, trained: Trained, own: Buffer | None, *, measures_leaks: bool
@@ -186,7 +183,7 @@ class Rounds:
             exchange_s=gathered.exchange_s,
             has_others=local.others() > 0,
             seen=after,
-        )
+        ).with_halves(job.training.best_by)
 
 
 def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, dict[str, float]]:

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import trio
 
+from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.processes.learner_process import Learner
 from daemon.job.round.checkpoints import Checkpoints
@@ -122,6 +123,7 @@ class Work:
         """Wait until the owner continues; a training script waits as well."""
         if self._job.trains_script:
             await self._learner.call(TellScript("pause"), ScriptTold)
+        await evaluate_last(self._local, self._learner, is_mixed=False)
         while pause := self._local.pause:
             self._local.enter("paused", pause)
             await self._local.changed()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from daemon.job.state.round_result import IN_STATUS, RoundResult
+from learner.protocol.messages import Evaluated
 
 SMOOTHING = 0.05  # the share of the newest round
 
@@ -53,6 +53,9 @@ class Progress:
     # whether all peers have the same.
     merged: dict[str, Any] | None = None
     best: dict[str, Any] | None = None  # round and figures of the best model (`best_model`)
+    last: dict[str, Any] | None = None  # the same of the last model (`last_model`)
+    not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
+    patience_off: str = ""  # why `training.patience` does not count here, '' if it does
     learner_pid: int | None = None
     figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     checkpoint_round: int | None = None
@@ -75,7 +78,8 @@ class Progress:
         self.preparation, self.depends_on_preparation = 0, False
         self.model_bytes = self.held_out = self.data_since = 0
         self.fingerprint = self.data_changed = ""
-        self.notes, self.merged, self.best = (), None, None
+        self.notes, self.merged, self.best, self.last = (), None, None, None
+        self.not_chosen = self.patience_off = ""
         self.warnings, self.alone_rounds = [], 0
         self.figures = {}
         self.checkpoint_round, self.checkpoint_error = None, ""
@@ -86,17 +90,22 @@ class Progress:
         if result.reported:
             newest["reported"] = {**self.figures.get("reported", {}), **result.reported}
         self.figures |= newest
+        if result.seen is not None:
+            self.on_evaluated(result.seen, is_mixed=False)
         self.round_at, round_s = time.time(), result.round_s or 0.0
         self.pace_s += (round_s - self.pace_s) * (SMOOTHING if self.pace_s else 1.0)
 
-    def on_evaluated(
-        self, accuracy: float | None, test_loss: float | None, others: Mapping[str, float] = {}
-    ) -> None:
-        """The model has changed outside a round, and was evaluated. `others` are further
-        metrics."""
-        self.figures |= {"accuracy_after": accuracy, "test_loss": test_loss}
-        if others:
-            self.figures["reported"] = {**self.figures.get("reported", {}), **others}
+    def on_evaluated(self, seen: Evaluated, *, is_mixed: bool = True) -> None:
+        """The last model was evaluated. `is_mixed`: its figures also replace those after the last
+        round's mixing."""
+        self.last = seen.last or None
+        if not seen.last:
+            return
+        self.not_chosen = seen.not_chosen
+        if is_mixed:
+            self.figures |= {"accuracy_after": seen.accuracy, "test_loss": seen.test_loss}
+            if seen.figures:
+                self.figures["reported"] = {**self.figures.get("reported", {}), **seen.figures}
 
     @property
     def left_s(self) -> float | None:
@@ -127,7 +136,10 @@ class Progress:
             "data_since": self.data_since,
             "data_changed": self.data_changed,
             "merged": self.merged,
+            "last": self.last,
             "best": self.best,
+            "not_chosen": self.not_chosen,
+            "patience_off": self.patience_off,
             "learner_pid": self.learner_pid,
             "learner_problem": self.failing,
             "checkpoint_round": self.checkpoint_round,

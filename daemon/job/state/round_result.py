@@ -6,7 +6,7 @@ A field's name is its key in stored rows and in the event `train.round`, so no f
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from learner.protocol.messages import Evaluated, Scores
@@ -32,6 +32,11 @@ class RoundResult:
     accuracy_after: float | None = None
     test_loss: float | None = None
     reported: Mapping[str, float] | None = None  # the task's other metrics, or a script's
+    # Accuracy, loss and the figure of `training.best_by` on the half of the held-out records that
+    # chooses models, and on the other half, with the number of `groups`. If records are too few to
+    # choose, `choosing` is empty and `reporting` is of all. None if a script gives only numbers.
+    choosing: Mapping[str, float | None] | None = None
+    reporting: Mapping[str, float | None] | None = None
     consensus_distance: float | None = None
     change: float | None = None  # of the model, relative
     dropped: int | None = None  # how many models the robust rule rejected
@@ -68,9 +73,21 @@ class RoundResult:
         """The metrics as they are stored and reported, without the number of the round."""
         is_merge_only = self.merged is not None and self.neighbours is None
         row = {key: getattr(self, key) for key in (OF_MERGE if is_merge_only else STORED)}
-        if self.dropped is None:
-            row.pop("dropped", None)
-        return row
+        return {key: value for key, value in row.items() if value is not None or key not in SPARSE}
+
+    def with_halves(self, by: str) -> RoundResult:
+        """With `choosing` and `reporting` from its evaluation; `by` is `training.best_by`."""
+        if (scores := self.scores) is None:
+            return self
+        names = [name for name in ("accuracy", "loss", by.removeprefix("-")) if name in scores.all]
+
+        def kept(part: str) -> dict[str, float | None]:
+            figures: Mapping[str, float] = getattr(scores, part)
+            return {name: figures.get(name) for name in names} | {"groups": scores.counts[part][0]}
+
+        if not scores.choosing:
+            return replace(self, choosing={}, reporting=kept("all"))
+        return replace(self, choosing=kept("choosing"), reporting=kept("reporting"))
 
     def after(self, last: RoundResult) -> RoundResult:
         """The result of the merge, completed with the other metrics of the `last` round."""
@@ -82,15 +99,18 @@ class RoundResult:
 
 _NOT_STORED = ("round", "early_s", "exchange_s", "has_others", "is_restored", "seen")
 STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
+SPARSE = ("dropped", "choosing", "reporting")  # rows have these only if they were measured
 # The status shows the newest value of these.
 IN_STATUS = tuple(
-    key for key in STORED if key not in ("dropped", "exchanged", "merged", "local_s", "mix_s")
+    key for key in STORED if key not in (*SPARSE, "exchanged", "merged", "local_s", "mix_s")
 )
 # What the merge measures. The row of a peer that joined during the merge has no other keys.
 OF_MERGE = (
     "accuracy_before",
     "accuracy_after",
     "test_loss",
+    "choosing",
+    "reporting",
     "consensus_distance",
     "round_s",
     "bytes_sent",

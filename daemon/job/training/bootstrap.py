@@ -23,6 +23,7 @@ import trio
 from daemon.job.exchange.downloads import ModelDownloads
 from daemon.job.exchange.inbox import BYTES_PER_VALUE, NEWEST
 from daemon.job.exchange.modes import exchange_of
+from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.group import Group
 from daemon.job.state.local_peer import LocalPeer
@@ -217,7 +218,7 @@ class Bootstrapper:
         results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
         progress = self._local.progress
         progress.earlier = command.earlier
-        progress.on_evaluated(reply.accuracy, reply.test_loss)
+        await evaluate_last(self._local, self._learner)
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)
         return round

@@ -87,6 +87,7 @@ class Configuration:
             resume=True,
             threads=config.learner.threads_of_each,
             device=config.learner.device,
+            least_records=self._local.least_records,
             last_device=await self._store.in_thread(self._store.get, "device"),
             lie=config.lie.attack,
             accomplices=self._accomplices(),

@@ -21,6 +21,7 @@ from daemon.config.settings import PrivacySettings
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.monitors.best_model import BestModel
+from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.posting.board import PostedJob
 from daemon.job.privacy.ledger import Ledger
@@ -153,7 +154,13 @@ class Loop:
         """Wait while training is paused, fewer than `min_peers` peers are present, or an external
         topology has no graph for them; then enter the state `training`."""
         local, wanted, graph = self._local, self._job.peers_needed, self._local.overlay.graph
+        is_evaluated = (
+            not local.progress.round + local.progress.earlier
+        )  # not a model before training
         while True:
+            if not is_evaluated and (local.pause or local.trainers() < wanted):
+                await evaluate_last(local, self._learner)
+                is_evaluated = True
             unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
             present, problem = local.trainers(), graph.topology.problem
             if pause := local.pause:
@@ -300,6 +307,7 @@ class Loop:
         is_ordered = self._local.merges_for_all and not job.training.merge
         if job.merges or (job.can_merge and is_ordered):
             await self._merge()
+        await evaluate_last(self._local, self._learner)
         await self._checkpoints.save()
         if job.trains_script:
             done = reason or f"{progress.round} of {job.training.rounds} rounds are done"

@@ -25,6 +25,7 @@ from daemon.job.exchange.modes import exchange_of
 from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
+from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.privacy.ledger import IMPORT, Ledger
 from daemon.job.processes.learner_process import (
     Learner,
@@ -100,7 +101,7 @@ class Run:
         progress.layout, progress.layout_text = ready.layout, ready.layout_text
         progress.model_bytes = BYTES_PER_VALUE * ready.dimension
         progress.earlier = ready.trained - ready.round
-        progress.is_ready = True
+        progress.is_ready, progress.last = True, None
         if ready.round:
             self._restart_sums()
         if ready.continues:
@@ -193,8 +194,8 @@ class Run:
             self._restart_sums()
             if self._job.privacy.active:
                 await self.ledger.note_uncounted(IMPORT)
+            await evaluate_last(local, self._learner)
         results = {"accuracy": imported.accuracy, "test_loss": imported.test_loss}
-        progress.on_evaluated(imported.accuracy, imported.test_loss)
         progress.earlier = imported.trained - imported.round
         local.report("model.imported", {"path": path, "round": imported.round, **results})
         await self.checkpoints.save()

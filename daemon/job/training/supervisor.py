@@ -96,7 +96,7 @@ class Supervisor:
         await self._store.in_thread(self._store.put, {"stopped": "yes" if stopped else ""})
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             if stopped:
-                await self.save()
+                await self.save(evaluates=True)
                 await self.finish_script("this peer's owner has stopped training")
             self._stopped = stopped
             self.restart()
@@ -110,11 +110,11 @@ class Supervisor:
                 self._places.want(self._config.job, None)
             if self.current is not None and not self._places.has(self._config.job):
                 self._rests = self.current.run if local.progress.state in FINISHED else ""
-                await self.save()
+                await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self.restart()
             if local.stopped_for_all and not was_stopped:
-                await self.save()
+                await self.save(evaluates=True)
                 await self.finish_script(f"the job was stopped {local.stopped_for_all}")
             if bool(local.stopped_for_all) != bool(was_stopped):
                 self.restart()
@@ -128,15 +128,18 @@ class Supervisor:
             self._job_scope.cancel()
         self._local.touch()
 
-    async def save(self) -> None:
-        """Save a checkpoint, also in the middle of a round, before the learner ends."""
+    async def save(self, *, evaluates: bool = False) -> None:
+        """Save a checkpoint, also in the middle of a round, before the learner ends. If it
+        `evaluates`, the checkpoint gets its model's figures, which the status then shows."""
         run, progress = self.current, self._local.progress
         if run is None or progress.state in ("starting", "bootstrapping"):
             return
         # If a signal to the process group ended the learner too, it has already saved.
         with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
             with contextlib.suppress(LearnerDied):
-                await run.checkpoints.save()
+                await run.checkpoints.save()  # first, so that a slow evaluation loses no work
+                if evaluates and run.checkpoints.figures is None and not progress.checkpoint_error:
+                    await run.checkpoints.save(evaluates=True)
         if scope.cancelled_caught:
             reason = f"the learner does not answer; saved is round {progress.checkpoint_round or 0}"
             self._local.report("checkpoint.skipped", {"reason": reason})
@@ -283,6 +286,8 @@ class Supervisor:
                     nursery.cancel_scope.cancel()
                 finally:
                     # Before the nursery closes, because the learner cannot answer after it.
+                    if self.current is not None and progress.run == posted.run:
+                        progress.last = self.current.checkpoints.figures
                     self.current, progress.is_ready = None, False
         finally:
             progress.learner_pid = None

@@ -37,6 +37,7 @@ def instances(cls):
     return st.builds(cls, **{f.name: BY_TYPE[hints[f.name]] for f in dataclasses.fields(cls)})
 
 
+BY_TYPE[dict[str, tuple[int, ...]]] = st.dictionaries(BY_TYPE[str], BY_TYPE[tuple[int, ...]])
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 MESSAGES = st.one_of([instances(cls) for cls in CLASSES])
 

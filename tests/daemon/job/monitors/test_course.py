@@ -32,7 +32,8 @@ def test_a_model_that_falls_for_long_is_worse_once_with_its_best_round():
     course, began = run([*rising, *[0.97] * 8, *[0.97 - 0.005 * n for n in range(20)]])
     assert len(began) == 1
     assert course.warning == (
-        "the accuracy on held-out samples has fallen to 88.5 %; around round 15 it was 97.0 %"
+        "the last model's accuracy on held-out records has fallen to 88.5 %; around round 15 it was"
+        " 97.0 %, the best on these records"
     )
     for number in range(60, 70):
         course.add(number, {"accuracy_after": 0.98})
@@ -49,8 +50,35 @@ def test_chance_is_no_fall(samples):
 def test_a_regression_has_a_loss_only():
     course, began = run([*[1.0] * WINDOW, *[1.3] * WINDOW], key="test_loss")
     assert len(began) == 1
-    assert (
-        course.warning == "the loss on held-out samples has risen to 1.3; around round 3 it was 1"
+    assert course.warning.startswith(
+        "the last model's loss on held-out records has risen to 1.3; around round 3 it was 1"
+    )
+
+
+def of_halves(pairs, groups=1000):
+    """The warning after rounds with these accuracies on the records that choose and that report."""
+    course = Watched(0)
+    for number, (choosing, reporting) in enumerate(pairs, 1):
+        halves = {
+            "choosing": {} if choosing is None else {"accuracy": choosing},
+            "reporting": {"accuracy": reporting, "groups": groups},
+        }
+        course.add(number, halves)
+    return course.warning
+
+
+def test_the_best_rounds_are_chosen_on_one_half_and_reported_on_the_other():
+    assert of_halves([(0.95, 0.8)] * 5 + [(0.8, 0.8)] * 5) == ""
+    assert of_halves([(0.7, 0.95)] * 5 + [(0.8, 0.8)] * 5) == ""
+    assert of_halves([(0.95, 0.9)] * 5 + [(0.7, 0.75)] * 5).endswith(
+        "has fallen to 75.0 %; around round 3 it was 90.0 %"
+    )
+
+
+def test_with_few_records_no_rounds_are_chosen_but_a_collapse_is_seen():
+    assert of_halves([(None, 0.5)] * 20 + [(None, 1.0)] * 5 + [(None, 0.5)] * 5, groups=20) == ""
+    assert of_halves([(None, 0.9)] * 10 + [(None, 0.1)] * 5, groups=20).endswith(
+        "has fallen to 10.0 %; before, it was 90.0 % on average"
     )
 
 

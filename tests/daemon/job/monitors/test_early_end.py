@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.advice.headline import headline
-from daemon.job.monitors.best_model import score
-from daemon.job.monitors.early_end import LEAST_ROUNDS, Patience
+from daemon.job.monitors.choice import score
+from daemon.job.monitors.early_end import ABSTAINS, LEAST_ROUNDS, Patience
 from daemon.job.state.progress import Progress
 from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
@@ -56,6 +56,22 @@ def test_patience_begins_anew_with_a_lower_loss():
     assert progress.ends_at == 5 + LEAST_ROUNDS
     patience.add(RoundResult(6, test_loss=0.4))
     assert not progress.ends_at
+
+
+def halves(number, choosing, groups=40):
+    """A round whose loss on all records falls, whatever it does on those that choose."""
+    return RoundResult(number, test_loss=1 / number, choosing={"loss": choosing, "groups": groups})
+
+
+@pytest.mark.parametrize(("least", "ends_at"), [(10, 4 + LEAST_ROUNDS), (50, ABSTAINS)])
+def test_patience_counts_on_the_records_that_choose_if_their_figures_may_leave(least, ends_at):
+    progress = Progress()
+    local = SimpleNamespace(progress=progress, least_records=least)
+    patience = Patience(local, Training(patience=3), can_evaluate=True)
+    for number in range(1, 6):
+        patience.add(halves(number, 0.5))
+    assert progress.ends_at == ends_at
+    assert ("share.least_records is 50" in progress.patience_off) == (ends_at == ABSTAINS)
 
 
 def test_without_held_out_samples_a_peer_leaves_it_to_the_others():

@@ -1,11 +1,13 @@
 """A metric that only this file defines reaches everything that shows a job's figures."""
 
 import dataclasses
+import re
 
 import pytest
 
 import gossipd
 from cli.control.training import progress
+from cli.control.training import status as train_status
 from cli.report.document import Table
 from cli.report.facts import Facts
 from cli.report.results import charts, results
@@ -20,7 +22,8 @@ from gossipd.tasks import metrics
 async def test_a_new_metric_is_shown_and_chooses_the_best_model(
     peers, small_job, tmp_path, monkeypatch, larger_is_better, by
 ):
-    monkeypatch.setattr(metrics, "METRICS", {})
+    monkeypatch.setitem(metrics.METRICS, "confidence", None)  # so that it is taken out afterwards
+    del metrics.METRICS["confidence"]
 
     @metrics.metric("class", larger_is_better=larger_is_better)
     def confidence(outputs, y):
@@ -38,16 +41,14 @@ async def test_a_new_metric_is_shown_and_chooses_the_best_model(
     values = {row["round"]: row["reported"]["confidence"] for row in rounds if row["reported"]}
     assert len(set(values.values())) > 2
     choose = max if larger_is_better and not by.startswith("-") else min
-    best, last = choose(values, key=values.get), values[max(values)]
-    assert status["best"]["round"] == best
+    best, last = choose(rounds, key=lambda row: row["choosing"]["confidence"]), values[max(values)]
+    assert status["best"]["round"] == best["round"]
     (kept,) = tmp_path.glob("a/checkpoints/*/best.safetensors")
-    assert gossipd.load(kept).facts["figures"]["confidence"] == values[best]
+    assert gossipd.load(kept).facts["figures"]["confidence"] == best["reporting"]["confidence"]
 
     shown = dict(progress(status))
-    assert shown["reported"] == f"confidence {number(last)}"
-    assert "(best by training.best_by;" in shown["best model"]
-    by_loss = status["best"] | {"score": -status["best"]["test_loss"]}
-    assert "(lowest loss;" in dict(progress(status | {"best": by_loss}))["best model"]
+    assert re.search(rf"\nconfidence +{last:.3f} ", train_status(status))
+    assert "(best by confidence;" in shown["best model"]
     assert f'gossipd_reported{{name="confidence"}} {last}' in exposition
     facts = Facts(job["run"], "", job, {}, rounds, evaluation=evaluation)
     (table,) = [block for block in results(facts) if isinstance(block, Table)]

@@ -1,0 +1,45 @@
+"""How good a round's model is by the job's `training.best_by`, and on which records.
+
+Without I/O. The best model and patience choose on one half of the held-out records, so that the
+other half can report the result (`learner.protocol.model_figures`).
+"""
+
+from __future__ import annotations
+
+import math
+
+from daemon.job.state.round_result import RoundResult
+from gossipd.tasks.metrics import is_larger_better
+from learner.protocol.model_figures import OTHER, SAME
+
+
+def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
+    """More is better. `on` is OTHER for the half that chooses, SAME for all held-out records. None
+    if that was not measured."""
+    name = by.removeprefix("-")
+    known = {**(result.reported or {}), "loss": result.test_loss, "accuracy": result.accuracy_after}
+    value = ((result.choosing or {}) if on == OTHER else known).get(name)
+    if value is None or not math.isfinite(value):
+        return None
+    return float(value) if is_larger_better(name) and not by.startswith("-") else -float(value)
+
+
+class Choice:
+    """`on` which records the models of a run can be chosen, by its last evaluation: OTHER,
+    SAME for a figure that only a script can compute, or '' if records are too few."""
+
+    def __init__(self, by: str) -> None:
+        self._by, self.name, self.on = by, by.removeprefix("-"), SAME
+
+    def see(self, result: RoundResult) -> bool:
+        """Take a round. Returns whether `on` has changed: earlier scores do not compare then."""
+        before, choosing = self.on, result.choosing
+        if choosing is not None:
+            self.on = OTHER if self.name in choosing else SAME if choosing else ""
+        elif result.test_loss is not None or result.accuracy_after is not None:
+            self.on = SAME
+        return self.on != before
+
+    def score(self, result: RoundResult, on: str = "") -> float | None:
+        """See `score`; None while nothing can be chosen."""
+        return score(result, self._by, on or self.on) if self.on else None
