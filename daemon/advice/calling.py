@@ -24,6 +24,7 @@ from daemon.advice.doctor import (
     duplicate,
     exclusion,
     in_job,
+    no_better,
     training,
 )
 from daemon.advice.headline import cut_off
@@ -57,7 +58,9 @@ def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     progress = job.local.progress
     if (found := training(job)).state == "problem":
         yield APPROVE if progress.told == APPROVAL else LEFT_OUT, found
-    if progress.worse:
+    if progress.standing == "behind":
+        yield WORSE, next(no_better(job))
+    elif progress.worse:
         yield WORSE, Finding("training", "problem", progress.worse)
 
 

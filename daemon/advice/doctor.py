@@ -51,6 +51,7 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
     if (found := duplicate(node)) is not None:
         yield found
     yield training(job)
+    yield from no_better(job)
     yield from _other_jobs(node, job)
     yield _members(node)
     yield from left_out(job)
@@ -97,9 +98,13 @@ def failing_learner(progress: Progress) -> Finding | None:
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
     """The problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
-        for finding in (training(other), *_preparations(other)) if other is not job else ():
+        for finding in _of_training(other) if other is not job else ():
             if finding.state == "problem":
                 yield replace(in_job(finding, other), subject="other jobs")
+
+
+def _of_training(job: LocalJob) -> list[Finding]:
+    return [training(job), *no_better(job), *_preparations(job)]
 
 
 def in_job(finding: Finding, job: LocalJob) -> Finding:
@@ -122,6 +127,16 @@ def training(job: LocalJob) -> Finding:
     state: State = "note" if progress.state in ("idle", "stopped", "paused", "waiting") else "ok"
     reason = f": {progress.reason}" if progress.reason else ""
     return Finding("training", state, f"{progress.state}{reason}")
+
+
+def no_better(job: LocalJob) -> Iterator[Finding]:
+    """Whether the model fails to beat the constant answer."""
+    progress = job.local.progress
+    if progress.shortfall:
+        found, _, remedy = progress.shortfall.partition("; ")
+        yield Finding(
+            "model", "problem" if progress.standing == "behind" else "note", found, remedy
+        )
 
 
 def left_out(job: LocalJob) -> list[Finding]:

@@ -11,6 +11,7 @@ from daemon.advice.doctor import duplicate, examine, exclusion, failing_learner,
 from daemon.job.local_job import LocalJob
 from daemon.job.monitors.absences import Absence, absences
 from daemon.job.monitors.evaluator import harmful
+from daemon.job.state.progress import Progress
 from daemon.node import Node
 
 Tone = Literal["good", "quiet", "attention"]
@@ -28,6 +29,8 @@ HARM = (
     " How sure this is: gossipctl train status. To train without it: gossipctl block {}."
 )
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
+NOT_YET = "The model has not yet beaten the constant answer, which looks at no input."
+FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 
 
@@ -72,6 +75,10 @@ def _training(job: LocalJob) -> Headline:
         case "training" if progress.warnings or progress.reason:
             first, _, rest = (progress.reason or progress.warnings[0]).partition("; ")
             return Headline("attention", _sentence(first), _sentence(rest))
+        case "training" if progress.shortfall:
+            return Headline("quiet", *_found_and_remedy("Training goes on, but", progress))
+        case "training" if progress.standing == "not yet":
+            return Headline("quiet", "Training goes on.", NOT_YET)
         case "training" if progress.merged is not None:
             return Headline("good", "The last round is done; the peers average their models.")
         case "training":
@@ -96,16 +103,7 @@ def _training(job: LocalJob) -> Headline:
                 "quiet", "Training is stopped at this peer.", "To go on: gossipctl train start."
             )
         case "finished":
-            if progress.worse and progress.best is not None:
-                return Headline("attention", f"Training is finished, but {progress.worse}.", BEST)
-            if progress.last_round and progress.best is not None:
-                text = f"Training has ended early: {progress.reason}."
-                return Headline("good", text, f"{BEST} It is of round {progress.best['round']}.")
-            is_one = progress.merged is not None and progress.merged["equal"]
-            advice = "To save the model: gossipctl model export FILE."
-            if is_one:
-                advice = f"All peers have the same model. {advice}"
-            return Headline("good", "Training is finished.", advice)
+            return _finished(progress)
         case "finished alone":
             return Headline("attention", "Training is finished, without the other peers.", reason)
         case "off":
@@ -116,6 +114,39 @@ def _training(job: LocalJob) -> Headline:
             return Headline("attention", "The training script does not run.", reason)
         case _:
             return Headline("attention", "Training does not work at this peer.", reason)
+
+
+def _finished(progress: Progress) -> Headline:
+    best = BEST if progress.best is not None and not progress.not_chosen else ""
+    if progress.shortfall:
+        sentence, remedy = _found_and_remedy("Training is finished, but", progress)
+        tone: Tone = "attention" if progress.standing == "behind" else "quiet"
+        return Headline(tone, sentence, f"{remedy} {best}" if progress.worse and best else remedy)
+    if progress.worse:
+        return Headline("attention", f"Training is finished, but {progress.worse}.", best)
+    if progress.last_round and progress.best is not None and best:
+        text = f"Training has ended early: {progress.reason}."
+        return Headline("good", text, f"{best} It is of round {progress.best['round']}.")
+    advice = "To save the model: gossipctl model export FILE."
+    if progress.merged is not None and progress.merged["equal"]:
+        advice = f"All peers have the same model. {advice}"
+    return Headline("good", "Training is finished.", f"{advice}{_missed_events(progress)}")
+
+
+def _found_and_remedy(beginning: str, progress: Progress) -> tuple[str, str]:
+    found, _, remedy = progress.shortfall.partition("; ")
+    return f"{beginning} {found}.", _sentence(remedy)
+
+
+def _missed_events(progress: Progress) -> str:
+    """A good model of a rare event seldom gives it more than 50 %, so it hardly ever names it."""
+    found = (progress.figures.get("reported") or {}).get("sensitivity")
+    if found is None or found >= FEW_FOUND or progress.standing != "ahead":
+        return ""
+    return (
+        f" At the threshold of 50 % it finds only {100 * found:.0f} % of the events; choose a lower"
+        " one with gossipctl predict --threshold."
+    )
 
 
 def cut_off(job: LocalJob) -> Headline | None:

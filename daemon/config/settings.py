@@ -34,7 +34,8 @@ class NodeSettings:
     )  # fmt: skip
     notify_about: tuple[str, ...] = setting(
         OCCASIONS, "when it runs: a job waits for your approval, this peer does not take part, has"
-        " lost all others, its model gets worse, its certificate cannot be renewed",
+        " lost all others, its model gets worse or is no better than the constant answer, its"
+        " certificate cannot be renewed",
         choices=OCCASIONS,
     )  # fmt: skip
     log_level: str = setting(

@@ -295,6 +295,7 @@ class Evaluate:
     take the last one if it is of these weights, and none of a script that is ahead of them."""
 
     if_changed: bool = False
+    is_brief: bool = False  # accuracy and loss are enough
 
 
 @dataclass(frozen=True, slots=True)

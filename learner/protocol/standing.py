@@ -16,13 +16,14 @@ if TYPE_CHECKING:
     from learner.job.settings import Job
     from learner.protocol.messages import Scores
 
-# Standard errors. A model that knows nothing gets this far in one of 200 evaluations.
-LEAD = 2.58
+# Standard errors. A model that knows nothing gets this far in one of 1,000 evaluations: a run has
+# many, and none of them should say that coin tosses go well.
+LEAD = 3.09
 # A loss counts as lower or higher than the constant answer's from this share on.
 LOWER, FAR = 0.01, 0.1
 DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
-FEW = 25
+FEW = 35
 
 
 def is_ahead(scores: Scores) -> bool:
@@ -41,7 +42,8 @@ def shortfall(scores: Scores, training_loss: float | None, job: Job) -> str:
         model, constant = (
             shown(name, of[name], scores.unit) for of in (scores.all, scores.constant)
         )
-        found += f" ({title_of(name)} {model} against {constant})"
+        chance = ", which chance explains" if 1 < scores.lead < LEAD else ""
+        found += f" ({title_of(name)} {model} against {constant}{chance})"
     return f"{found}; {_cause(scores, training_loss, job)}"
 
 
@@ -77,7 +79,7 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
     if job.privacy.active:
         return "it learns too little under the noise of privacy: raise privacy.epsilon"
     return (
-        f"it has learnt nothing so far: {rate}, or try ten times the rate. If neither helps, the"
+        f"it has learnt hardly anything: {rate}, or try ten times the rate. If neither helps, the"
         " inputs may say nothing about the target"
     )
 

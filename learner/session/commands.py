@@ -219,7 +219,10 @@ class Session:
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
         started, model = time.perf_counter(), self._model
-        seen = model.evaluate_if_changed() if command.if_changed else model.evaluate()
+        if command.is_brief and self._script is None:  # a script's accuracy may need its scores
+            seen = next(iter(self._trainer.evaluate(self._data)), None)
+        else:
+            seen = model.evaluate_if_changed() if command.if_changed else model.evaluate()
         seconds, samples = time.perf_counter() - started, len(self._data.y_test)
         if seen is None:
             return messages.Evaluated(self.round, None, None, samples, seconds), NO_PAYLOAD

@@ -14,10 +14,11 @@ from learner.data.dataset import Dataset
 from learner.exchange.peer import Exchange
 from learner.job.settings import Job
 from learner.model import fragments
+from learner.protocol.messages import Scores
 from learner.protocol.model_figures import Figures
 from learner.script.trainer import ScriptTrainer
 from learner.session.figures import figures_of, last_chosen_on
-from learner.training.evaluation import Evaluation, scored, scoring_of
+from learner.training.evaluation import Evaluation, scored, scoring_of, with_dead_units
 from learner.training.local_training import LocalTraining
 
 
@@ -37,6 +38,7 @@ class LocalModel:
         self.round = 0
         self.earlier_rounds = 0  # of training in earlier runs
         self.scoring = scoring_of(job, data)
+        self._scores: Scores | None = None  # of any evaluation on these data
         self._exchange = exchange
         self._previous: Tensor | None = None  # the weights after the previous round
         self._evaluation: Evaluation | None = None
@@ -57,7 +59,10 @@ class LocalModel:
         """Evaluate on the held-out samples. None if the job has none (consensus on values)."""
         if (seen := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
             return None
-        seen = scored(seen, self.scoring, self.data)
+        seen = scored(seen, self.scoring, self.data, self._scores)
+        if not self.job.trains_script:  # whose records may be others each time
+            self._scores = seen.scores
+            seen = with_dead_units(seen, self.trainer.module, self.data.x_train)
         if not self._is_script_ahead:
             self._evaluation, self._evaluated_checksum = seen, self._checksum
         return seen

@@ -120,15 +120,18 @@ def evaluate(
 
 
 def with_dead_units(seen: Evaluation, module: Callable[[], nn.Module], x: Inputs) -> Evaluation:
-    """A scored evaluation on x. If its model does not beat the constant answer, look into it."""
+    """If a scored model does not beat the constant answer, look at its units for the inputs x."""
     if seen.scores is None or is_ahead(seen.scores) or x.shape[0] < FEW:
         return seen
     dead = max(seen.scores.dead, _dead_share(module(), x))
     return replace(seen, scores=replace(seen.scores, dead=dead))
 
 
-def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
-    """An evaluation on the held-out samples, with all that follows from its predictions.
+def scored(
+    seen: Evaluation, scoring: Scoring, data: Dataset, earlier: Scores | None = None
+) -> Evaluation:
+    """An evaluation on the held-out samples, with all that follows from its predictions. `earlier`
+    scores on the same samples have the constant answer's figures already.
 
     A script has its own records, of which `data` knows nothing. Its constant answer is the best one
     for its held-out targets, and the figures that it gives itself stay as they are."""
@@ -147,17 +150,17 @@ def scored(seen: Evaluation, scoring: Scoring, data: Dataset) -> Evaluation:
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
-    figures = scoring.figures(found)
+    figures, main = scoring.figures(found), scoring.task.main_figure(found.width)
     scores = Scores(
-        main=scoring.main_figure(found),
+        main=main if main in figures else "loss",
         event=scoring.event_name,
         unit=scoring.unit,
         groups=len(found) if found.groups is None else len(torch.unique(found.groups)),
         all=figures | {"records": len(found)},
-        constant=scoring.figures(constant),
+        constant=earlier.constant if earlier else scoring.figures(constant),
         choosing=on(chooses, found),
         reporting=on(~chooses, found),
-        reporting_constant=on(~chooses, constant),
+        reporting_constant=earlier.reporting_constant if earlier else on(~chooses, constant),
         counts={
             "all": _counts(found, scoring),
             "choosing": _counts(found.only(chooses), scoring),

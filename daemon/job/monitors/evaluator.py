@@ -45,7 +45,7 @@ class Evaluator:
     async def before_mixing(self) -> None:
         """Evaluate, if it is due, while the neighbours' messages are transferred."""
         if self._is_due:
-            self._seen.append(await self.evaluate())
+            self._seen.append((await self._learner.call(Evaluate(is_brief=True), Evaluated))[0])
 
     def whom_to_judge(self, senders: Collection[str]) -> str:
         """The neighbour whose turn it is, '' for none."""

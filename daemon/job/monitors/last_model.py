@@ -12,7 +12,9 @@ from daemon.job.state.local_peer import LocalPeer
 from learner.protocol.messages import Evaluate, Evaluated
 
 
-async def evaluate_last(local: LocalPeer, learner: Learner, *, is_mixed: bool = True) -> None:
+async def evaluate_last(
+    local: LocalPeer, learner: Learner, *, is_mixed: bool = True
+) -> Evaluated | None:
     """Evaluate the model unless that is done already. `is_mixed`: no local steps have followed the
     last mixing. Raises LearnerDied."""
     progress = local.progress
@@ -28,5 +30,6 @@ async def evaluate_last(local: LocalPeer, learner: Learner, *, is_mixed: bool = 
                 "reason": f"the last model has no figures: {error}",
             },
         )
-        return
+        return None
     progress.on_evaluated(seen, is_mixed=is_mixed)
+    return seen

@@ -5,21 +5,25 @@ A warning stays until its reason ends. It is reported as an event once each time
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
+from dataclasses import asdict
 
+from daemon.job.monitors.constant_answer import NO_BETTER, ConstantAnswer
 from daemon.job.monitors.convergence import Convergence
 from daemon.job.monitors.course import WORSE, Course
 from daemon.job.monitors.early_end import Patience
-from daemon.job.monitors.monitor import Monitor
+from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
 from learner.job.settings import Job
-from learner.protocol.messages import Configured
+from learner.protocol.messages import Configured, Scores
 
 # What the job's author is told about a slow peer, by the kind of its warning.
 SLOW = {LINE: SLOW_LINE, WORK: SLOW_WORK}
+STORED = "last_scores"
 
 
 class Monitors:
@@ -36,13 +40,16 @@ class Monitors:
     ) -> None:
         """`history`: the run's last stored rounds, oldest first."""
         self._local, self._privacy_warning = local, privacy_warning
+        self._trains_script = job.trains_script
         self._warnings: dict[str, str] = {}  # by kind
         self.stop = False  # whether a monitor has ended the training
         self._pace = Pace(
             job, ready.message_bytes, local.progress.author, has_partners=local.others() > 0
         )
         can_evaluate = job.trains_script or ready.test_samples > 0
+        self._constant = ConstantAnswer(job, has_held_out=ready.test_samples > 0)
         self._monitors: list[Monitor] = [
+            self._constant,
             Course(ready.test_samples),
             self._pace,
             Patience(local, job.training, can_evaluate=can_evaluate),
@@ -62,15 +69,29 @@ class Monitors:
     def _add(self, result: RoundResult) -> None:
         self.stop = False
         for monitor in self._monitors:
-            verdict = monitor.add(result)
-            self.stop |= verdict.stop
-            for kind, reason in verdict.warnings.items():
-                if not reason:
-                    self.end_warning(kind)
-                    continue
-                if kind not in self._warnings and not result.is_restored:
-                    self._report(kind, reason, result.round)
-                self._warnings[kind] = reason
+            self._take(monitor.add(result), result)
+
+    def _take(self, verdict: Verdict, result: RoundResult) -> None:
+        self.stop |= verdict.stop
+        for kind, reason in verdict.warnings.items():
+            if not reason:
+                self.end_warning(kind)
+                continue
+            if kind not in self._warnings and not result.is_restored:
+                self._report(kind, reason, result.round)
+            self._warnings[kind] = reason
+
+    def on_finished(self, last: Scores | None) -> None:
+        """Training has ended. `last` are the scores of its model, if they are known."""
+        local, progress = self._local, self._local.progress
+        model = [progress.run, progress.round]
+        if self._trains_script:  # after a restart, the script is not there to evaluate again
+            if (last := last or self._constant.scores) is not None:
+                local.remember({STORED: json.dumps([model, asdict(last)])})
+            elif (known := json.loads(local.store.get(STORED, "[null]")))[0] == model:
+                last = Scores(**known[1])
+        self._take(self._constant.end(last), RoundResult(progress.round))
+        self._show()
 
     # Warnings that do not come from a round's result. The status has them after the next round.
 
@@ -119,8 +140,10 @@ class Monitors:
     def _show(self) -> None:
         progress = self._local.progress
         progress.worse = self._warnings.get(WORSE, "")
-        others = [reason for kind, reason in self._warnings.items() if kind != WORSE]
-        progress.warnings = [*filter(None, [self._privacy_warning(), progress.worse, *others])]
+        progress.standing, progress.shortfall = self._constant.standing, self._constant.shortfall
+        first = [self._privacy_warning(), self._warnings.get(NO_BETTER, ""), progress.worse]
+        others = [text for kind, text in self._warnings.items() if kind not in (NO_BETTER, WORSE)]
+        progress.warnings = [*filter(None, [*first, *others])]
         progress.alone_rounds = self.alone_rounds
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
         if progress.slow != slow:

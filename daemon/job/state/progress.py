@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from daemon.job.state.round_result import IN_STATUS, RoundResult
 from learner.protocol.messages import Evaluated
 
 SMOOTHING = 0.05  # the share of the newest round
+# Of the model against the constant answer (`monitors.constant_answer`); '' if it is not compared.
+Standing = Literal["", "not yet", "ahead", "unclear", "behind"]
 
 
 @dataclass(slots=True)
@@ -23,6 +25,8 @@ class Progress:
     told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
     slow: str = ""  # why this peer is slow, in the same form
     worse: str = ""  # how much the model has got worse, '' if it has not
+    standing: Standing = ""
+    shortfall: str = ""  # "what was found; cause and remedy" if the standing is unclear or behind
     failing: str = ""  # "problem; remedy" while the learner fails repeatedly (`failures`)
     author: str = ""  # the name of the job's author, '' for this peer's owner
     round: int = 0
@@ -67,7 +71,7 @@ class Progress:
     def begin_run(self, run: str, author: str = "") -> None:
         """Another job begins: reset the figures of the last one."""
         self.run, self.author, self.slow, self.worse = run, author, "", ""
-        self.failing = ""
+        self.failing, self.standing, self.shortfall = "", "", ""
         if self.state != "off":
             self.state, self.reason = "idle", "a new job has arrived"
         self.round = self.rounds = self.earlier = self.samples = self.step = self.steps = 0
@@ -125,6 +129,8 @@ class Progress:
             "step": self.step,
             "steps": self.steps,
             "warnings": self.warnings,
+            "standing": self.standing,
+            "shortfall": self.shortfall,
             "alone_rounds": self.alone_rounds,
             "earlier_rounds": self.earlier,
             "part": None if self.part is None else self.part + 1,

@@ -307,7 +307,8 @@ class Loop:
         is_ordered = self._local.merges_for_all and not job.training.merge
         if job.merges or (job.can_merge and is_ordered):
             await self._merge()
-        await evaluate_last(self._local, self._learner)
+        seen = await evaluate_last(self._local, self._learner)
+        self._monitors.on_finished(seen.scores if seen else None)
         await self._checkpoints.save()
         if job.trains_script:
             done = reason or f"{progress.round} of {job.training.rounds} rounds are done"

@@ -1,0 +1,63 @@
+"""Whether the model beats the constant answer (`learner.protocol.standing`), over the rounds.
+
+Without I/O. A healthy model starts behind, so there are three steps: training does not "go well"
+until the model is ahead; the owner is warned once it has had its time; and at the end, the last
+evaluation counts.
+"""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections import deque
+
+from daemon.job.monitors.monitor import Verdict
+from daemon.job.state.progress import Standing
+from daemon.job.state.round_result import RoundResult
+from learner.job.settings import Job
+from learner.protocol.messages import Scores
+from learner.protocol.standing import DEAD, is_ahead, is_unclear, shortfall
+
+NO_BETTER = "no better"  # the kind of the warning
+SUCCESSIVE = 3  # evaluations that warn: the model of a single round may be an outlier
+# The model has half of the run to get ahead, and in a long run so many steps. This is a guess.
+STEPS = 1000
+LOSSES = 5  # rounds whose training losses are averaged
+
+
+class ConstantAnswer:
+    """The evaluations of one run. `shortfall` is what the owner is told, or ''."""
+
+    def __init__(self, job: Job, *, has_held_out: bool) -> None:
+        self.standing: Standing = "not yet" if has_held_out else ""
+        self.shortfall = ""
+        self.scores: Scores | None = None  # of the last evaluation
+        self._job = job
+        training = job.training
+        self._due = min(training.rounds / 2, STEPS / max(1, training.local_steps))
+        self._behind = 0  # successive evaluations
+        self._losses: deque[float] = deque(maxlen=LOSSES)
+
+    def add(self, result: RoundResult) -> Verdict:
+        """Warn while the model is behind, although it has had its time."""
+        if result.loss is not None and math.isfinite(result.loss):
+            self._losses.append(result.loss)
+        if (scores := result.scores) is None:
+            return Verdict()
+        self.scores, self._behind = scores, 0 if is_ahead(scores) else self._behind + 1
+        has_had_time = result.round >= self._due or scores.dead >= DEAD
+        return self._judge(scores, is_due=has_had_time and self._behind >= SUCCESSIVE)
+
+    def end(self, last: Scores | None) -> Verdict:
+        """Training has ended, with a model that has these scores, or else those of the last
+        evaluation."""
+        scores = last or self.scores
+        return Verdict() if scores is None else self._judge(scores, is_due=True)
+
+    def _judge(self, scores: Scores, *, is_due: bool) -> Verdict:
+        self.standing, self.shortfall = "ahead" if is_ahead(scores) else "not yet", ""
+        if is_due and not is_ahead(scores):
+            loss = statistics.fmean(self._losses) if self._losses else None
+            self.standing = "unclear" if is_unclear(scores) else "behind"
+            self.shortfall = shortfall(scores, loss, self._job)
+        return Verdict({NO_BETTER: self.shortfall if self.standing == "behind" else ""})
