@@ -154,6 +154,7 @@ class Session:
 
     def run_local(self, command: messages.RunLocal, payload: Received) -> Answer:
         self._pauses.begin_work()
+        self._run_data.write()
         self._joining.drop_unused_copy()
         self._exchange.forget()
         with self._model.undone_on_error(mixes=False):
@@ -258,7 +259,7 @@ class Session:
         return self._files.import_model(command.path), NO_PAYLOAD
 
     def save(self, command: messages.SaveCheckpoint, payload: Received) -> Answer:
-        self._run_data.write()  # if the disk was full at the start
+        self._run_data.write(again=True)
         return self._files.save(evaluates=command.evaluates), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:

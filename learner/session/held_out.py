@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,10 +15,7 @@ from learner.job.settings import Job
 from learner.job.tables.columns import Own
 from learner.protocol import messages
 
-NOT_WRITTEN = (
-    "the list of the records that this run trains on is not written yet ({reason}); do not change"
-    " the data until a checkpoint is saved"
-)
+logger = logging.getLogger("learner")
 
 
 class RunData:
@@ -38,6 +36,7 @@ class RunData:
         )
         self.notes = (*self.dataset.notes, *data.privacy_notes(job, self.dataset))
         self.changed, self.since = "", 0
+        self._has_failed = False
 
     def fits(self, continues: str) -> bool:
         """Whether the split is right for a model of this earlier run."""
@@ -48,8 +47,8 @@ class RunData:
         return self._past.is_new and self._past_with(continues).is_new
 
     def begin(self, round: int, trained: int) -> None:
-        """Note the split, before the model is trained. It has had `round` rounds in this run, and
-        `trained` in all."""
+        """Take the split for a model that has had `round` rounds in this run, and `trained` in
+        all."""
         if (now := self._history) is None:
             return
         if self._past.is_inherited:
@@ -60,18 +59,19 @@ class RunData:
         before = None if self._past.is_inherited else self._past.history
         is_known = before is not None and before.reading == now.reading
         self._history, self._past = None if is_known else now, Past(now.is_shared)
-        if reason := self.write():
-            self.notes += (NOT_WRITTEN.format(reason=reason),)
 
-    def write(self) -> str:
-        """Write the split if that is still to do. Returns why it failed, or ''."""
+    def write(self, *, again: bool = False) -> None:
+        """Write the split before the model is trained or saved, and no sooner: the daemon may end
+        this learner to read the data by another preparation. After a failure it is tried only if
+        asked to `again`. The owner learns of a full disk from the checkpoints."""
+        if self._history is None or (self._has_failed and not again):
+            return
         try:
-            if self._history is not None:
-                history.write(self._folder, self._history)
+            history.write(self._folder, self._history)
+            self._history = None
         except OSError as error:
-            return str(error.strerror or error)
-        self._history = None
-        return ""
+            self._has_failed = True
+            logger.warning("the list of this run's training records is not written: %s", error)
 
     def _past_with(self, continues: str) -> Past:
         command, is_shared = self._command, self._job.partition.kind != "none"

@@ -108,6 +108,14 @@ def test_nothing_is_held_out_if_rows_were_removed_before_the_upgrade(peer, monke
     assert ready.notes[0].startswith("nothing is held out")
 
 
+def test_data_that_were_only_read_are_not_remembered(peer, configure):
+    folder = str(peer.folder / "a")
+    Session(configure(peer.job, checkpoint_dir=folder, resume=True), lambda *_: None)
+    peer.has(slice(200, 300))
+    ready = peer.start("a")[0]
+    assert (ready.data_changed, ready.notes) == ("", ())
+
+
 def test_a_damaged_history_is_told(peer):
     held = peer.start("a")[1]
     file = peer.folder / "a" / history.FILE
@@ -126,5 +134,6 @@ def test_a_history_that_finds_no_room_is_written_with_the_next_checkpoint(peer, 
         write(*arguments)
 
     monkeypatch.setattr(history, "write", write_later)
-    assert "No space left" in peer.start("a")[0].notes[0]
+    peer.start("a")
+    assert not errors
     assert (peer.folder / "a" / history.FILE).exists()
