@@ -216,6 +216,7 @@ class Session:
         return self._joining.bootstrap(command, payload), NO_PAYLOAD
 
     def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
+        self._run_data.write()  # other processes evaluate this model on the same split
         return self._joining.snapshot(command)
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:

@@ -21,6 +21,7 @@ from learner.data.held_out.digests import Digests
 from learner.job.data_sources import BUILT_IN
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.protocol.checkpoint_facts import (
+    RECORDS,
     NoCheckpoint,
     checkpoint_files,
     read_facts,
@@ -28,7 +29,7 @@ from learner.protocol.checkpoint_facts import (
 )
 from learner.schema import SchemaError
 
-FILE = "records.npz"
+FILE = RECORDS
 # The sides of a record. An unused one would be held out, but was trained on before.
 TRAINING, HELD_OUT, UNUSED = 0, 1, 2
 Sides = numpy.ndarray[Any, numpy.dtype[numpy.uint8]]

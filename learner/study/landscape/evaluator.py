@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import torch
 from torch import Tensor, nn
@@ -13,6 +14,7 @@ from learner.data import dataset as data
 from learner.data.disk.readers import select
 from learner.errors import LearnerError
 from learner.job.settings import Job
+from learner.job.tables.columns import Own
 from learner.lab.run import peer_samples
 from learner.model import networks
 from learner.model.vector import Layout
@@ -30,10 +32,18 @@ Samples = tuple[Tensor, Tensor]
 class Evaluator:
     """The models of a job and its data."""
 
-    def __init__(self, job: Job, data_dir: str = "", *, source: str = "") -> None:
-        """`source`: of the data, instead of the job's. Raises LearnerError for data or a model that
-        cannot be used."""
-        self.job, self.dataset = job, data.load(job.data, source, data_dir, job.seed)
+    def __init__(
+        self,
+        job: Job,
+        data_dir: str = "",
+        *,
+        source: str = "",
+        own: Own | None = None,
+        run: Path | None = None,
+    ) -> None:
+        """`source`: of the data, instead of the job's; `own` and `run` as in `dataset.load`. Raises
+        LearnerError for data or a model that cannot be used."""
+        self.job, self.dataset = job, data.load(job.data, source, data_dir, job.seed, own, run)
         if not len(self.dataset.y_test):
             raise LearnerError("job", "this job has no data, so its models have no loss")
         self.parts = peer_samples(job, self.dataset)
