@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from gossipd.tasks.metrics import shown, title_of
+from gossipd.tasks.metrics import is_larger_better, shown, title_of
 
 if TYPE_CHECKING:
     from learner.job.settings import Job
@@ -32,8 +32,11 @@ def is_ahead(scores: Scores) -> bool:
     return scores.lead >= LEAD and (_over(scores.all.get("loss"), scores) < -LOWER or is_more_right)
 
 
-def shortfall(scores: Scores, training_loss: float | None, job: Job) -> str:
-    """'what was found; the likely cause: what to change' for a model that is not ahead."""
+def shortfall(
+    scores: Scores, training_loss: float | None, job: Job, *, mixing_cost: float = 0.0
+) -> str:
+    """'what was found; the likely cause: what to change' for a model that is not ahead.
+    `mixing_cost`: how much accuracy it has lately lost in each mixing."""
     name = "loss" if scores.lead >= LEAD else scores.main
     found = "the model is no better than the constant answer"
     if is_unclear(scores):
@@ -42,8 +45,14 @@ def shortfall(scores: Scores, training_loss: float | None, job: Job) -> str:
         model, constant = (
             shown(name, of[name], scores.unit) for of in (scores.all, scores.constant)
         )
-        chance = ", which chance explains" if 1 < scores.lead < LEAD else ""
+        is_higher = is_larger_better(name) and scores.all[name] > scores.constant[name]
+        chance = ", which chance explains" if is_higher and scores.lead < LEAD else ""
         found += f" ({title_of(name)} {model} against {constant}{chance})"
+    if mixing_cost > FAR and scores.groups >= FEW:
+        return (
+            f"{found}; each mixing with the neighbours costs it {100 * mixing_cost:.0f} points of"
+            " accuracy: see who harms it with gossipctl train status, or set robust.liars = 1"
+        )
     return f"{found}; {_cause(scores, training_loss, job)}"
 
 
@@ -56,6 +65,8 @@ def is_unclear(scores: Scores) -> bool:
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
     held_out, training = _over(scores.all.get("loss"), scores), _over(training_loss, scores)
     rate, decay, more = _lines(job)
+    if not job.trains_script and not job.optimizer.lr:
+        return "its learning rate is 0: set optimizer.lr"
     if scores.dead >= DEAD:
         return (
             f"{100 * scores.dead:.0f} % of a layer's units are dead, which mostly comes from a"

@@ -37,6 +37,7 @@ class ConstantAnswer:
         self._due = min(training.rounds / 2, STEPS / max(1, training.local_steps))
         self._behind = 0  # successive evaluations
         self._losses: deque[float] = deque(maxlen=LOSSES)
+        self._costs: deque[float] = deque(maxlen=SUCCESSIVE)  # of the mixing, in accuracy
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn while the model is behind, although it has had its time."""
@@ -44,6 +45,8 @@ class ConstantAnswer:
             self._losses.append(result.loss)
         if (scores := result.scores) is None:
             return Verdict()
+        if result.accuracy_before is not None and result.accuracy_after is not None:
+            self._costs.append(result.accuracy_before - result.accuracy_after)
         self.scores, self._behind = scores, 0 if is_ahead(scores) else self._behind + 1
         has_had_time = result.round >= self._due or scores.dead >= DEAD
         return self._judge(scores, is_due=has_had_time and self._behind >= SUCCESSIVE)
@@ -59,5 +62,7 @@ class ConstantAnswer:
         if is_due and not is_ahead(scores):
             loss = statistics.fmean(self._losses) if self._losses else None
             self.standing = "unclear" if is_unclear(scores) else "behind"
-            self.shortfall = shortfall(scores, loss, self._job)
+            self.shortfall = shortfall(
+                scores, loss, self._job, mixing_cost=min(self._costs, default=0)
+            )
         return Verdict({NO_BETTER: self.shortfall if self.standing == "behind" else ""})

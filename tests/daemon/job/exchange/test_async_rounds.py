@@ -109,7 +109,7 @@ async def test_quick_peers_are_not_alone_beside_a_slow_one_which_learns_from_the
         await quick.job.spreader.submit(job)
         await quick.until_state("finished")
         assert quick.progress.state == "finished"
-        assert not quick.saw("train.warning")
+        assert [one["kind"] for one in quick.saw("train.warning")] == ["no better"]  # rate 0
         done = slow.progress.round
         assert done < 10
         await slow.until_state("finished")

@@ -48,7 +48,7 @@ def test_a_healthy_model_has_time_and_one_bad_round_is_no_alarm():
 def test_at_the_end_the_last_model_counts():
     rounds, monitor = warned([scores()])
     assert (rounds, monitor.standing) == ([], "not yet")
-    assert "(AUROC 0.520 against 0.500)" in monitor.end(None).warnings[NO_BETTER]
+    assert "AUROC 0.520 against 0.500" in monitor.end(None).warnings[NO_BETTER]
     assert monitor.end(scores(0.5, lead=6)).warnings == {NO_BETTER: ""}
     assert monitor.end(scores(0.5, lead=1, groups=6)).warnings == {NO_BETTER: ""}
     assert monitor.standing == "unclear"
@@ -73,6 +73,13 @@ def test_neither_luck_nor_ranks_alone_put_a_model_ahead():
 )
 def test_the_cause_follows_from_the_evidence(found, training_loss, job, told):
     assert told in shortfall(found, training_loss, job)
+
+
+def test_neighbours_that_ruin_the_model_are_the_cause():
+    monitor = ConstantAnswer(JOB, has_held_out=True)
+    seen = Evaluated(1, 0.5, 3.0, 200, scores=scores(3.0))
+    monitor.add(RoundResult(1, loss=0.1, accuracy_before=0.9, accuracy_after=0.5, seen=seen))
+    assert "neighbours costs it 40 points" in monitor.end(None).warnings[NO_BETTER]
 
 
 def job_on(tmp_path, x, y, **more):
