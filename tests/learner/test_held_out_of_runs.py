@@ -33,6 +33,7 @@ class Peer:
         ready = session.configured()[0]
         session.run_local(messages.RunLocal(ready.round + 1), bytearray())
         session._model.round += 1
+        assert session.evaluate(messages.Evaluate(), bytearray())[0].samples == ready.test_samples
         session.save(messages.SaveCheckpoint(), bytearray())
         self.layout = session._layout.digest
         found = dataset.load(job.data, "", "", job.seed, run=folder)
