@@ -17,6 +17,7 @@ from cli.control.study import study
 from cli.transfers import export_model, gather_models, write_errors
 from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from learner.protocol.model_figures import about_export
 
 PROGRAM = "learner.results.comparison"
 LIMIT_S = 600
@@ -36,8 +37,9 @@ def export_own(target: Target, path: Path, name: str) -> dict[str, Any]:
                 f"{LIMIT_S} seconds were too few to train this model; give it more: gossipctl"
                 " compare --limit SECONDS --export FOLDER",
             )
+        about = about_export(folder / f"{name}.safetensors", wanted=name)
         size = copy_model(folder / f"{name}.safetensors", path)
-    return {"path": str(path.absolute()), "size_bytes": size, "which": name}
+    return {"path": str(path.absolute()), "size_bytes": size} | about
 
 
 def copy_model(file: Path, path: Path) -> int:

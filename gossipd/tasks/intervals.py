@@ -39,8 +39,8 @@ Z = 1.959964  # the 97.5 % quantile of the normal distribution
 LEAST_GROUPS, LEAST_OF_CLASS = 10, 5
 # The loss of a model that is nearly always right comes from mistakes that few records do not show.
 LEAST_MISTAKES = 2
-# With b blocks, an interval's width is uncertain by 1 / sqrt(2 b): 7 % and 13 %.
-BLOCKS, BLOCKS_OF_MANY = 100, 30
+# With b blocks, an interval's width is uncertain by 1 / sqrt(2 b): 10 % and 13 %.
+BLOCKS, BLOCKS_OF_MANY = 50, 30
 MANY_OUTPUTS = 1 << 16  # numbers
 LEAST_IN_BLOCK = 10  # groups of each class, for a block to have a figure of its own
 # The mean of two shares, of which one has no variance, has 4 times the other's effective records.

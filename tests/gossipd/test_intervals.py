@@ -41,15 +41,15 @@ def test_students_quantile(freedom):
 
 
 def test_a_mean_has_its_usual_standard_error():
-    values = normal(80)
+    values = normal(50)
     assert estimate(means(values), ANY).standard_error == pytest.approx(stats.sem(values))
 
 
 def test_an_auroc_has_the_standard_error_of_delong():
-    y = torch.arange(90) % 3 // 2
-    scores = normal(90) + y
+    y = torch.arange(48) % 3 // 2
+    scores = normal(48) + y
     above = (scores[y == 1, None] > scores[y == 0]).double()
-    delong = math.sqrt(above.mean(1).var() / 30 + above.mean(0).var() / 60)
+    delong = math.sqrt(above.mean(1).var() / 16 + above.mean(0).var() / 32)
     found = estimate(spread("auroc", scores, y), SHARE)
     assert found.standard_error == pytest.approx(delong, rel=0.03)
 

@@ -21,7 +21,7 @@ LEAST_STEPS, MOST_ROUNDS, MOST_PASSES = 1000, 300, 100
 HOME_ROUNDS, HOME_RATE = 0.1, 0.1
 # The linear model is trained until it has converged. Adam needs no scale of inputs or loss for it.
 LINEAR = Optimizer(name="adam", lr=0.1, schedule="cosine")
-LINEAR_BATCH, LINEAR_PASSES, LINEAR_ROUNDS, LINEAR_LEAST_STEPS = 256, 5, 10, 8
+LINEAR_BATCH, LINEAR_PASSES, LINEAR_ROUNDS, LINEAR_LEAST_STEPS = 128, 5, 10, 5
 
 
 @dataclass(frozen=True, slots=True)

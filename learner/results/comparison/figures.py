@@ -26,8 +26,9 @@ from gossipd.tasks.intervals import (
 )
 from gossipd.tasks.metrics import bounds_of, is_larger_better, metrics_of
 from gossipd.tasks.scoring import Predictions, Scoring
+from learner.protocol.model_figures import BEST, LAST, OTHER
 
-CONSTANT, ALONE, LAST, BEST, AT_HOME = "constant", "alone", "last", "best", "at home"
+CONSTANT, ALONE, AT_HOME = "constant", "alone", "at home"
 EARLIER_NAMES = {ALONE: "alone", LAST: "together", AT_HOME: "at home"}
 ROC_POINTS = 101
 
@@ -133,7 +134,7 @@ def result(
         "event": names[scoring.event] if has_event else None,
         "unit": scoring.unit,
         "counts": counts(scoring, records.y, records.groups, names),
-        "chosen_on": "other records" if is_last_chosen else "",
+        "chosen_on": OTHER if is_last_chosen else "",
         "partners": has_partners,
         "models": models,
         "verdict": _verdict(measured, has_partners, is_alone_finished),

@@ -14,6 +14,7 @@ import torch
 
 from gossipd.inputs.model_file import METADATA
 from gossipd.tasks.scoring import Predictions
+from gossipd.tasks.withholding import LEAST_RECORDS, why_withheld
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
@@ -24,8 +25,9 @@ from learner.job.tables.columns import Own
 from learner.model import checkpoint, model_file
 from learner.model.model_file import Found
 from learner.model.origin import origin
+from learner.protocol.model_figures import BEST, LAST, OTHER, SAME
 from learner.results.comparison import candidates
-from learner.results.comparison.figures import ALONE, AT_HOME, BEST, CONSTANT, LAST, counts, result
+from learner.results.comparison.figures import ALONE, AT_HOME, CONSTANT, counts, result
 from learner.results.comparison.tuning import Tuned, tuned
 from learner.session.files import meaning_of
 from learner.training.assembly import one_peer_on
@@ -43,8 +45,8 @@ OTHER_SPLIT = (
     " out. Let it read them again: gossipctl train stop, gossipctl train start"
 )
 OLDER_BEST = (
-    "The best model is left out: an earlier release has chosen it on all held-out records, so none"
-    " are left to report it."
+    "The best model is left out: it was chosen on all held-out records, so none are left to report"
+    " it."
 )
 
 
@@ -83,7 +85,7 @@ def compared(
         if is_chosen_apart(best) and own.choosing.any():
             _joint(folder, BEST, trainer)
             seen[BEST] = answers(trainer.module())
-        elif best and "which" not in best:
+        elif best and best.get("chosen_on", SAME) == SAME:
             notes.append(OLDER_BEST)
         if AT_HOME in train:
             ways, until = candidates.for_home(job, own, trained), began + HOME_TIME * limit_s
@@ -139,7 +141,7 @@ def facts_in(file: Path) -> dict[str, Any]:
 
 def is_chosen_apart(facts: dict[str, Any]) -> bool:
     """Whether a file has a best model that was chosen on the records for choosing only."""
-    return (facts.get("which"), facts.get("chosen_on")) == (BEST, "other records")
+    return (facts.get("which"), facts.get("chosen_on")) == (BEST, OTHER)
 
 
 def _own_data(job: Job, about: dict[str, Any], folder: Path) -> Dataset:
@@ -169,12 +171,21 @@ def _joint(folder: Path, name: str, trainer: Trainer) -> Found:
 def _export(
     file: Path, name: str, one: Tuned, own: Dataset, about: dict[str, Any], found: dict[str, Any]
 ) -> None:
-    """Write a model as the learner would, with its name and the figures of the comparison."""
+    """Write a model as the learner would, with its name and the figures of the comparison, as far
+    as they rest on enough records."""
     job, model = one.choice.candidate.job, found["models"][name]
-    figures = {figure: estimate["value"] for figure, estimate in model["figures"].items()}
-    trained = one.choice.rounds + (about["round"] if name == AT_HOME else 0)
+    least, count = about.get("least_records", LEAST_RECORDS), model["counts"]
+    of_classes = [row["groups"] for row in count["classes"]]
+    figures = {key: figure["value"] for key, figure in model["figures"].items()}
+    withheld = [key for key in figures if why_withheld(key, least, count["groups"], of_classes)]
+    figures = {key: value for key, value in figures.items() if key not in withheld}
+    said: dict[str, Any] = {"figures": figures and figures | {"records": count["records"]}}
     facts = origin(
-        job, run=about.get("run", ""), round=one.choice.rounds, trained=trained, figures=figures
+        job,
+        run=about.get("run", ""),
+        round=one.choice.rounds,
+        trained=one.choice.rounds + (about["round"] if name == AT_HOME else 0),
+        figures=said | ({"withheld": withheld} if withheld else {}),
     )
-    said = {"which": name, "chosen_on": found["chosen_on"], "picked": one.picked}
-    checkpoint.export(file, one.module, meaning_of(job, own) | facts | said)
+    named = {"which": name, "chosen_on": found["chosen_on"], "picked": one.picked}
+    checkpoint.export(file, one.module, meaning_of(job, own) | facts | named)

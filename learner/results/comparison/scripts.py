@@ -19,7 +19,8 @@ from learner.data import dataset as data
 from learner.data.held_out.choosing import choosing
 from learner.errors import LearnerError
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.results.comparison.figures import ALONE, BEST, CONSTANT, LAST, result
+from learner.protocol.model_figures import BEST, LAST
+from learner.results.comparison.figures import ALONE, CONSTANT, result
 from learner.results.comparison.models import facts_in, is_chosen_apart
 from learner.script.answers import evaluation_of
 from learner.training.evaluation import Evaluation, scoring_of

@@ -133,7 +133,7 @@ def test_a_best_model_of_an_earlier_release_is_not_reported(tmp_path):
     keep_best(tmp_path, round=3)
     found = compared(gathered(tmp_path, job, TRUE), 0, train=(), only=())
     assert "best" not in found["models"]
-    assert "chosen it on all held-out records" in found["notes"][0]
+    assert "chosen on all held-out records" in found["notes"][0]
 
 
 def test_records_that_end_the_training_do_not_report_it(tmp_path):
@@ -188,7 +188,7 @@ def test_alone_is_as_good_as_a_tuned_logistic_regression(settings, tmp_path):
 
 @pytest.mark.long
 def test_held_out_records_have_no_say_in_the_models_which_can_be_exported(tmp_path):
-    job, arrays = table(tmp_path, held_out=30)
+    job, arrays = table(tmp_path, held_out=40)
     folder = gathered(tmp_path, job, TRUE / 4, run="1-0123456789abcdef")
     found, weights = compared(folder, 60, export=True), {}
     for name in ("alone", "at home"):

@@ -1,0 +1,1 @@
+"""Whether the figures of `gossipctl compare` are true: `python -m benchmarks.honesty`."""

@@ -1,0 +1,38 @@
+"""A few trials of each scenario. Single ones may miss their 95 % intervals, but not by far."""
+
+import dataclasses
+
+import pytest
+
+from benchmarks.honesty.__main__ import Summary, tables
+from benchmarks.honesty.scenarios import SCENARIOS, TRUE_GAIN
+from benchmarks.honesty.trials import trial
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda one: one.name)
+def test_shown_figures_are_true_within_their_errors(scenario):
+    trials = [trial(scenario, seed) for seed in range(2)]
+    for one in trials:
+        assert one.truth.keys() == {"alone", "last", "best", "at home"}
+        for name, truth in one.truth.items():
+            shown = one.shown["models"][name]["figures"][one.shown["main"]]
+            assert abs(shown["value"] - truth[one.shown["main"]]) < 3.5 * shown["standard_error"]
+        counts = one.shown["counts"]
+        assert counts["records"] == scenario.rows * counts["groups"]
+        assert one.shown["verdict"] != "paid" or (scenario.signal and one.gain > 0)
+    if scenario is TRUE_GAIN:
+        assert "paid" in [one.shown["verdict"] for one in trials]
+    assert scenario.name in tables([Summary.of(scenario, trials)])
+
+
+def test_the_benchmark_notices_patients_on_both_sides(monkeypatch):
+    scenario = SCENARIOS[1]
+    table = type(scenario).table
+    monkeypatch.setattr(
+        type(scenario), "table", lambda *given, **more: table(*given, **more).drop(["patient_id"])
+    )
+    few = dataclasses.replace(scenario, patients=100, rows=10)
+    misses = [*Summary.of(few, [trial(few, 0)]).misses()]
+    assert "the intervals of the auroc cover too seldom" in misses
