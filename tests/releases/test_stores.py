@@ -104,7 +104,10 @@ def test_the_stores_of_each_release_go_on(tmp_path, lab):
                 assert rows(store)[0][:-1] == before[0], "the earlier run stays"
             else:
                 assert (said, rows(store)) == ("", before), (commit, name)
-                assert json.loads(printed) == tables[commit][str(files[name])], (commit, name)
+                found = json.loads(printed)
+                for line in found["table"]:  # releases have stored no metrics
+                    assert not any([line.pop(key) for key in ("metrics", "main", "warning")])
+                assert found == tables[commit][str(files[name])], (commit, name)
         listed, said = lab(store, "list")
         assert (len(listed.splitlines()), said) == (1 + len(rows(store)[0]), "")
         assert "round 3: accuracy of each peer" in lab(store, "show", "1").out
