@@ -9,7 +9,7 @@ from typing import Any
 
 DASH = "–"
 # A number, alone or with a unit after a space.
-NUMBER = re.compile(r"-?\d+(\.\d+)?(e[-+]?\d+)?(\s|$)")
+NUMBER = re.compile(r"[-+]?\d+(\.\d+)?(e[-+]?\d+)?(\s|$)")
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:

@@ -3,11 +3,13 @@ result, on which data, how private it was, what happened, and how to repeat it."
 
 from __future__ import annotations
 
+from cli.report.comparison import plots
 from cli.report.document import Block, Code, Document, Paragraph, Section, Table
 from cli.report.facts import Facts
 from cli.report.happened import happened
 from cli.report.methods import changed_settings, columns, summary, versions
 from cli.report.privacy import privacy, sent
+from cli.report.records import evaluation, records
 from cli.report.results import charts, results, sites
 from cli.tables import moment
 
@@ -29,9 +31,14 @@ def report(facts: Facts, now: float) -> Document:
         notes.append(Paragraph(NOT_COVERED, is_warning=True))
     if not facts.record.get("versions"):
         notes.append(Paragraph(WITHOUT_RECORD, is_warning=True))
+    if changed := facts.status.get("data_changed") or facts.record.get("data_changed"):
+        notes.append(Paragraph(f"At this site: {changed}", is_warning=True))
     found: list[tuple[str, list[Block]]] = [
         ("What was trained", notes),
         ("Results", results(facts)),
+        ("Discrimination and calibration", plots(facts)),
+        ("This site's records", records(facts)),
+        ("How the models were evaluated", evaluation(facts)),
         ("All sites", sites(facts)),
         ("Over the rounds", charts(facts)),
         ("Who took part", members(facts)),

@@ -6,11 +6,12 @@ import math
 from collections.abc import Callable
 from html import escape
 
-from cli.report.document import Chart
+from cli.report.document import Chart, Plot
 
 WIDTH, HEIGHT = 460, 210
 LEFT, RIGHT, TOP, BOTTOM = 54, 10, 10, 30
 TICKS = 4
+SIDE, MARGIN = 300, 48  # of a square plot, and left of and below it
 STYLES = 4  # of lines, in page.css: --line-0 and so on
 
 
@@ -56,6 +57,40 @@ def svg(chart: Chart) -> str:
             parts.append(f'<circle {style} cx="{left}" cy="{top}" r="2.5"/>')
         else:
             parts.append(f'<polyline {style} points="{path}"/>')
+    return "".join([*parts, "</svg>"])
+
+
+def square_svg(plot: Plot) -> str:
+    """The picture of a plot. Both axes have the same scale."""
+    left, right, top, bottom = MARGIN, MARGIN + SIDE, TOP, TOP + SIDE
+
+    def place(x: float, y: float) -> tuple[str, str]:
+        return f"{left + x * SIDE:.1f}", f"{bottom - y * SIDE:.1f}"
+
+    parts = [
+        f'<svg class="square" viewBox="0 0 {right + RIGHT} {bottom + MARGIN}" role="img">',
+        f"<title>{escape(plot.title)}</title>",
+    ]
+    for mark in (0, 0.2, 0.4, 0.6, 0.8, 1):
+        x, y = place(mark, mark)
+        parts += [
+            f'<line class="grid" x1="{left}" x2="{right}" y1="{y}" y2="{y}"/>',
+            f'<line class="grid" x1="{x}" x2="{x}" y1="{top}" y2="{bottom}"/>',
+            f'<text x="{left - 6}" y="{y}" dy="4" text-anchor="end">{mark:g}</text>',
+            f'<text x="{x}" y="{bottom + 16}" text-anchor="middle">{mark:g}</text>',
+        ]
+    across, up = map(escape, plot.axes)
+    parts += [
+        f'<text x="{left + SIDE / 2}" y="{bottom + 36}" text-anchor="middle">{across}</text>',
+        f'<text transform="translate(14 {top + SIDE / 2}) rotate(-90)" text-anchor="middle">'
+        f"{up}</text>",
+        f'<line class="diagonal" x1="{left}" y1="{bottom}" x2="{right}" y2="{top}"/>',
+    ]
+    for number, line in enumerate(plot.lines.values()):
+        places, style = [place(x, y) for x, y in line], f'class="line line-{number % STYLES}"'
+        parts.append(f'<polyline {style} points="{" ".join(map(",".join, places))}"/>')
+        if plot.has_marks:
+            parts += [f'<circle {style} cx="{x}" cy="{y}" r="3"/>' for x, y in places]
     return "".join([*parts, "</svg>"])
 
 

@@ -40,7 +40,20 @@ class Chart:
     is_logarithmic: bool = False
 
 
-Block = Paragraph | Table | Code | Chart
+@dataclass(frozen=True, slots=True)
+class Plot:
+    """One share against another, both from 0 to 1, beside the diagonal: by name the points (x, y).
+    `axes`: the titles of x and y. `diagonal`: what it stands for. `has_marks`: each point is
+    drawn, not only the line."""
+
+    title: str
+    axes: tuple[str, str]
+    lines: Mapping[str, Sequence[tuple[float, float]]]
+    diagonal: str
+    has_marks: bool = False
+
+
+Block = Paragraph | Table | Code | Chart | Plot
 
 
 @dataclass(frozen=True, slots=True)

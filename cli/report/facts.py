@@ -20,7 +20,9 @@ class Facts:
     """`toml`: the whole job as a file. `job`, `record`, `sites`, `evaluation`: the answers of
     job.show, job.record, model.sites and model.evaluate. `rounds`: metrics of rounds, evenly
     spread, oldest first. `spent`: the ε of private steps. `status`: train.status if the run is the
-    current one."""
+    current one. `comparison`: an answer of `gossipctl compare` about the model and the data as they
+    are now, with its `verdict` and how each model was `picked`, in words; `not_compared` says why
+    there is none."""
 
     run: str
     toml: str
@@ -28,17 +30,36 @@ class Facts:
     info: dict[str, Any]
     rounds: list[dict[str, Any]]
     record: dict[str, Any] = field(default_factory=dict)
-    sites: list[dict[str, Any]] = field(default_factory=list)
+    sites: dict[str, Any] = field(default_factory=dict)
     evaluation: dict[str, Any] = field(default_factory=dict)
     not_evaluated: str = ""
     spent: float | None = None
     status: dict[str, Any] = field(default_factory=dict)
+    comparison: dict[str, Any] = field(default_factory=dict)
+    not_compared: str = ""
+    verdict: str = ""
+    picked: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def is_script(self) -> bool:
+        """Whether the sites trained with their own scripts."""
+        return bool(self.job["job"]["model"]["name"] == "script")
+
+    @property
+    def has_scaled_targets(self) -> bool:
+        """Whether the loss is that of a column's numbers divided by their spread."""
+        columns = self.job["job"].get("data", {}).get("columns", {}).values()
+        return any(one.get("predict") and one.get("kind") == "number" for one in columns)
+
+    @property
+    def data_since(self) -> int:
+        """The last round that was evaluated before the data changed, 0 if they never did."""
+        return int(self.status.get("data_since") or self.record.get("data_since") or 0)
 
     def records(self, told: int | None) -> int | None:
         """A site's number of training records, None if it is not known: 1 stands for a training
         script that does not tell."""
-        is_script = self.job["job"]["model"]["name"] == "script"
-        return None if not told or (is_script and told == 1) else told
+        return None if not told or (self.is_script and told == 1) else told
 
     @property
     def task(self) -> Task:
@@ -80,7 +101,7 @@ def gather(target: Target, run: str = "") -> Facts:
         info=call(target, "node.status"),
         rounds=_rounds(target, chosen),
         record=record,
-        sites=sites["sites"] if sites.get("run") == job["run"] else record.get("sites", []),
+        sites=sites if sites.get("run") == job["run"] else _stored_sites(record),
         evaluation=evaluation,
         not_evaluated=reason,
         spent=_spent(job["job"].get("privacy", {}), record),
@@ -89,6 +110,10 @@ def gather(target: Target, run: str = "") -> Facts:
     # Names, reasons and settings come from other machines.
     names = [name for name in Facts.__slots__ if name != "toml"]
     return replace(found, **{name: printable_answer(getattr(found, name)) for name in names})
+
+
+def _stored_sites(record: dict[str, Any]) -> dict[str, Any]:
+    return {"sites": record.get("sites", []), "total": record.get("total")}
 
 
 def _rounds(target: Target, chosen: dict[str, Any]) -> list[dict[str, Any]]:

@@ -36,6 +36,7 @@ SENTENCES = {
     "checkpoint.failed": "a checkpoint could not be saved",
     "metrics.lost": "metrics were lost",
     "data.notes": "notes on this site's data",
+    "data.changed": "this site's data had changed",
     "privacy.confirmed": "this site's owner declared a spent ε of {epsilon}",
     "disk.full": "the disk was full",
     "clock.wrong": "the clock was wrong",

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from itertools import groupby
 
-from cli.report.document import Block, Chart, Code, Document, Paragraph, Table
+from cli.report.document import Block, Chart, Code, Document, Paragraph, Plot, Table
 from cli.tables import DASH, number
 
 POINTS = 12  # rounds in the table of a chart
@@ -50,6 +50,8 @@ def _block(block: Block) -> str:
             return f"{fence}toml\n{text}\n{fence}"
         case Chart():
             return _chart(block)
+        case Plot():
+            return _plot(block)
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str | None]]) -> str:
@@ -70,6 +72,16 @@ def _chart(chart: Chart) -> str:
         for x in chosen
     ]
     return f"**{escaped(chart.title)}**\n\n{_table(['round', *values], rows)}"
+
+
+def _plot(plot: Plot) -> str:
+    """The lines as a table: of each some points, evenly spread, with both ends."""
+    rows = []
+    for name, points in plot.lines.items():
+        count = min(POINTS, len(points))
+        places = (round(n * (len(points) - 1) / max(1, count - 1)) for n in range(count))
+        rows += [[name, *(f"{value:.3f}" for value in points[place])] for place in places]
+    return f"**{escaped(plot.title)}**\n\n{_table(['model', *plot.axes], rows)}"
 
 
 def _value(value: float | None, unit: str) -> str | None:

@@ -3,11 +3,12 @@ and dark, and on paper."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from html import escape
 
-from cli.report.curves import STYLES, svg
-from cli.report.document import Block, Chart, Code, Document, Paragraph, Section, Table
+from cli.report.curves import STYLES, square_svg, svg
+from cli.report.document import Block, Chart, Code, Document, Paragraph, Plot, Section, Table
 from cli.tables import DASH, is_numeric
 
 COLOURS = ("first", "second", "third", "fourth")  # of the lines of a chart
@@ -39,6 +40,7 @@ th, td { padding: .25rem 1.1rem .25rem 0; text-align: start; vertical-align: top
 th { font-weight: 600; white-space: nowrap; }
 td { border-top: 1px solid var(--grid); overflow-wrap: break-word; max-width: 32rem; }
 .number { text-align: end; white-space: nowrap; font-variant-numeric: tabular-nums; }
+.interval { display: block; color: var(--quiet); font-size: .8rem; }
 pre {
   padding: .8rem; background: var(--panel); font: .8rem/1.45 ui-monospace, monospace;
   white-space: pre-wrap; overflow-wrap: anywhere; columns: 19rem; column-gap: 1.5rem;
@@ -53,6 +55,8 @@ figcaption span { font-weight: 400; margin-inline-start: .6rem; white-space: now
 svg { display: block; width: 100%; }
 svg text { fill: var(--quiet); font: 11px system-ui, sans-serif; }
 svg .grid { stroke: var(--grid); }
+svg .diagonal { stroke: var(--quiet); stroke-dasharray: 4 4; }
+svg.square { max-width: 25rem; }
 svg .line { fill: none; stroke-width: 1.8; stroke-linejoin: round; }
 @media print {
   body { max-width: none; padding: 0; font-size: 10pt; }
@@ -67,6 +71,7 @@ LINES = "".join(
     f"figcaption .line-{number} {{ color: var(--{COLOURS[number]}); }}\n"
     for number in range(STYLES)
 )
+INTERVAL = re.compile(r" (\([-\d.,e+]+ to [-\d.,e+]+\))$")  # gets a line of its own
 # Nothing can be loaded or run, whatever a name contains.
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 
@@ -95,8 +100,8 @@ def write(document: Document) -> str:
 
 
 def _section(section: Section) -> str:
-    charts = [block for block in section.blocks if isinstance(block, Chart)]
-    others = [_block(block) for block in section.blocks if not isinstance(block, Chart)]
+    charts = [block for block in section.blocks if isinstance(block, Chart | Plot)]
+    others = [_block(block) for block in section.blocks if not isinstance(block, Chart | Plot)]
     if charts:
         others.append(f'<div class="charts">{"".join(map(_figure, charts))}</div>')
     return "\n".join([f"<section><h2>{escape(section.title)}</h2>", *others, "</section>"])
@@ -111,7 +116,7 @@ def _block(block: Block) -> str:
             return _table(block)
         case Code(text):
             return f"<pre>{escape(text)}</pre>"
-        case Chart():
+        case Chart() | Plot():
             return _figure(block)
 
 
@@ -121,6 +126,7 @@ def _table(table: Table) -> str:
 
     def line(cells: Sequence[str | None], name: str) -> str:
         shown = [DASH if cell is None else escape(cell) for cell in cells]
+        shown = [INTERVAL.sub(r' <span class="interval">\1</span>', cell) for cell in shown]
         made = [f"<{name}{kind}>{cell}</{name}>" for cell, kind in zip(shown, kinds, strict=True)]
         return f"<tr>{''.join(made)}</tr>"
 
@@ -129,10 +135,13 @@ def _table(table: Table) -> str:
     return f'<div class="scrolls">{inner}</div>'
 
 
-def _figure(chart: Chart) -> str:
+def _figure(chart: Chart | Plot) -> str:
     names = "".join(
-        f'<span class="line-{number % STYLES}">— {escape(name)}</span>'
+        f' <span class="line-{number % STYLES}">— {escape(name)}</span>'
         for number, name in enumerate(chart.lines)
-        if len(chart.lines) > 1
+        if len(chart.lines) > 1 or isinstance(chart, Plot)
     )
-    return f"<figure><figcaption>{escape(chart.title)}{names}</figcaption>{svg(chart)}</figure>"
+    if isinstance(chart, Plot):
+        names += f" <span>- - {escape(chart.diagonal)}</span>"
+    picture = square_svg(chart) if isinstance(chart, Plot) else svg(chart)
+    return f"<figure><figcaption>{escape(chart.title)}{names}</figcaption>{picture}</figure>"

@@ -5,17 +5,15 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from cli.report.comparison import models, title
 from cli.report.document import Block, Chart, Paragraph, Table
 from cli.report.facts import Facts
-from cli.tables import number, percent
+from cli.tables import number
+from daemon.results.sites_in_words import in_words
+from gossipd.tasks.metrics import METRICS, shown, title_of
 
-SURE = 1.96  # standard errors of a 95 % interval
 MOST_REPORTED = 12  # charts of the task's metrics, or of a training script's figures
-MODELS = (
-    ("alone", "trained on the own data alone"),
-    ("together", "the joint model"),
-    ("at_home", "the joint model, trained a little more at home"),
-)
+TOO_GOOD = "It was chosen on these same records, so its figures are too good and are left out."
 # By the name in the metrics: what a chart shows, and how its values are written.
 CURVES = (
     ("Accuracy on held-out records",
@@ -26,61 +24,75 @@ CURVES = (
 )  # fmt: skip
 
 
-def interval(share: float, records: int) -> float:
-    """Half of the 95 % interval of a share of so many records. One more success and failure keep it
-    from vanishing, as in `gossipctl compare`."""
-    spread = records * share * (1 - share) + 0.5
-    return SURE * math.sqrt(spread / (records + 2) / records)
-
-
-def figure(found: dict[str, Any] | None, *, is_accuracy: bool) -> str | None:
-    """A mean with half of its interval, as model.sites has them."""
-    if found is None or found.get("mean") is None:
-        return None
-    mean, error = found["mean"], found.get("error")
-    if is_accuracy:
-        return f"{100 * mean:.1f}" + ("" if error is None else f" ± {100 * error:.1f}") + " %"
-    return f"{number(mean)}" + ("" if error is None else f" ± {number(error, 2)}")
-
-
 def results(facts: Facts) -> list[Block]:
-    """The final model on this site's held-out records, and what joining has brought."""
-    found, rows = facts.evaluation, list[tuple[str, str | None, str | None]]()
-    records = found.get("samples") or None
-    shown = None if records is None else str(records)
-    if (accuracy := found.get("accuracy")) is not None:
-        error = None if records is None else interval(accuracy, records)
-        mean = {"mean": accuracy, "error": error}
-        rows.append(("accuracy", figure(mean, is_accuracy=True), shown))
-    if found.get("test_loss") is not None:
-        rows.append((facts.task.loss_name, number(found["test_loss"]), shown))
-        rows += [(*error, shown) for error in _in_units(facts, found["test_loss"])]
-    for name, value in _reported(facts).items():
-        rows.append((name, number(value), None))
-    blocks: list[Block] = []
-    if rows:
-        after = f"The model of this site after round {found.get('round', facts.last_round)}:"
-        blocks += [Paragraph(after), Table(("figure", "value (95 % interval)", "records"), rows)]
-    best = facts.record.get("best") or {}
-    if best and best["round"] != facts.last_round:
-        loss, accuracy = number(best["test_loss"]), percent(best.get("accuracy"))
-        known = [f"loss {loss}"] * (loss is not None) + [f"accuracy {accuracy}"] * bool(accuracy)
-        figures = f" ({', '.join(known)})" if known else ""
-        text = f"On these records, the model after round {best['round']} was the best one{figures}."
-        blocks.append(Paragraph(text))
+    """The figures of the run's models on this site's held-out records."""
+    if "models" not in facts.comparison:
+        return _without_comparison(facts)
+    blocks = models(facts)
+    known = {name for model in facts.comparison["models"].values() for name in model["figures"]}
+    own = [(name, number(value)) for name, value in _reported(facts).items() if name not in known]
+    if facts.is_script and own:
+        blocks.append(Table(("the script's own figure", "last"), own))
+    return blocks
+
+
+def _without_comparison(facts: Facts) -> list[Block]:
+    """What the daemon knows of the last model and the best one: figures without intervals."""
+    found, blocks = facts.evaluation, list[Block]()
+    scores = found.get("scores") or {}
+    last = {"accuracy": found.get("accuracy"), "loss": found.get("test_loss"), **_reported(facts)}
+    records, constant = found.get("samples"), scores.get("constant") or {}
+    caveat = ""
+    if facts.job["job"]["training"].get("patience"):
+        if scores.get("reporting"):
+            last, constant = dict(scores["reporting"]), scores["reporting_constant"]
+            records = int(last.pop("records"))
+        elif not scores:
+            caveat = " These records also decided when training ended, so the figures are too good."
+    if table := _figures(facts, "last", last, constant):
+        on = f", on {records} held-out records" if records else ""
+        text = f"Last: the joint model after round {found.get('round', facts.last_round)}{on}."
+        blocks += [Paragraph(text + caveat), table]
+    blocks += _best(facts)
     if facts.not_evaluated:
         reason = f"The model was not evaluated for this report: {facts.not_evaluated}"
         blocks.append(Paragraph(reason))
-    own = next((site for site in facts.sites if site["self"]), None)
-    if own is not None:
-        is_accuracy = own["figure"] == "accuracy"
-        compared = [(text, figure(own.get(name), is_accuracy=is_accuracy)) for name, text in MODELS]
-        text = (
-            f"What joining has brought to this site, on {own['records']} held-out records after"
-            f" round {own['round']}:"
-        )
-        blocks += [Paragraph(text), Table(("model", own["figure"]), compared)]
+    elif blocks:
+        blocks.append(Paragraph(f"Intervals and plots are missing: {facts.not_compared}"))
     return blocks
+
+
+def _best(facts: Facts) -> list[Block]:
+    best = facts.status.get("best") or facts.record.get("best")
+    if not best or best["round"] == facts.last_round:
+        return []
+    text = f"Best: the joint model after round {best['round']}"
+    if best.get("chosen_on") != "other records":
+        return [Paragraph(f"{text}. {TOO_GOOD}")]
+    table = _figures(facts, "best", best["figures"], best.get("constant") or {})
+    text += f", on the {best['records']} held-out records that did not choose it."
+    return [Paragraph(text), table] if table else []
+
+
+def _figures(
+    facts: Facts, model: str, figures: dict[str, Any], constant: dict[str, float]
+) -> Table | None:
+    """A model's figures, beside those of the constant answer if they are known."""
+    scores, rows = facts.evaluation.get("scores") or {}, list[list[str | None]]()
+    for name, value in figures.items():
+        if value is None:
+            continue
+        both = [constant.get(name)] * bool(constant) + [value]
+        cells = [None if one is None else _shown(name, one, scores.get("unit", "")) for one in both]
+        rows.append([title(facts, name, scores.get("event", "")), *cells])
+        if name == "loss" and not constant:
+            rows += map(list, _in_units(facts, value))
+    return Table(("figure", *["constant"] * bool(constant), model), rows) if rows else None
+
+
+def _shown(name: str, value: float, unit: str) -> str | None:
+    """A script's own figure may have any scale."""
+    return shown(name, value, unit) if name in (*METRICS, "accuracy") else number(value)
 
 
 def _in_units(facts: Facts, loss: float) -> list[tuple[str, str]]:
@@ -101,49 +113,47 @@ def _reported(facts: Facts) -> dict[str, float]:
     """The last values of the task's metrics, or of a training script's figures."""
     last: dict[str, float] = {}
     for row in facts.rounds:
-        last |= row.get("reported") or {}
+        if row["round"] > facts.data_since:
+            last |= row.get("reported") or {}
     return last | (facts.evaluation.get("figures") or {})
 
 
 def sites(facts: Facts) -> list[Block]:
-    """The table of all sites that show their figures, if there are others than this one."""
-    if all(site["self"] for site in facts.sites):
+    """The table of all sites that show their figures; of this one alone, if the results lack it."""
+    known = facts.sites.get("sites", ())
+    is_above = "alone" in facts.comparison.get("models", {})
+    if not known or (is_above and all(site["self"] for site in known)):
         return []
-    rows = [
-        [
-            f"{site['name']} (this site)" if site["self"] else site["name"],
-            str(site["records"]),
-            *(
-                figure(site.get(name), is_accuracy=site["figure"] == "accuracy")
-                for name, _ in MODELS
-            ),
-        ]
-        for site in facts.sites
-    ]
-    hint = (
-        "Each site on its own held-out records, with 95 % intervals: a model trained on its data"
-        " alone, the joint model, and the joint model trained a little more at home."
-    )
-    head = ("site", "held-out records", "alone", "together", "at home")
-    return [Paragraph(hint), Table(head, rows)]
+    worded = in_words(facts.sites, own="this site")
+    return [Table(worded.head, worded.rows), *map(Paragraph, worded.notes)]
 
 
 def charts(facts: Facts) -> list[Block]:
-    """The curves of a run, as far as there are any."""
+    """The curves of a run since its data last changed, as far as there are any."""
+    rounds = [row for row in facts.rounds if row["round"] > facts.data_since]
     found: list[Block] = []
-    for title, lines, factor, unit in CURVES:
-        points = {label: _points(facts, name, factor) for name, label in lines.items()}
+    for heading, lines, factor, unit in CURVES:
+        points = {
+            label: _finite([(row["round"], row.get(name)) for row in rounds], factor)
+            for name, label in lines.items()
+        }
         if drawn := {label: line for label, line in points.items() if line}:
-            found.append(Chart(title, drawn, unit, is_logarithmic="Distance" in title))
-    names = dict.fromkeys(name for row in facts.rounds for name in row.get("reported") or {})
+            found.append(Chart(heading, drawn, unit, is_logarithmic="Distance" in heading))
+    names = dict.fromkeys(name for row in rounds for name in row.get("reported") or {})
+    if "models" in facts.comparison:  # which has all the task's metrics, of the last round
+        names = {n: None for n in names if n == facts.comparison["main"] or n not in METRICS}
     for name in list(names)[:MOST_REPORTED]:
-        rows = [(row["round"], (row.get("reported") or {}).get(name)) for row in facts.rounds]
-        found.append(Chart(name, {name: _finite(rows, 1.0)}))
-    return found
-
-
-def _points(facts: Facts, name: str, factor: float) -> list[tuple[float, float]]:
-    return _finite([(row["round"], row.get(name)) for row in facts.rounds], factor)
+        rows = [(row["round"], (row.get("reported") or {}).get(name)) for row in rounds]
+        if line := _finite(rows, 1.0):
+            found.append(Chart(title_of(name), {title_of(name): line}))
+    if not found:
+        return []
+    text = (
+        "These curves show the course of training. Their best point is no result: it is too good."
+    )
+    if facts.data_since:
+        text += f" They begin after round {facts.data_since}, because the data changed then."
+    return [Paragraph(text), *found]
 
 
 def _finite(rows: list[tuple[int, float | None]], factor: float) -> list[tuple[float, float]]:

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from cli.control.command import Arguments, Commands, chosen_run, present, takes_run
+from cli.control.command import OLDER, RESTART, Arguments, Commands, chosen_run, present, takes_run
+from cli.printable import printable, printable_answer
 from cli.tables import size
 from cli.whole_files import written
 from gossipd.client import USAGE, ControlError, Target
+
+if TYPE_CHECKING:
+    from cli.report.facts import Facts
 
 
 def add_commands(commands: Commands) -> None:
@@ -34,7 +40,7 @@ def _report(target: Target, arguments: Arguments) -> None:
     from cli.report.facts import gather
 
     def write() -> dict[str, Any]:
-        facts = gather(target, **chosen_run(arguments))
+        facts = _compared(target, gather(target, **chosen_run(arguments)))
         text = (markdown if arguments.markdown else page).write(report(facts, time.time()))
         if arguments.output == "-":
             return {"text": text}
@@ -52,6 +58,46 @@ def _report(target: Target, arguments: Arguments) -> None:
         sys.stdout.write(write()["text"])
         return
     present(write, shown, arguments, doing="collecting")
+
+
+def _compared(target: Target, facts: Facts) -> Facts:
+    """The facts with the last comparison, if the joint model is still the one that it had. If not,
+    the joint model is measured now, without training another. Raises ControlError."""
+    from cli.results.comparison import joint_figures
+    from cli.results.verdict import picked, verdict
+
+    if "comparison" not in facts.record:
+        return replace(facts, not_compared=f"{OLDER}; {RESTART}.")
+    found = facts.record["comparison"] or {}
+    if not _is_current(found, facts):
+        if not facts.status:
+            return replace(
+                facts, not_compared="gossipctl compare was not run at the end of the run."
+            )
+        try:
+            found = printable_answer(joint_figures(target))
+        except ControlError as error:  # also for a client that may only read
+            return replace(facts, not_compared=printable(str(error)))
+    tuned = [name for name, model in found["models"].items() if model.get("picked")]
+    return replace(
+        facts,
+        comparison=found,
+        verdict=verdict(found) if "alone" in found["models"] else "",
+        picked={name: picked(name, found) for name in tuned},
+    )
+
+
+def _is_current(found: dict[str, Any], facts: Facts) -> bool:
+    """Whether a comparison has the run's last model. The average at the end, or an import, changes
+    the model without a further round; its loss shows that."""
+    rounds = facts.status.get("round", 0) + facts.status.get("earlier_rounds", 0)
+    last = found.get("models", {}).get("last")
+    if last is None or found["round"] < (rounds or facts.last_round):
+        return False
+    then, now = last["figures"].get("loss"), facts.evaluation.get("test_loss")
+    if then is None or now is None or found.get("chosen_on") or facts.is_script:
+        return True
+    return math.isclose(then["value"], now, rel_tol=1e-3)
 
 
 def shown(answer: dict[str, Any]) -> str:

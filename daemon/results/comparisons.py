@@ -158,7 +158,8 @@ def why_not_shown(job: LocalJob) -> str:
         return NOTHING_YET if kept is None else OUTDATED
     metric = kept.result.main.metric if kept.result.main else kept.result.figure
     of_classes = [one.groups for one in kept.counts.classes] if kept.counts else []
-    if why := why_withheld(metric, least, kept.groups, of_classes):
+    # Of two classes, also a mean over all records tells how rare one of them is.
+    if why := why_withheld("" if len(of_classes) == 2 else metric, least, kept.groups, of_classes):
         return f"your {title_of(metric)} is withheld, and the other figures with it: {why}"
     for split, fingerprint, groups in _shown_before(job):
         is_other = split == _split(job) and fingerprint != kept.fingerprint

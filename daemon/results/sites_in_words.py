@@ -43,11 +43,13 @@ class Worded:
     hints: list[str]
 
 
-def in_words(answer: Mapping[str, Any], *, is_narrow: bool = False) -> Worded:
-    """The table of all sites. If it `is_narrow`, only the last model and its gain have
-    intervals."""
+def in_words(
+    answer: Mapping[str, Any], *, is_narrow: bool = False, own: str = "this peer"
+) -> Worded:
+    """The table of all sites, with `own` beside this one's name. If it `is_narrow`, only the last
+    model and its gain have intervals."""
     sites, total = answer["sites"], answer.get("total")
-    rows = [_row(site, is_narrow=is_narrow) for site in sites]
+    rows = [_row(site, own, is_narrow=is_narrow) for site in sites]
     notes = [MODELS] if sites else []
     if total:
         cells = _cells(total, is_narrow=is_narrow)
@@ -62,7 +64,7 @@ def in_words(answer: Mapping[str, Any], *, is_narrow: bool = False) -> Worded:
 
 def _hints(answer: Mapping[str, Any]) -> list[str]:
     if why := answer.get("withheld"):
-        return [f"Nothing of yours can be shown: {why}"]
+        return [f"Others see nothing of yours: {why}"]
     if not answer["sites"]:
         return ["No site shows figures of this job yet. To find yours: gossipctl compare"]
     if all(site.get("shown", True) for site in answer["sites"]):
@@ -93,8 +95,8 @@ def _is_too_good(site: Mapping[str, Any]) -> bool:
     return bool(site.get("too_good", site["records"]))
 
 
-def _row(site: Mapping[str, Any], *, is_narrow: bool) -> list[Cell]:
-    name = site["name"] + " (this peer)" * site["self"] + " *" * _is_too_good(site)
+def _row(site: Mapping[str, Any], own: str, *, is_narrow: bool) -> list[Cell]:
+    name = site["name"] + f" ({own})" * site["self"] + " *" * _is_too_good(site)
     start = [name, str(site["records"]) if site["records"] else None, str(site["round"])]
     if main := site.get("main"):
         return [*start, *_cells(main, is_narrow=is_narrow)]

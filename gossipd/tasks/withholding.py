@@ -24,7 +24,10 @@ def why_withheld(figure: str, least: int, groups: int, of_classes: Sequence[int]
     if least <= 1:
         return ""
     if not groups:
-        return f"the number of its records is not known, and {SETTING} is {least}"
+        return (
+            f"the number of its records is not known, and {SETTING} is {least}; set it to 0, or"
+            " let your script's `evaluate` return its outputs and targets"
+        )
     if groups < least:
         return f"it rests on {groups} records or groups, and {SETTING} is {least}"
     # Of more than two classes, those that no record has are not part of a figure.

@@ -57,7 +57,7 @@ def test_the_report_is_a_page_that_works_from_a_file(network, tmp_path):
         assert window.count("figure svg polyline") >= 4
         rows = window.page.locator("section", has_text="All sites").locator("tbody tr")
         assert [row.split("\t")[0] for row in rows.all_inner_texts()] == [
-            "lake", "north (this site)", "south",
+            "lake", "north (this site)", "south", "total of 3 sites",
         ]  # fmt: skip
         assert "3 sites trained the model mlp" in window.text("section:first-of-type")
 

@@ -247,7 +247,8 @@ class Loop:
         local, row, self._last = self._local, result.to_json(), result
         local.progress.add(result)
         if not self._job.privacy.active:  # a loss on the records reveals something about them
-            held_out = local.progress.held_out or self._ready.test_samples
+            last = local.progress.last or {}  # only its evaluations tell a script's records
+            held_out = local.progress.held_out or last.get("groups", 0)
             local.share_metrics(held_out, self._records_of_round())
         local.events.add("train.round", {"round": result.round, **row})
         local.rounds.add(self._run, result.round, row)

@@ -238,7 +238,12 @@ def _numbers(
         text = f"in {unit[1]} here, in {column.unit} in the job;"
     elif times := _times(values, column):
         median = number_text(float(f"{numpy.nanmedian(values[:ENOUGH]):.3g}"))
-        text = f"{median} here, {number_text(column.typical)} in the job{times}: another unit?"
+        text = f"{median} here, {number_text(column.typical)} in the job{times.rstrip()}:"
+        text += (
+            " if 0 means not measured, empty those cells. Else"
+            if median == "0"
+            else (" another unit?")
+        )
     else:
         return values
     hint = f'write under [data.factors] what yours are multiplied by, 1 for none: "{name}" = …'

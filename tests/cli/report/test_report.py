@@ -6,6 +6,7 @@ from html import unescape
 
 import pytest
 
+from gossipd.client import REFUSED, ControlError
 from learner.job.settings import Job, Privacy, Training
 from learner.schema import as_table
 
@@ -27,7 +28,11 @@ def row(number, **figures):
 
 
 @pytest.fixture
-def answers(daemon, train_status):
+def answers(daemon, train_status, monkeypatch):
+    def refuse(target):
+        raise ControlError(REFUSED, "no learner is ready")
+
+    monkeypatch.setattr("cli.results.comparison.joint_figures", refuse)
     job = {
         "version": 3, "digest": RUN[2:], "run": RUN, "refused": "", "author": None, "name": "ward",
         "unapproved": "", "job": table(training=Training(rounds=40, local_steps=7)),
@@ -54,7 +59,7 @@ def answers(daemon, train_status):
                       "bytes": 1_500_000, "first_round": 1, "last_round": 40}],
             "meter": {"right": 0.62, "error": 0.01, "members": 400, "others": 300, "messages": 2,
                       "round": 20, "run": RUN},
-            "taken": [],
+            "taken": [], "comparison": None,
         },
         "model.sites": {"run": RUN, "sites": [
             {**site, "peer": PEER, "name": "north", "self": True, "at_home": None},
@@ -89,6 +94,103 @@ def sections(text):
     return dict(zip(found[1::2], found[2::2], strict=True))
 
 
+def compared(last_loss=0.3, **more):
+    """An answer of gossipctl compare: 100 held-out records of 50 patients."""
+
+    def figure(value):
+        return {"value": value, "low": value - 0.1, "high": value + 0.05}
+
+    def counts(records):
+        return {"records": records, "groups": records // 2, "events": records // 5, "classes": []}
+
+    def model(auroc, records=100):
+        bins = [(0.1, 0.0, 9), (0.3, 1.0, 1), (0.8, 0.5, 88), (0.9, 1.0, 2)]
+        keys = "predicted", "observed", "records"
+        return {
+            "counts": counts(records),
+            "figures": {"loss": figure(last_loss), "auroc": figure(auroc)},
+            "over_alone": {"auroc": figure(auroc - 0.7)},
+            "over_constant": {"auroc": figure(auroc - 0.5)},
+            "roc": [[0, 0], [0.2, auroc], [1, 1]],
+            "calibration": [dict(zip(keys, one, strict=True)) for one in bins],
+            "picked": None,
+        }
+
+    best = model(0.88, 60) | {"round": 30, "constant": {"auroc": {"value": 0.5}}}
+    return {
+        "round": 40,
+        "main": "auroc",
+        "event": EVIL,
+        "unit": "",
+        "verdict": "paid",
+        "chosen_on": "",
+        "counts": counts(100),
+        "training": counts(400),
+        "grouped_by": "patient",
+        "held_out_by": "digest",
+        "missing": {"age": [0, 0], "weight": [40, 5]},
+        "models": {"constant": model(0.5), "alone": model(0.7), "last": model(0.9), "best": best},
+        **more,
+    }
+
+
+def test_a_report_has_each_model_with_plots_and_the_records(answers, report, ctl, data_dir):
+    answers.results["job.record"]["comparison"] = compared()
+    answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
+    found = sections(report())
+    assert "Joining has paid" in found["Results"]
+    assert "On 100 held-out records in 50 groups, with 20 events" in found["Results"]
+    assert "| 0.900 (0.800 to 0.950) | \\+0.200 (0.100 to 0.250) |" in found["Results"]
+    assert "after round 30, on the 60 held-out records" in found["Results"]
+    assert "| AUROC | 0.500 | 0.880 (0.780 to 0.930) |" in found["Results"]
+    plots = found["Discrimination and calibration"]
+    assert "| last | 0.200 | 0.900 |" in plots
+    assert "| last | 0.120 | 0.100 |\n| last | 0.802 | 0.511 |" in plots  # small bins are joined
+    assert "| groups (patient) | 200 | 50 |" in found["This site's records"]
+    assert "| 80 (20.0 %) | 20 (20.0 %) |" in found["This site's records"]
+    assert "| missing: weight | 40 (10.0 %) | 5 (5.0 %) |" in found["This site's records"]
+    page = ctl("--data-dir", data_dir, "report", "--output", "-")[1]
+    assert (page.count('<svg class="square"'), page.count("<script")) == (2, 0)
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ({}, "20 % of the groups (patient) were held out"),
+        ({"grouped_by": ""}, "different records of one person may be on both sides"),
+        ({"held_out_by": "position"}, "Equal records may be on both sides"),
+        ({"held_out_by": "source"}, "the test set of the data source"),
+        ({"chosen_on": "other records"}, "decided when training ended"),
+    ],
+)
+def test_the_methods_say_how_records_were_used(answers, report, more, said):
+    answers.results["job.record"]["comparison"] = compared(**more)
+    answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
+    assert said in sections(report())["How the models were evaluated"]
+
+
+@pytest.mark.parametrize("kept", [None, compared(round=39), compared(last_loss=0.31)])
+def test_a_model_that_was_not_compared_is_measured_now(answers, report, monkeypatch, kept):
+    now = compared()
+    del now["models"]["alone"]
+    now["models"]["last"]["figures"]["auroc"]["value"] = 0.876
+    monkeypatch.setattr("cli.results.comparison.joint_figures", lambda target: now)
+    answers.results["job.record"]["comparison"] = kept
+    answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
+    found = sections(report())
+    assert "0.876" in found["Results"]
+    assert "Joining has paid" not in found["Results"]
+    assert "ROC curve" in found["Discrimination and calibration"]
+
+
+def test_curves_begin_where_the_data_changed(answers, report):
+    answers.results["train.status"] |= {"data_since": 20, "data_changed": "25 rows were added"}
+    found = sections(report())
+    assert "25 rows were added" in found["What was trained"]
+    assert "| 40 |" in found["Over the rounds"]
+    assert "| 20 |" not in found["Over the rounds"]
+
+
 def test_a_report_has_what_a_section_on_methods_needs(answers, report):
     found = sections(report())
     summary = found["What was trained"]
@@ -100,11 +202,14 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
         "At the end, all sites took the average of their models. The job's seed is 1.",
     ):
         assert words in summary
-    assert "| accuracy | 90.0 ± 6.0 % | 100 |" in found["Results"]
-    assert "after round 30 was the best one (loss 0.2, accuracy 92.0 %)" in found["Results"]
-    assert "| trained on the own data alone | 80.0 ± 4.0 % |" in found["Results"]
-    assert "| south | 360 | 80.0 ± 4.0 % | 90.0 ± 2.0 % | 90.0 ± 2.0 % |" in found["All sites"]
-    assert "| north (this site) | 360 | 80.0 ± 4.0 % | 90.0 ± 2.0 % | – |" in found["All sites"]
+    assert "after round 40, on 100 held-out records" in found["Results"]
+    assert "| accuracy | 90.0 % |" in found["Results"]
+    assert "after round 30. It was chosen on these same records" in found["Results"]
+    assert "92.0" not in found["Results"]
+    assert (
+        "| south \\* | 360 | 40 | accuracy | – | 80.0 ± 4.0 % | 90.0 ± 2.0 %" in found["All sites"]
+    )
+    assert "These figures are too good" in found["All sites"]
     assert "| lake | – | its data cannot be read |" in found["Who took part"]
     assert "| training.local\\_steps | 7 | 10 |" in found["Settings that differ from the defaults"]
     assert "training.batch" not in found["Settings that differ from the defaults"]
@@ -163,8 +268,8 @@ def test_a_regression_has_its_error_in_the_units_of_the_data(answers, report):
     data |= {"target": "value", "columns": {"age": {"kind": "number"}, "days": days}}
     answers.results["model.evaluate"] |= {"accuracy": None, "test_loss": 0.04}
     found = sections(report())
-    assert "| mean squared error | 0.04 | 100 |" in found["Results"]
-    assert "| root mean squared error of days | 1 days | 100 |" in found["Results"]
+    assert "| mean squared error (scaled) | 0.04 |" in found["Results"]
+    assert "| root mean squared error of days | 1 days |" in found["Results"]
     assert "| days | number | days | 10 ± 5 | predicted |" in found["Data"]
     assert "for regression" in found["What was trained"]
 
@@ -181,7 +286,7 @@ def test_a_training_script_has_its_own_figures(answers, report):
     answers.results["model.sites"]["sites"] = []
     found = sections(report())
     assert "trained a model with their own training scripts" in found["What was trained"]
-    assert "| dice | 0.81 | – |" in found["Results"]
+    assert "| dice | 0.81 |" in found["Results"]
     assert "**dice**\n\n| round | dice |" in found["Over the rounds"]
 
 

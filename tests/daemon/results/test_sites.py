@@ -131,6 +131,7 @@ async def test_figures_of_too_few_records_stay_at_home(peers, small_job):
         (RESULT | {"records": 9}, None, "rests on 9 records or groups, and"),
         (RESULT | {"records": 0}, None, "the number of its records is not known"),
         (RESULT, whole((4, 4)), "rests on 8 records or groups, and"),
+        (RESULT, whole((0, 40), "loss"), "rests on 0 records or groups of one class"),
         (RESULT, whole((31, 9)), "your AUROC is withheld.* 9 records or groups of one class"),
     ]
     async with peers() as start:
