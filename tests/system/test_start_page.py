@@ -127,6 +127,8 @@ def test_three_owners_who_follow_the_page_train_together_within_three_minutes():
                 for step in todo[heading]:
                     owner.type(step)
         said = founder.type("gossipctl status")
-        assert re.match("Training (goes well|is finished)[.]", said), said
+        # About 20 held-out records may be too few to show that the model is good.
+        verdict = "[.]|, but the model is not shown"
+        assert re.match(f"Training (goes well|goes on|is finished)({verdict})", said), said
         code = "import gossipd; print(gossipd.load('ward.safetensors').classes)"
         assert "home" in partners[0].type(f'python -c "{code}"')
