@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 # Standard errors. A model that knows nothing gets this far in one of 1,000 evaluations: a run has
 # many, and none of them should say that coin tosses go well.
 LEAD = 3.09
+LIKELY = 1.96  # from here on, the 95 % interval of one comparison may show that it is better
 # A loss counts as lower or higher than the constant answer's from this share on.
 LOWER, FAR = 0.01, 0.1
 DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
@@ -39,14 +40,16 @@ def shortfall(
     `mixing_cost`: how much accuracy it has lately lost in each mixing."""
     name = "loss" if scores.lead >= LEAD else scores.main
     found = "the model is no better than the constant answer"
-    if is_unclear(scores):
+    is_likely = LIKELY <= scores.lead < LEAD
+    if is_unclear(scores) or is_likely:
         found = "the model is not shown to be better than the constant answer"
     if name in scores.all and name in scores.constant:
         model, constant = (
             shown(name, of[name], scores.unit) for of in (scores.all, scores.constant)
         )
         is_higher = is_larger_better(name) and scores.all[name] > scores.constant[name]
-        chance = ", which chance explains" if is_higher and scores.lead < LEAD else ""
+        chance = ", which may be chance" if is_likely else ", which chance explains"
+        chance *= is_higher and scores.lead < LEAD
         found += f" ({title_of(name)} {model} against {constant}{chance})"
     if mixing_cost > FAR and scores.groups >= FEW:
         return (

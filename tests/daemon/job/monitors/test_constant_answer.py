@@ -38,6 +38,13 @@ def warned(each, job: Job = JOB):
     return rounds, monitor
 
 
+def test_a_lead_that_an_interval_may_show_is_not_denied():
+    told = shortfall(scores(1.4, lead=2.5, groups=41), 0.01, JOB)
+    assert "is not shown to be better" in told
+    assert "which may be chance" in told
+    assert "overfitting" in told
+
+
 def test_a_healthy_model_has_time_and_one_bad_round_is_no_alarm():
     good = scores(0.5, lead=6)
     assert warned([scores()] * 9 + [good] * 5 + [scores()] * 2 + [good])[0] == []
