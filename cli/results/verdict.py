@@ -54,10 +54,12 @@ def comparison(answer: Answer) -> str:
         ]
         parts.append(table(("CLASS", "RECORDS", *known), lines))
     flags = " | ".join(flag for name, flag in EXPORTS.items() if name in models)
-    end = [
-        f"{_records(models['constant']['counts'], answer)}; in brackets: 95 % intervals;"
-        f" {duration(answer['seconds'])}"
-    ]
+    has_intervals = any(
+        one["low"] is not None for m in same.values() for one in m["figures"].values()
+    )
+    brackets = "in brackets: 95 % intervals; " * has_intervals
+    records = _records(models["constant"]["counts"], answer)
+    end = [f"{records}; {brackets}{duration(answer['seconds'])}"]
     if answer["training"] is not None and "last" in models and not answer.get("private"):
         end.append(f"To take a model home: gossipctl model export [{flags}] FILE")
     return "\n\n".join([*parts, "\n".join(end)])
@@ -114,7 +116,8 @@ def picked(name: str, answer: Answer) -> str:
     choice = answer["models"].get(name, {}).get("picked")
     if choice is None:
         return ""
-    settings = f"{choice['rounds']} rounds at the rate {number(choice['rate'], 2)}"
+    rounds = f"{choice['rounds']} round{'s' * (choice['rounds'] != 1)}"
+    settings = f"{rounds} at the rate {number(choice['rate'], 2)}"
     if name == "alone":
         settings = f"{choice['model']}, {settings}, penalty {number(choice['penalty'], 2)}"
     elif not choice["rounds"]:
@@ -123,8 +126,9 @@ def picked(name: str, answer: Answer) -> str:
         reason = "there was no time" if choice["folds"] else "training records are too few"
         return f"{settings}; {reason} to try others"
     way = f"{choice['folds']}-fold cross-validation" if choice["folds"] > 1 else "validation"
+    tried = f"best of {choice['tried']} settings"
     more = "" if choice["complete"] else "; a higher --limit would try more"
-    return f"{settings}; picked from {choice['tried']} by {way} on your training records{more}"
+    return f"{settings}; {tried} by {way} on your training records{more}"
 
 
 def _remarks(answer: Answer) -> Iterator[str]:
@@ -138,10 +142,10 @@ def _remarks(answer: Answer) -> Iterator[str]:
             clear = "" if gain["low"] > 0 or gain["high"] < 0 else ", which may be chance"
             yield f"{subject} is {_difference(gain, answer, 'yours alone')}{clear}."
     loss = models.get("last", {}).get("over_constant", {}).get("log_loss")
-    if loss and loss["low"] is not None and loss["low"] > 0:
+    if loss and loss["value"] > 0:
         yield (
-            "Do not read the joint model's probabilities as risks: their log loss is worse than"
-            " that of the constant answer."
+            "Do not read the joint model's probabilities as risks: on these records, their log loss"
+            " is worse than that of the constant answer."
         )
     for name in ("alone", "at home"):
         if text := picked(name, answer):

@@ -153,10 +153,13 @@ def test_records_that_end_the_training_do_not_report_it(tmp_path):
 )
 def test_verdicts(held_out, joint, about, verdict, words, tmp_path):
     job, _ = table(tmp_path, held_out=held_out)
-    found = compared(gathered(tmp_path, job, joint, round=4, **about), 60, train=["alone"], only=())
+    folder = gathered(tmp_path, job, joint, round=4, **about)
+    found = compared(folder, 60, train=["alone"], only=["log_loss"])
     assert found["verdict"] == verdict
     assert words in comparison(found)
     assert "Joining has paid" not in comparison(found)
+    assert ("in brackets" in comparison(found)) == (verdict != "too_few")
+    assert verdict != "not_paid" or "Do not read the joint model's prob" in comparison(found)
 
 
 def test_a_constant_model_has_not_paid_however_bad_the_other_is(tmp_path):
