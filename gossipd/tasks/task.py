@@ -39,6 +39,8 @@ class Task(ABC):
     """Whether each record has one class. Partitions by class and flipped labels need that."""
     gives_probabilities = False
     """Whether the answers are probabilities, and exp(−loss) is that of the right answer."""
+    has_own_losses = True
+    """Whether a record's loss depends on no other record. Private training needs that."""
     several_columns = ""
     """Completes "several columns can be predicted if …"; '' if this task cannot do that."""
     drafted_rate: float | None = None
@@ -81,8 +83,14 @@ class Task(ABC):
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
         """The loss of each record, float32 [..., b], for float32 outputs.
 
-        It must not depend on the other records: private training clips each record's gradient, and
-        the laboratory joins the batches of many peers."""
+        Unless `has_own_losses`, it is the record's term in the loss of the b records together, and
+        the task has its own `batch_losses`."""
+
+    def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
+        """The mean loss of each of n batches, float32 [n], for outputs [n, b, k]. `shares` [n, b]
+        are 1 / the batch's length, or 0 where a shorter batch is padded."""
+        every = self.losses(outputs.flatten(0, 1), y.flatten(0, 1))
+        return (every.view_as(shares) * shares).sum(1)
 
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
         """The mean or the sum of a batch's losses, float32 []."""

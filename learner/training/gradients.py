@@ -184,8 +184,7 @@ class ManyPeers:
         weights = x.detach().requires_grad_()
         with self._objective.computing(CPU):
             outputs = self._outputs(weights, self._x[chosen])
-        every = self._objective.losses(outputs.flatten(0, 1), self._y[chosen].flatten(0, 1))
-        losses = (every.view_as(shares) * shares).sum(1)
+        losses = self._objective.batch_losses(outputs, self._y[chosen], shares)
         # Each loss depends only on its own row, so the sum's gradient has each peer's gradient.
         (gradients,) = torch.autograd.grad(losses.sum(), weights)
         return gradients, losses.detach()

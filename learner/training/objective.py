@@ -34,6 +34,10 @@ class Objective:
         """The loss of each sample, float32 [..., b], for outputs [..., b, k]."""
         return self.task.losses(outputs.float(), y)
 
+    def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
+        """The mean loss of each of n padded batches, float32 [n]; see `Task.batch_losses`."""
+        return self.task.batch_losses(outputs.float(), y, shares)
+
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
         """The mean or the sum of the samples' losses, float32 []."""
         return self.task.loss(outputs.float(), y, reduction)
