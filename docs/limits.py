@@ -10,7 +10,7 @@ from gossipd.inputs.limits import amount
 from gossipd.tasks import classification
 from learner import schema
 from learner.data.disk import array_headers, zip_files
-from learner.data.tables import sizes, text_form, workbooks
+from learner.data.tables.files import sizes, text_form, workbooks
 from learner.job import edges, reading
 from learner.job.files import brought_code, toml_files
 from learner.lab import experiment, weights

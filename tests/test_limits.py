@@ -23,9 +23,9 @@ from gossipd.inputs import limits, networks
 from learner import imports
 from learner.data import dataset
 from learner.data.disk import archives, array_headers
-from learner.data.tables import sizes, text_form
-from learner.data.tables.notation import Unclear
-from learner.data.tables.reading import _parquet_columns, read
+from learner.data.tables.files import sizes, text_form
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import _parquet_columns, read
 from learner.errors import LearnerError
 from learner.job.edges import edges_of
 from learner.job.files import toml_files

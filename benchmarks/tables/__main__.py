@@ -33,9 +33,9 @@ import torch
 
 from benchmarks.tables.variants import Row, Style, flats, styles, ward, written
 from learner.data.tables.drafting import as_toml, draft, figures
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import read
 from learner.data.tables.matching import Samples, fit, samples
-from learner.data.tables.notation import Unclear
-from learner.data.tables.reading import read
 from learner.job.reading import job_from_table
 from learner.job.tables import columns
 from learner.job.tables.columns import Column

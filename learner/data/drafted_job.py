@@ -49,7 +49,7 @@ def draft_job(
 
 def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int) -> str:
     from learner.data.tables.drafting import as_toml, draft
-    from learner.data.tables.notation import Unclear, named
+    from learner.data.tables.files.notation import Unclear, named
     from learner.data.tables.source import opened
 
     table = opened(path, own)

@@ -26,8 +26,8 @@ from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
 from learner.data.disk.readers import select
+from learner.data.tables.files.reading import Table
 from learner.data.tables.matching import FEWEST, Fit, Problem, as_rule, fit, inputs
-from learner.data.tables.reading import Table
 from learner.data.tables.source import OWN_SETTINGS, opened
 from learner.errors import LearnerError
 from learner.job import reasons

@@ -16,8 +16,8 @@ import numpy
 from gossipd.inputs.columns import NONE, is_missing, plain
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
-from learner.data.tables.cells import Cells, Mask
-from learner.data.tables.reading import Table
+from learner.data.tables.files.cells import Cells, Mask
+from learner.data.tables.files.reading import Table
 
 _WHO = (
     "pat|patient|patienten|paciente|paziente|subject|subj|participant|proband|person|individual|"

@@ -12,10 +12,10 @@ import numpy
 from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.tasks import Task
-from learner.data.tables import plain_numbers
+from learner.data.tables.files import plain_numbers
+from learner.data.tables.files.notation import Unclear, named
+from learner.data.tables.files.reading import Table, missing, read
 from learner.data.tables.matching import Fit, Problem, Samples, fit, samples
-from learner.data.tables.notation import Unclear, named
-from learner.data.tables.reading import Table, missing, read
 from learner.errors import LearnerError
 from learner.job.reasons import UNREADABLE, joined, reason
 from learner.job.settings import Data

@@ -3,9 +3,9 @@ import tomllib
 import pytest
 
 from learner.data.tables.drafting import as_toml, draft, figures
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
-from learner.data.tables.notation import Unclear
-from learner.data.tables.reading import read
 from learner.job.tables import columns
 
 

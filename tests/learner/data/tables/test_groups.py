@@ -6,7 +6,7 @@ from gossipd.inputs import columns as rules
 from learner.data import dataset, partition
 from learner.data.tables import report
 from learner.data.tables.drafting import draft
-from learner.data.tables.reading import read
+from learner.data.tables.files.reading import read
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.job.settings import Data, Job, Partition, Privacy

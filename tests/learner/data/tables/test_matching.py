@@ -1,8 +1,8 @@
 import numpy as np
 import pytest
 
+from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
-from learner.data.tables.reading import read
 from learner.data.tables.source import does_not_fit
 from learner.job.tables import columns
 from learner.job.tables.columns import Own

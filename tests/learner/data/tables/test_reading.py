@@ -7,8 +7,8 @@ import pyarrow
 import pytest
 
 from benchmarks.tables.variants import workbook
-from learner.data.tables.notation import Unclear
-from learner.data.tables.reading import read
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import read
 from learner.job.tables.columns import Own
 
 
@@ -162,7 +162,7 @@ def test_reading_a_text_file_imports_no_pandas(tmp_path):
     """pyarrow would, for most of a second of each start."""
     (tmp_path / "small.csv").write_text("age,sick\n61,yes\n,no\n47,yes\n")
     code = (
-        "import sys; from learner.data.tables.reading import read; table = read(sys.argv[1]);"
+        "import sys; from learner.data.tables.files.reading import read; table = read(sys.argv[1]);"
         "print(*table.columns, 'pandas' in sys.modules)"
     )
     done = subprocess.run(

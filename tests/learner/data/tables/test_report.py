@@ -2,7 +2,7 @@
 
 import pytest
 
-from learner.data.tables.reading import read
+from learner.data.tables.files.reading import read
 from learner.data.tables.report import compare
 from learner.job.tables import columns
 from learner.job.tables.columns import Own

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from gossipd.inputs.columns import NONE, NUMBER, is_missing
 from gossipd.inputs.limits import amount
-from learner.data.tables import sizes
-from learner.data.tables.notation import Unclear, decimal_mark, named, tidy
+from learner.data.tables.files import sizes
+from learner.data.tables.files.notation import Unclear, decimal_mark, named, tidy
 
 SAMPLE_BYTES, SAMPLE_LINES, MOST_BYTES = 1 << 18, 20, 1 << 26
 MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy
 
-from learner.data.tables.text_form import MOST_BYTES, check_plain_size
+from learner.data.tables.files.text_form import MOST_BYTES, check_plain_size
 
 
 @dataclass(frozen=True, slots=True)

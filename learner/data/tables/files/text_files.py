@@ -19,10 +19,10 @@ import numpy
 
 from gossipd.inputs.columns import MISSING, NONE
 from gossipd.inputs.limits import amount
-from learner.data.tables import sizes
-from learner.data.tables.cells import Cells
-from learner.data.tables.notation import Unclear, tidy
-from learner.data.tables.text_form import WINDOWS, Form, find_form
+from learner.data.tables.files import sizes
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.notation import Unclear, tidy
+from learner.data.tables.files.text_form import WINDOWS, Form, find_form
 
 # Rows that are no rows of the table, such as "Source: …" below it.
 MOST_REMARKS = 20

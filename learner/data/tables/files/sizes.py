@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from gossipd.inputs.limits import EXPANSION, UNPACKED_BYTES, amount, beyond_expansion, beyond_memory
-from learner.data.tables.notation import Unclear
+from learner.data.tables.files.notation import Unclear
 
 MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
 CELL_BYTES = 8  # a number, or the place of a text; training needs more

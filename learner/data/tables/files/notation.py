@@ -1,0 +1,130 @@
+"""How a table writes its numbers and dates: with a decimal comma, the day first, and so on.
+
+The texts of a column are rewritten: numbers as 1234.5, dates as 2024-03-21. What can be read in two
+ways is a question to the owner, not a guess.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+import unicodedata
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from gossipd.inputs.columns import is_missing
+from learner.data.tables.files.cells import Cells
+
+DAY_FIRST, MONTH_FIRST = "day first", "month first"
+# With the order that the owner can choose if a file does not tell.
+DATES = {
+    "%Y-%m-%d": "", "%Y/%m/%d": "", "%Y.%m.%d": "", "%d %b %Y": "", "%d-%b-%Y": "",
+    "%b %d, %Y": "", "%B %d, %Y": "", "%d %B %Y": "", "%d.%m.%Y": DAY_FIRST, "%d/%m/%Y": DAY_FIRST,
+    "%d-%m-%Y": DAY_FIRST, "%m/%d/%Y": MONTH_FIRST, "%m-%d-%Y": MONTH_FIRST,
+}  # fmt: skip
+TIME = re.compile(r"[ T]\d?\d:\d\d.*")
+# A number with something short beside it: "€ 1.234,50", "<0,1", "12,5 %", "70 kg".
+FORMATTED = re.compile(r"([^\d.,]{0,4})(\d(?:[\d.,’' ]*\d)?)([^\d]{0,10})")
+# The mark before the last digits is a decimal mark for certain: 1.5, 1,234.5, 0.125, 1.2345.
+SURE = re.compile(r"(?:[\d,]*\d(\.)|[\d.]*\d(,))\d+")
+# 1.234 may be a thousand, or a fraction with three digits.
+THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
+GROUPED = {
+    mark: re.compile(rf"\d{{1,3}}([{other} ’']\d{{3}})+({re.escape(mark)}\d+)?")
+    for mark, other in ((".", ","), (",", "."))
+}
+# Spaces that do not break, and the wide forms of ASCII in East Asian texts.
+PLAIN: dict[int, str | int] = {0xA0: " ", 0x202F: " ", **{0xFF01 + n: 0x21 + n for n in range(94)}}
+MOSTLY = 0.9  # of the cells; the others are reported
+FEW = 50
+
+
+class Unclear(ValueError):
+    """Data that can be read in two ways or in none. The message says what to write."""
+
+
+def tidy(text: str) -> str:
+    """A cell without the spaces around it. Word processors and macOS write some characters in ways
+    that only look the same."""
+    if text.isascii():
+        return text.strip()
+    return unicodedata.normalize("NFC", text).translate(PLAIN).strip()
+
+
+def decimal_mark(texts: Iterable[str], separator: str) -> str:
+    """'.' or ',' as the texts show it, else as it usually goes with the separator of the cells; ''
+    if there is no mark. Raises Unclear."""
+    marks, doubtful = Counter[str](), ""
+    for text in texts:
+        core = found[2] if (found := FORMATTED.fullmatch(text)) else ""
+        if not ("." in core or "," in core) or (mark := SURE.fullmatch(core)) is None:
+            continue
+        if THOUSAND.fullmatch(core):
+            doubtful = doubtful or core
+        else:
+            marks[mark[1] or mark[2]] += 1
+    if marks:
+        return marks.most_common(1)[0][0]
+    if not doubtful:
+        return ""
+    usual = {",": ".", ";": ","}.get(separator, "")
+    if usual == "." or (usual and usual in doubtful):
+        return usual
+    raise Unclear(
+        f'is {doubtful} a fraction or a thousand? write under [data]: decimal = "." or ","'
+    )
+
+
+def plain_numbers(cells: Cells, mark: str) -> Cells:
+    """The column with numbers such as 1234.5 whose decimal mark is `mark`."""
+
+    def change(text: str) -> str:
+        found = FORMATTED.fullmatch(text)
+        if found is None or found[2].isdecimal():
+            return text
+        core = found[2]
+        if GROUPED[mark].fullmatch(core):
+            core = re.sub(rf"[{'.' if mark == ',' else ','} ’']", "", core)
+        if mark == "," and re.fullmatch(r"\d+,\d+", core):
+            core = core.replace(",", ".")
+        elif mark == "," and "." in core:
+            return text  # a point in the wrong place: no number
+        return f"{found[1]}{core}{found[3]}"
+
+    return cells.with_texts(change)
+
+
+def plain_dates(cells: Cells, order: str = "") -> Cells:
+    """The column with dates such as 2024-03-21, if it has dates. `order`: DAY_FIRST, MONTH_FIRST,
+    or '' if the cells tell. Raises Unclear."""
+    known = [text for text in cells.texts if not is_missing(text)]
+    forms = [form for form, first in DATES.items() if not (order and first) or first == order]
+    if not any(_date(text, form) for text in known[:FEW] for form in forms):
+        return cells
+    read = {form: {text: day for text in known if (day := _date(text, form))} for form in forms}
+    most = max(map(len, read.values()))
+    if most < MOSTLY * len(known):
+        return cells
+    fitting = [days for days in read.values() if len(days) == most]
+    for text, day in fitting[0].items():
+        others = {days[text] for days in fitting if text in days} - {day}
+        if others:
+            raise Unclear(
+                f"is {text} {day} or {others.pop()}? write under [data]:"
+                f' dates = "{DAY_FIRST}" or "{MONTH_FIRST}"'
+            )
+    return cells.with_texts(lambda text: fitting[0].get(text, text))
+
+
+def _date(text: str, form: str) -> str:
+    """As 2024-03-21, '' if it does not have this form."""
+    try:
+        return datetime.datetime.strptime(TIME.sub("", text), form).date().isoformat()
+    except ValueError:
+        return ""
+
+
+def named(texts: Sequence[str], most: int = 5) -> str:
+    """The first of several texts, for a message."""
+    more = f" and {len(texts) - most} more" if len(texts) > most else ""
+    return ", ".join(f"{text:.60}" for text in texts[:most]) + more
