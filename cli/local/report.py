@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import statistics
 from pathlib import Path
 from typing import Any
 
 from cli.tables import number, percent, size, table
 from gossipd.client import USAGE, ControlError
+from learner.protocol.model_figures import OTHER
 
 # With more neighbours, a line of the table would be too long.
 MAX_WEIGHTS = 6
+FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}  # by their keys in a summary
 
 
 def report(summary: dict[str, Any]) -> str:
     """One line per peer, then a summary."""
+    summary, notes = _without_choosing(summary)
     head = ("PEER", "ROUND", "LOSS", "ACCURACY", "TEST LOSS", "DISTANCE", "MISSED", "SENT",
             "OWN WEIGHT", "WEIGHTS")  # fmt: skip
     rows = [
@@ -50,7 +54,25 @@ def report(summary: dict[str, Any]) -> str:
         for peer in summary["peers"]
         if peer.get("shortfall") and not peer["lies"]
     ]
-    return "\n".join([table(head, rows), "", ", ".join(words), *doubts])
+    return "\n".join([table(head, rows), "", ", ".join(words), *notes, *doubts])
+
+
+def _without_choosing(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """If patience has chosen the last models, the summary with their figures on the records that
+    did not choose them, and a line that says so."""
+    lasts = [peer.get("last") or {} for peer in summary["peers"]]
+    if not any(last.get("chosen_on") == OTHER for last in lasts):
+        return summary, []
+    peers = [
+        peer | {key: last["figures"].get(name) for key, name in FIGURES.items()} if last else peer
+        for peer, last in zip(summary["peers"], lasts, strict=True)
+    ]
+    means = {}
+    for key in FIGURES:
+        known = [peer[key] for peer in peers if not peer["lies"] and peer[key] is not None]
+        means[f"mean_{key}"] = statistics.fmean(known) if known else None
+    note = "Figures are of the last models, on the held-out records that patience did not look at."
+    return summary | means | {"peers": peers}, [note]
 
 
 def _weights(weights: dict[str, float]) -> str:

@@ -357,6 +357,7 @@ def _facts(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
         "accuracy": peer.last("accuracy_after"),
         "test_loss": peer.last("test_loss"),
         "reported": peer.last("reported"),
+        "last": peer.now.get("last"),
         "shortfall": peer.now.get("shortfall", ""),
         "consensus_distance": peer.last("consensus_distance"),
         "own_weight": peer.last("own_weight"),

@@ -389,8 +389,8 @@ class Training:
         choices=("report", "stop"),
     )  # fmt: skip
     patience: int = setting(
-        0, "training ends early when no peer's loss on held-out samples has got lower for so many"
-        " rounds; 0 is off", minimum=0, maximum=100_000_000,
+        0, "training ends early when no peer's model has got better by best_by for so many rounds,"
+        " on half of its held-out samples; 0 is off", minimum=0, maximum=100_000_000,
     )  # fmt: skip
     best_by: str = setting(
         "loss",

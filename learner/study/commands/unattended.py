@@ -57,6 +57,7 @@ class Summary:
     experiment: str
     seeds: list[int]
     lines: list[Line]
+    best_of: tuple[str, ...] = ()
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON; NaN becomes null."""
@@ -67,7 +68,9 @@ class Summary:
         return {"experiment": self.experiment, "seeds": self.seeds, "table": rows}
 
     def __str__(self) -> str:
-        return shown(self.lines)
+        keys = ", ".join(self.best_of)
+        note = f"The best {keys} was chosen on the records that report it: figures are too good."
+        return shown(self.lines) + (f"\n{note}" if keys else "")
 
 
 def run(given: argparse.Namespace) -> int:
@@ -100,7 +103,8 @@ def run_experiment(file: Path, options: Options) -> Summary:
         best = [(line.point, line.kind) for line in lines]
         drawn = [(spec, outcome) for spec, outcome in done if (spec.point, spec.kind) in best]
         plot(options.folder / "plot.png", experiment.name, drawn)
-    return Summary(experiment.name, sorted({spec.job.seed for spec in todo}), lines)
+    seeds = sorted({spec.job.seed for spec in todo})
+    return Summary(experiment.name, seeds, lines, experiment.best_of)
 
 
 def _command(file: Path, options: Options) -> str:
