@@ -52,10 +52,15 @@ def models(facts: Facts) -> list[Block]:
     if (best := found["models"].get("best")) is not None:
         text = (
             f"Best: the joint model after round {best['round']}, on the {counted(best['counts'])}"
-            " that did not choose it. Do not compare this table with the one above."
+            " that did not choose it."
         )
+        text += "" if found.get("chosen_on") else " Do not compare this table with the one above."
         beside = {"constant": best["constant"], "best": best["figures"]}
         blocks += [Paragraph(text), _table(facts, beside, "best", best.get("over_alone") or {})]
+    for name, (done, wanted) in found.get("rounds", {}).items():
+        if done < wanted:
+            text = f"{name.capitalize()}: there was time for only {done} of {wanted} rounds."
+            blocks.append(Paragraph(text, is_warning=True))
     return [*blocks, *map(Paragraph, found.get("notes", ()))]
 
 

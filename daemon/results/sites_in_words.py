@@ -26,6 +26,10 @@ MODELS = (
     " every record. Alone: trained on the site's data only. Last: the last joint model. At home:"
     " that model, fine-tuned at the site."
 )
+NO_GAIN = (
+    "A site has no difference if nobody has trained with it, or if its model alone had too little"
+    " time, so that its figure may be too low: gossipctl compare --limit SECONDS gives it more."
+)
 TOO_GOOD = (
     "* From an earlier version of gossipd, which shows the best of many models on the records that"
     " chose it. These figures are too good, and are not in the total."
@@ -57,6 +61,8 @@ def in_words(
         notes += [_gain(total), _meaning(total, answer)]
     elif len(sites) > 1:
         notes.append("There is no total: it needs two sites that show a gain with its interval.")
+    if any(site.get("main") and not site["main"]["gain"] for site in sites):
+        notes.append(NO_GAIN)
     if any(map(_is_too_good, sites)):
         notes.append(TOO_GOOD)
     return Worded(HEAD, rows, notes, _hints(answer))

@@ -37,6 +37,9 @@ def test_the_total_says_what_it_is_and_whom_it_covers(metric, gain, said):
     assert f"The total {said}" in text
     assert "total of 2 sites 80" in text
     assert "of all records pooled. It covers 2 of 4 sites, and says nothing about the" in text
+    assert "too little time" not in text
+    hurried = {"sites": [known[0] | {"main": main | {"gain": None}}]}
+    assert "too little time" in " ".join(sites(hurried).split())
 
 
 def test_an_older_daemon_keeps_the_part_that_it_knows(monkeypatch):
