@@ -49,7 +49,8 @@ class Facts:
     def has_scaled_targets(self) -> bool:
         """Whether the loss is that of a column's numbers divided by their spread."""
         columns = self.job["job"].get("data", {}).get("columns", {}).values()
-        return any(one.get("predict") and one.get("kind") == "number" for one in columns)
+        has_number = any(one.get("predict") and one.get("kind") == "number" for one in columns)
+        return has_number and not self.task.has_events
 
     @property
     def data_since(self) -> int:

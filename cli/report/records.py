@@ -31,6 +31,8 @@ def records(facts: Facts) -> list[Block]:
         rows.append([title, *(_count(side.get("groups")) for side in sides)])
     if event := found.get("event"):
         rows.append([f"events ({event})", *(_share(side.get("events"), side) for side in sides)])
+    elif found["counts"].get("events") is not None:
+        rows.append(["events", *(_share(side.get("events"), side) for side in sides)])
     else:
         of_sides = [{c["class"]: c["records"] for c in side.get("classes", ())} for side in sides]
         for name in list(of_sides[1])[:MOST_ROWS]:

@@ -197,7 +197,8 @@ def answers(found: dict[str, Any]) -> str:
         text += f"\n… and {len(rows) - SHOWN} more"
         text += "" if "written" in found else "; --output FILE writes them all"
     good = [_figure(figure, found["units"]) for figure in found["figures"]]
-    said = [*found["notes"], *_cut_off(found), *good, *([SEEN_BEFORE] if good else [])]
+    said = [*task.meaning([*first["values"]]), *found["notes"], *_cut_off(found), *good]
+    said += [SEEN_BEFORE] if good or found.get("metrics") else []
     if "written" in found:
         said.append(f"written to {found['written']}: {len(rows)} answers")
     return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(said)]))
@@ -231,11 +232,12 @@ def _line(row: dict[str, Any], task: Task, *, has_right: bool) -> list[Any]:
     if task.has_classes:
         cells += [row["answer"], percent(values[row["answer"]])]
     else:
-        show = percent if task.gives_probabilities else number
-        cells += map(show, values.values())
+        cells += (
+            percent(v) if task.is_probability(name) else number(v) for name, v in values.items()
+        )
     cells += [", ".join(row["answer"])] if _has_labels(row) else []
     if has_right and isinstance(right, dict):
-        right = ", ".join(str(number(value)) for value in right.values())
+        right = task.truth_text(right) or ", ".join(str(number(value)) for value in right.values())
     return [*cells, right] if has_right else cells
 
 

@@ -199,7 +199,8 @@ def _records(counts: Mapping[str, Any], answer: Answer) -> str:
     """'200 held-out records (40 groups, 14 of the class died)'."""
     details = [f"{counts['groups']} groups"] if counts["groups"] < counts["records"] else []
     if counts["events"] is not None:
-        details.append(f"{counts['events']} of the class {answer['event']}")
+        which = f"of the class {answer['event']}" if answer["event"] else "with the event"
+        details.append(f"{counts['events']} {which}")
     return f"{counts['records']} held-out records" + (f" ({', '.join(details)})" * bool(details))
 
 

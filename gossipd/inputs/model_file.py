@@ -159,12 +159,14 @@ class Model:
 
     def answers(self, outputs: Tensor) -> list[dict[str, float]]:
         """What the network's outputs [n, k] say of n records: the probability of each class or
-        label, or the predicted numbers in their units. Of a script's model, the outputs. Raises
-        ValueError if this version does not know the model's task."""
+        label, the predicted numbers in their units, or a hazard ratio and the risks by some times.
+        Of a script's model, the outputs. Raises ValueError if this version does not know the
+        model's task."""
         found = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
         if "target" in self.facts:
             task, columns = task_named(self.facts["target"]), self.facts.get("columns") or {}
+            task = task.with_baseline(self.facts.get("baseline"))
             predicted = {name: c for name, c in sorted(columns.items()) if c.get("predict")}
             found = task.answers(found, [*predicted.values()])
             names = task.answer_names(names, [*predicted] or self.facts.get("predicts") or ())

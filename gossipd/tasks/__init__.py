@@ -9,13 +9,14 @@ from __future__ import annotations
 from gossipd.tasks.classification import Classification
 from gossipd.tasks.multi_label import MultiLabel
 from gossipd.tasks.regression import Regression
+from gossipd.tasks.survival import Survival
 from gossipd.tasks.task import Task
 
 __all__ = ["DEFAULT", "TASKS", "Task", "task_named"]
 
 # If several tasks can predict the columns of a table, a job without `data.target` gets the first.
 TASKS: dict[str, Task] = {
-    task.name: task for task in (Classification(), Regression(), MultiLabel())
+    task.name: task for task in (Classification(), Regression(), MultiLabel(), Survival())
 }
 DEFAULT = Classification.name
 

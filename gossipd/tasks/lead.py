@@ -28,11 +28,13 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     if (paired := task.paired(seen.outputs, seen.y)) is None:
         gains = task.losses(constant.outputs, seen.y) - task.losses(seen.outputs, seen.y)
         return _ratio(float(gains.sum()), _squares(gains.double().numpy(), groups))
-    scores, targets = (_centred_ranks(columns.numpy()) for columns in paired)
+    scores = _centred_ranks(paired[0].numpy())
+    # Ranks of events would also follow a model that only knows which records are censored early.
+    targets = paired[1].numpy().T if task.has_events else _centred_ranks(paired[1].numpy())
     products = (scores * targets).sum(0)
     # The variance over all permutations, if the columns are independent. It is exact for one.
     variance = float((scores**2).sum(1) @ (targets**2).sum(1)) / max(1, len(seen) - 1)
-    if len(scores) > 1 or groups is not None:
+    if len(scores) > 1 or groups is not None or task.has_events:
         variance = max(variance, _squares(products, groups))
     return _ratio(float(products.sum()), variance)
 

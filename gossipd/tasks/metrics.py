@@ -228,3 +228,15 @@ def r2(outputs: Tensor, y: Tensor) -> float:
 def mean_absolute_error(outputs: Tensor, y: Tensor) -> float:
     """In the column's unit; of several columns, their mean."""
     return float((outputs - y).double().abs().mean())
+
+
+# Times to an event.
+
+
+@metric("survival", larger_is_better=True, title="C-index", bounds=SHARE)
+def c_index(outputs: Tensor, y: Tensor) -> float:
+    """Harrell's concordance: how often, of two records, the one with the earlier event has the
+    higher hazard."""
+    from gossipd.tasks.hazards import concordance  # imported here: the daemon loads no PyTorch
+
+    return concordance(outputs[:, 0], *y.unbind(1))

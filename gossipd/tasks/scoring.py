@@ -32,7 +32,7 @@ EVENTS = re.compile(
 )
 NON_EVENTS = re.compile(
     "0|no|not|non|none|false|nein|negative|neg|absent|survived|alive|healthy|normal|benign|control"
-    "|ok|good|pass(ed)?"
+    "|ok|good|pass(ed)?|living|censored"
 )
 
 
@@ -72,10 +72,10 @@ def event_of(classes: Sequence[str], chosen: str = "") -> int:
         if chosen not in names:
             raise ValueError(f"{chosen!r:.80} is neither {names[0]!r:.80} nor {names[1]!r:.80}")
         return names.index(chosen)
-    return 0 if len(names) == 2 and _leaning(names[0]) > _leaning(names[1]) else 1
+    return 0 if len(names) == 2 and leaning(names[0]) > leaning(names[1]) else 1
 
 
-def _leaning(name: str) -> int:
+def leaning(name: str) -> int:
     """1 for 'disease', −1 for 'no disease', 0 for a name that says neither."""
     words = re.findall(r"[^\W_]+", name.casefold())
     if any(map(NON_EVENTS.fullmatch, words)):
@@ -114,6 +114,8 @@ class Scoring:
         if task.has_classes:
             number = event_of(classes, event)
             return cls(task, number, classes[number] if len(classes) == 2 else event)
+        if task.has_events:
+            return cls(task)
         units = {column.get("unit", "") for column in predicted}
         spreads = tuple(float(column.get("spread", 1.0)) for column in predicted)
         return cls(task, spreads=spreads, unit=units.pop() if len(units) == 1 else "")
@@ -155,6 +157,8 @@ class Scoring:
         if not len(seen) or math.isnan(seen.outputs.sum()):
             return {}
         task, y, known = self.task, seen.y, metrics_of(self.task, seen.width)
+        if task.has_events and not task.strata(y).any():
+            return {}
         deciding = self._deciding(seen.outputs)
         usual = task.for_metrics(seen.outputs, y, self)
         decided = usual if deciding is seen.outputs else task.for_metrics(deciding, y, self)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from gossipd.tasks.scoring import Scoring
+    from gossipd.tasks.scoring import Predictions, Scoring
 
 # What a model says of one record: a number for each output, by its name.
 Answer = Mapping[str, float]
@@ -41,14 +41,17 @@ class Task(ABC):
     """Whether the answers are probabilities, and exp(−loss) is that of the right answer."""
     has_own_losses = True
     """Whether a record's loss depends on no other record. Private training needs that."""
+    has_events = False
+    """Whether all figures rest on the records with an event, which have the stratum 1. A model of
+    such a task is exported with a `baseline`."""
     several_columns = ""
     """Completes "several columns can be predicted if …"; '' if this task cannot do that."""
     drafted_rate: float | None = None
     """The learning rate that `gossipd init` writes; None for the default."""
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        """Whether the task can predict table columns of these kinds (number, yes/no, category), in
-        the order of their names."""
+        """Whether the task can predict table columns of these kinds (number, yes/no, category, or
+        event for one with `events`), in the order of their names."""
         return False
 
     def targets(self, y: Tensor) -> Tensor:
@@ -97,6 +100,11 @@ class Task(ABC):
         losses = self.losses(outputs, y)
         return losses.sum() if reduction == "sum" else losses.mean()
 
+    def misfits(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """How badly the model fits each of n records, float32 [n], as an attacker would measure it
+        to recognise training records."""
+        return self.losses(outputs, y)
+
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor | None:
         """How right each record's answer is, from 0 to 1, [..., b]. The mean is the accuracy. None
         if the task has no accuracy. Other figures are in `gossipd.tasks.metrics`."""
@@ -138,15 +146,34 @@ class Task(ABC):
         model sees that column divided by `spread`. None if the loss has no such meaning."""
         return None
 
+    def baseline(
+        self, seen: Predictions, columns: Mapping[str, Mapping[str, Any]], least: int
+    ) -> dict[str, Any] | None:
+        """What answers need besides the outputs, as JSON for a model's file, from the training
+        records. No figure in it rests on fewer than `least` of them. `columns`: `data.columns`."""
+        return None
+
+    def with_baseline(self, given: Any) -> Task:
+        """The task that answers with this `baseline`, or without one (None). Raises ValueError."""
+        return self
+
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
-        """What float32 outputs [n, k] mean for a user, [n, k]. `columns` are the predicted ones of
+        """What float32 outputs [n, k] mean for a user, [n, a]. `columns` are the predicted ones of
         `data.columns`, or empty."""
         return outputs
 
     def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
-        """The names of the k answers, from the job's `data.classes` and the names of the predicted
+        """The names of the a answers, from the job's `data.classes` and the names of the predicted
         columns. If there are none, the answers are numbered."""
         return classes or columns
+
+    def is_probability(self, answer: str) -> bool:
+        """Whether the answer with this name is one."""
+        return self.gives_probabilities
+
+    def meaning(self, answers: Sequence[str]) -> list[str]:
+        """Lines that explain the answers with these names, where the names are not enough."""
+        return []
 
     def decision(self, answer: Answer) -> str | None:
         """The class that `gossipctl predict` names for a record; None without classes."""
@@ -160,6 +187,10 @@ class Task(ABC):
         """Each record's target as `gossipctl predict` shows it: a word, or numbers by name. `names`
         are those of the answers."""
         return [dict(zip(names, row, strict=True)) for row in y.tolist()]
+
+    def truth_text(self, truth: Mapping[str, float]) -> str:
+        """One of the `truths` in words; '' to show its numbers."""
+        return ""
 
     def compared(
         self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]

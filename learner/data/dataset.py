@@ -183,7 +183,7 @@ def load_for_run(
     keeps_groups = by_record or (past is not None and not past.is_shared)
     depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
     made = replace(
-        _with_split(made, found, raw),
+        _with_split(made, found, raw, data.task),
         grouped_by=records.grouped_by if keeps_groups else "",
         inputs=raw.inputs,
         notes=(*raw.notes, *notes, *found.notes),
@@ -254,7 +254,7 @@ def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs,
     return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
 
 
-def _with_split(made: Dataset, found: Split, raw: sources.Raw) -> Dataset:
+def _with_split(made: Dataset, found: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
     """The data set with what follows from the sides of its records."""
     sides, units = found.history.sides, found.units
     both = sides == TRAINING, sides == HELD_OUT
@@ -266,7 +266,7 @@ def _with_split(made: Dataset, found: Split, raw: sources.Raw) -> Dataset:
         made,
         train_groups=groups[0],
         test_groups=groups[1],
-        choosing=choosing(made.y_test, torch.from_numpy(ids)),
+        choosing=choosing(made.y_test, torch.from_numpy(ids), task),
         held_out_by=found.history.held_out_by,
         fingerprint=found.history.fingerprint,
         changed=found.changed,

@@ -150,7 +150,7 @@ class Influence:
         return None if with_it is None or without is None else (without, with_it)
 
     def _evaluate(self) -> Losses | None:
-        """The current model's losses; None if a training script gives none."""
+        """The current model's losses; None if there are none to compare."""
         trainer, data, rows = self._algorithm.trainer, self._data, self._rows
         if self._job.trains_script:
             return next(map(self._of_script, trainer.evaluate(data)), None)
@@ -158,7 +158,7 @@ class Influence:
         portion = portion_size(x, SAMPLES)
         found = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
         groups = rows if data.test_groups is None else data.test_groups[rows]
-        return Losses(found.double(), self._objective.task, y, groups)
+        return _of_records(found, self._objective.task, y, groups)
 
     def _of_script(self, seen: Evaluation) -> Losses | None:
         """By records if it gives its outputs, else its mean loss."""
@@ -167,12 +167,20 @@ class Influence:
         rows, task = self._compared(len(seen.predictions)), self._objective.task
         found = seen.predictions.only(rows)
         groups = rows if found.groups is None else found.groups
-        return Losses(task.losses(found.outputs, found.y).double(), task, found.y, groups)
+        return _of_records(task.losses(found.outputs, found.y), task, found.y, groups)
 
     def _compared(self, count: int) -> Tensor:
         """Which of so many held-out records are compared, always the same."""
         chosen = torch.randperm(count, generator=torch.Generator().manual_seed(self._job.seed))
         return chosen[:SAMPLES].sort().values
+
+
+def _of_records(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses | None:
+    """Of a time to an event only the events have a loss, and so only they count as evidence. None
+    if there are none."""
+    counted = task.strata(y) > 0 if task.has_events else slice(None)
+    found = Losses(values[counted].double(), task, y[counted], groups[counted])
+    return found if len(found.values) else None
 
 
 def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:

@@ -29,13 +29,17 @@ def gives_classes(source: str) -> bool:
 
 
 def check_data(job: Job, source: str) -> list[Problem]:
-    """Whether the partition fits what the job predicts. A peer may have its own source, so the
-    source is checked when it is loaded."""
+    """Whether partition and batches fit what the job predicts. A peer may have its own source, so
+    the source is checked when it is loaded."""
     task = TASKS.get(job.data.target)  # the schema reports an unknown one
     if task is not None and not task.has_classes and job.partition.kind not in WITHOUT_CLASSES:
         message = f'needs classes, which data.target = "{job.data.target}" has not'
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]
+    is_single = job.training.batch_size == 1 and not job.trains_script
+    if task is not None and not task.has_own_losses and is_single:
+        message = f"{task.loss_name} compares the records of a batch, so one is too few"
+        return [Problem(source, "training.batch_size", message, "take 32 or more")]
     return []
 
 
@@ -54,7 +58,10 @@ def check_figures(job: Job, source: str) -> list[Problem]:
     if (task := TASKS.get(job.data.target)) is None:
         return []
     problems, classes = [], _classes(job) if task.has_classes else ()
-    if job.data.event and not task.has_classes:
+    if job.data.event and task.has_events:
+        hint = 'in data.columns, give the column of the event events = ["…"]'
+        problems.append(Problem(source, "data.event", "is for two classes", hint))
+    elif job.data.event and not task.has_classes:
         problems.append(Problem(source, "data.event", "is for two classes", "leave it out"))
     elif job.data.event and classes:
         try:

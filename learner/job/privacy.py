@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from gossipd.tasks import TASKS
 from learner.job.algorithms import TRAITS, Traits
 from learner.job.references import is_code_reference
 from learner.schema import Problem
@@ -38,6 +39,13 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
                 problems.append(Problem(source, f"privacy.{key}", message, hint))
         return problems
     name = job.algorithm.name
+    if (task := TASKS.get(job.data.target)) is not None and not task.has_own_losses:
+        message = (
+            f"cannot protect this task ({task.title}): its loss compares the records of a batch"
+            " with each other, so clipping does not bound what one record changes"
+        )
+        hint = "leave [privacy] out, or predict as a class whether the event came by a fixed time"
+        problems.append(Problem(source, "privacy.mechanism", message, hint))
     if job.algorithm.weighting != "equal":
         hint = 'set algorithm.weighting = "equal"'
         message = "would tell the neighbours the loss on the records, or how many there are"

@@ -25,12 +25,15 @@ LOWER, FAR = 0.01, 0.1
 DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35
+FEW_EVENTS = 15  # the same for a C-index of 0.75
 
 
 def is_ahead(scores: Scores) -> bool:
     """Whether the model is better than the constant answer, beyond chance."""
     is_more_right = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
-    return scores.lead >= LEAD and (_over(scores.all.get("loss"), scores) < -LOWER or is_more_right)
+    # Cox's loss grows with the number of records, and what a model takes off it does not.
+    lower = LOWER / math.log(2 + scores.groups) if "c_index" in scores.all else LOWER
+    return scores.lead >= LEAD and (_over(scores.all.get("loss"), scores) < -lower or is_more_right)
 
 
 def shortfall(
@@ -62,12 +65,18 @@ def shortfall(
 def is_unclear(scores: Scores) -> bool:
     """Whether more held-out records could well show that the model is ahead."""
     is_lower = _over(scores.all.get("loss"), scores) < -LOWER
+    if "c_index" in scores.all and scores.counts["all"][-1] < FEW_EVENTS:
+        return scores.dead < DEAD
     return scores.dead < DEAD and "loss" in scores.all and (scores.groups < FEW or is_lower)
 
 
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
     held_out, training = _over(scores.all.get("loss"), scores), _over(training_loss, scores)
     rate, decay, more = _lines(job)
+    if not job.data.task.has_own_losses:  # the loss of a batch is not that of all records
+        training = math.nan
+    if job.data.task.has_events and (events := scores.counts["all"][-1]) < FEW_EVENTS:
+        return f"{events} held-out records or groups with an event are too few to tell: {more}"
     if not job.trains_script and not job.optimizer.lr:
         return "its learning rate is 0: set optimizer.lr"
     if scores.dead >= DEAD:
@@ -85,7 +94,7 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
         return f"{scores.groups} held-out {kind} are too few to tell: {more}"
     if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
         return f"all held-out records have the same target: {more}"
-    if training < -FAR and held_out > 0:
+    if (training < -FAR or not job.data.task.has_own_losses) and held_out > 0:
         return (
             f"it learns its training records by heart (overfitting): {decay}, or take a smaller"
             " model. If that does not help, the inputs may say nothing about the target"

@@ -19,7 +19,7 @@ from learner.protocol.checkpoint_facts import Facts
 from learner.protocol.model_figures import BEST, LAST
 from learner.session.figures import for_file
 from learner.session.local_model import LocalModel, accuracy_and_loss
-from learner.training.evaluation import Evaluation, scoring_of
+from learner.training.evaluation import Evaluation, baseline_of, scoring_of
 
 logger = logging.getLogger("learner")
 
@@ -140,7 +140,11 @@ class ModelFiles:
         """What a file says of the model in it: its inputs and outputs, and where it comes from."""
         model = self._model
         shown = model.figures(seen, chosen_on)
-        return meaning_of(model.job, model.data) | origin(
+        meaning = meaning_of(model.job, model.data)
+        if model.job.data.task.has_events and not model.job.trains_script:
+            module = model.trainer.module()
+            meaning |= baseline_of(module, model.job, model.data, self._least_records)
+        return meaning | origin(
             model.job,
             run=self._folder.name,
             round=model.round,

@@ -7,9 +7,11 @@ outputs, so they are a second step: `evaluate` keeps at most KEPT_OUTPUTS output
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -31,6 +33,8 @@ from learner.training.objective import Objective
 PORTION = 64  # samples whose losses are computed at a time
 # 32 MiB: the outputs of 4 million samples with 2 classes, or of 8,000 with 1,000 classes.
 KEPT_OUTPUTS = 1 << 23
+# A baseline is part of each checkpoint, so it is computed from so many input values, or samples.
+VALUES_FOR_BASELINE, FEW_FOR_BASELINE = 1 << 23, 2000
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +98,12 @@ def evaluate(
 ) -> Evaluation:
     """Evaluate on x float32 [n, …] and targets y [n] or [n, k], n ≥ 1, `batch_size` samples at a
     time on the model's device. `keeps`: whether the result has `predictions`."""
+    if not objective.task.has_own_losses:
+        whole = predictions(model, x, y, objective=objective)
+        mean = float(objective.losses(whole.outputs, whole.y).double().mean())
+        chosen = kept_samples(len(y), whole.width)
+        whole = whole if chosen is None else whole.only(chosen)
+        return Evaluation(None, mean, len(y), predictions=whole if keeps else None)
     batch_size = portion_size(x, batch_size)
     right, loss, predicts = 0.0, 0.0, True
     kept = KeptOutputs(y) if keeps else None
@@ -142,7 +152,7 @@ def scored(
         if (kept := kept_samples(len(chooses), found.width)) is not None:
             chooses = chooses[kept]
     else:
-        y_train, chooses = found.y, choosing(found.y, found.groups)
+        y_train, chooses = found.y, choosing(found.y, found.groups, scoring.task)
     constant = scoring.constant(found, y_train)
 
     def on(chosen: Tensor, of: Predictions) -> dict[str, float]:
@@ -201,11 +211,14 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
 
 
 def _counts(found: Predictions, scoring: Scoring) -> tuple[int, ...]:
-    """How many groups the records have, and how many of them have each class that occurs."""
+    """How many groups the records have, and how many of them have each class that occurs, or an
+    event."""
     groups = torch.arange(len(found))
     if found.groups is not None:
         groups = torch.unique(found.groups, return_inverse=True)[1]
     count = int(groups.max()) + 1 if len(groups) else 0
+    if count and scoring.task.has_events:
+        return count, len(torch.unique(groups[scoring.task.strata(found.y) > 0]))
     if not count or not scoring.task.has_classes:
         return (count,)
     of_classes = torch.bincount(torch.unique(found.y * count + groups) // count)
@@ -254,6 +267,22 @@ def predictions(
     return Predictions(torch.cat(outputs), y.cpu(), groups)
 
 
+def baseline_of(model: nn.Module, job: Job, data: Dataset, least: int) -> dict[str, Any]:
+    """For a model's file: the `baseline` from these training records, if the task has one. `least`
+    is the owner's share.least_records."""
+    task, count = job.data.task, len(data.y_train)
+    if not task.has_events or not count:
+        return {}
+    most = max(FEW_FOR_BASELINE, VALUES_FOR_BASELINE // math.prod(data.input_shape))
+    if count > most:
+        generator = seeds.generator(0, seeds.SHARED, "samples for the baseline")
+        data = data.only(torch.randperm(count, generator=generator)[:most])
+    objective = Objective.of(job)
+    seen = predictions(model, data.x_train, data.y_train, data.train_groups, objective=objective)
+    found = task.baseline(seen, job.data.columns, least)
+    return {} if found is None else {"baseline": found}
+
+
 def losses(
     model: nn.Module,
     x: Inputs,
@@ -263,6 +292,8 @@ def losses(
     portion: int = PORTION,
 ) -> Tensor:
     """The loss of each sample, float32 [n], on the CPU, computed for a `portion` at a time."""
+    if not objective.task.has_own_losses:
+        return objective.losses(predictions(model, x, y, objective=objective).outputs, y.cpu())
     device, found = next(model.parameters()).device, []
     with _evaluation_mode(model), torch.no_grad(), objective.computing(device):
         for inputs, targets in zip(in_order(x, portion), torch.split(y, portion), strict=True):

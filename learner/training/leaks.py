@@ -14,7 +14,7 @@ from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import EVALUATED_VALUES
 from learner.job.settings import Job
 from learner.privacy.meter import MOST_RECORDS, Guesses, Meter
-from learner.training.evaluation import losses
+from learner.training.evaluation import losses, predictions
 from learner.training.objective import Objective
 
 Records = tuple[Tensor, Tensor]
@@ -40,6 +40,10 @@ class Leaks:
         return self._meter.add(sent, found) if is_mixed and sent is not None else None
 
     def _losses(self, model: nn.Module) -> tuple[Tensor, Tensor]:
+        if not (task := self._objective.task).has_own_losses:  # both need the same baseline
+            x, y = (torch.cat(pair) for pair in zip(self._members, self._others, strict=True))
+            found = task.misfits(predictions(model, x, y, objective=self._objective).outputs, y)
+            return found[: len(self._members[1])], found[len(self._members[1]) :]
         members, others = (
             losses(model, *records, objective=self._objective)
             for records in (self._members, self._others)

@@ -190,7 +190,7 @@ def test_an_unknown_task_is_an_error_in_a_job_and_in_a_loss():
         Objective("rates").losses(torch.zeros(2, 1), torch.zeros(2, 1))
 
 
-@pytest.mark.parametrize("target", ["survival", ["class"], None, "\x1b[2J"])
+@pytest.mark.parametrize("target", ["ranking", ["class"], None, "\x1b[2J"])
 def test_a_model_file_of_an_unknown_task_gives_no_answers(tmp_path, target):
     facts = {"model": {"name": "linear", "options": {}}, "shape": [2], "outputs": 1}
     weights = {"1.weight": torch.zeros(1, 2), "1.bias": torch.zeros(1)}

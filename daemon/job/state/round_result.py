@@ -83,7 +83,10 @@ class RoundResult:
 
         def kept(part: str) -> dict[str, float | None]:
             figures: Mapping[str, float] = getattr(scores, part)
-            return {name: figures.get(name) for name in names} | {"groups": scores.counts[part][0]}
+            groups, *of_classes = scores.counts[part]
+            if len(of_classes) == 1:  # those with an event, on which all figures rest
+                groups = of_classes[0]
+            return {name: figures.get(name) for name in names} | {"groups": groups}
 
         if not scores.choosing:
             return replace(self, choosing={}, reporting=kept("all"))

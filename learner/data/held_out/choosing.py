@@ -9,6 +9,7 @@ import numpy
 import torch
 from torch import Tensor
 
+from gossipd.tasks import Task
 from learner.data.held_out import digests
 
 # In each half. An accuracy on 30 records has a standard error of up to 9 points, and a sensitivity
@@ -18,12 +19,12 @@ LEAST_GROUPS, LEAST_EVENTS = 30, 5
 TOO_FEW = (
     f"too few records are held out to choose a model on one half and report it on the other: each"
     f" half needs {LEAST_GROUPS} records (or groups), {LEAST_EVENTS} of them outside its most"
-    " frequent class"
+    " frequent class (of a time to an event: with the event)"
 )
 SALT = 2  # independent of whether a record is held out
 
 
-def choosing(y: Tensor, groups: Tensor | None = None) -> Tensor:
+def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) -> Tensor:
     """On which held-out records models may be chosen, bool [n]: all False if they are too few.
 
     `y` are the targets; class numbers are whole and [n]. `groups`, int64 [n], are ids that stay
@@ -32,8 +33,11 @@ def choosing(y: Tensor, groups: Tensor | None = None) -> Tensor:
     ids = numpy.arange(len(y)) if groups is None else groups.cpu().numpy()
     is_first = digests.mixed(ids, SALT) < numpy.uint64(2**63)
     classes = y.cpu().numpy() if y.ndim == 1 and not y.is_floating_point() else None
+    events = task.strata(y).cpu().numpy() > 0 if task and task.has_events else None
     for half in (is_first, ~is_first):
         if not _has(ids[half], LEAST_GROUPS):
+            return torch.zeros(len(y), dtype=torch.bool)
+        if events is not None and not _has(ids[half & events], LEAST_EVENTS):
             return torch.zeros(len(y), dtype=torch.bool)
         if classes is not None:
             found, counts = numpy.unique(classes[half], return_counts=True)

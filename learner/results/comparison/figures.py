@@ -149,6 +149,10 @@ def counts(
     group = torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
     count = int(group.max()) + 1
     found: dict[str, Any] = {"records": len(y), "groups": count, "events": None, "classes": []}
+    if scoring.task.has_events:
+        of_events = group[scoring.task.strata(y) > 0]
+        row = {"class": "event", "records": len(of_events), "groups": len(torch.unique(of_events))}
+        return found | {"events": len(of_events), "classes": [row]}
     if not scoring.task.has_classes:
         labels = zip(classes, y.T > 0.5, strict=True) if scoring.task.gives_probabilities else ()
         found["classes"] = [
@@ -170,6 +174,8 @@ def _verdict(measured: Measured, has_partners: bool, is_alone_finished: bool) ->
         return "no_partner"
     if ALONE not in measured.seen:
         return "unfinished"
+    if measured.main not in measured.figures(CONSTANT):  # no record has the event
+        return "too_few"
     gain = measured.over(LAST, ALONE).get(measured.main)
     skill = measured.over(LAST, CONSTANT).get(measured.main)
     if gain is None or skill is None:  # its outputs are not finite

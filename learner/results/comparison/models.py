@@ -31,7 +31,7 @@ from learner.results.comparison.figures import ALONE, AT_HOME, CONSTANT, counts,
 from learner.results.comparison.tuning import Tuned, tuned
 from learner.session.files import meaning_of
 from learner.training.assembly import one_peer_on
-from learner.training.evaluation import predictions, scoring_of
+from learner.training.evaluation import baseline_of, predictions, scoring_of
 from learner.training.objective import Objective
 from learner.training.trainer import Trainer
 
@@ -188,4 +188,5 @@ def _export(
         figures=said | ({"withheld": withheld} if withheld else {}),
     )
     named = {"which": name, "chosen_on": found["chosen_on"], "picked": one.picked}
-    checkpoint.export(file, one.module, meaning_of(job, own) | facts | named)
+    meaning = meaning_of(job, own) | baseline_of(one.module, job, own, least)
+    checkpoint.export(file, one.module, meaning | facts | named)

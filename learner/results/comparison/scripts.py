@@ -63,7 +63,7 @@ def compared_script(folder: Path) -> dict[str, Any]:
         if name == LAST:
             _check(about["expected"], said, scoring, seen[name])
     records = seen[ALONE]
-    half = choosing(records.y, records.groups)
+    half = choosing(records.y, records.groups, scoring.task)
     if not half.any():
         seen.pop(BEST, None)
     found = result(

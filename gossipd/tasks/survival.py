@@ -1,0 +1,149 @@
+"""The task `survival`: the time to an event, which some records have not had yet.
+
+The one output is the logarithm of a record's hazard, up to a constant (Cox's model; with a network
+it is DeepSurv, Katzman et al., 2018). Records are compared only within a batch of one site, so each
+site may have its own baseline hazard, as in a Cox model that is stratified by site.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from gossipd.tasks.baseline import Baseline, unit_of
+from gossipd.tasks.task import Answer, Task
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from gossipd.tasks.scoring import Predictions
+
+RATIO, RELATIVE = "hazard ratio", "relative hazard"
+MOST_SCORE = 80.0  # its exponential is a finite float32
+
+
+class Survival(Task):
+    """y is float32 [n, 2]: the time, and 1 if the event happened then or 0 if the record is
+    censored. The loss is the negative log partial likelihood, divided by the number of records."""
+
+    name = "survival"
+    title = "time to an event"
+    predicts = "the time to an event: y is the time and whether the event happened; Cox's loss"
+    loss_name = "Cox's negative log partial likelihood"
+    has_own_losses = False
+    has_events = True
+    several_columns = "one is a time and the other has `events` (gossipd init --time)"
+
+    def __init__(self, baseline: Baseline | None = None) -> None:
+        self._baseline = baseline
+
+    def takes_columns(self, kinds: Sequence[str]) -> bool:
+        return sorted(kinds) == ["event", "number"]
+
+    def targets(self, y: Tensor) -> Tensor:
+        form = "y must be [n, 2]: the time, then 1 for an event or 0 for a censored record"
+        if y.ndim != 2 or y.shape[1] != 2:
+            raise ValueError(f"{form}; it is {tuple(y.shape)}")
+        y = super().targets(y)
+        time, event = y.unbind(1)
+        if not ((event == 0) | (event == 1)).all():
+            is_swapped = ((time == 0) | (time == 1)).all()
+            why = "swap its columns" if is_swapped else "its second column has other numbers"
+            raise ValueError(f"{form}; {why}")
+        if negative := int((time < 0).sum()):
+            raise ValueError(f"{negative} times in y are negative; correct or drop these samples")
+        return y
+
+    def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
+        if names:
+            raise ValueError("a time to an event has no classes; leave data.classes out")
+        return 1
+
+    def strata(self, y: Tensor) -> Tensor:
+        return y[:, 1].long()
+
+    def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        from gossipd.tasks.hazards import cox_losses
+
+        if outputs.shape[-1] != 1 or outputs.ndim != y.ndim:
+            raise ValueError(f"Cox's loss needs outputs [n, 1], not {tuple(outputs.shape)}")
+        return cox_losses(outputs[..., 0], *y.unbind(-1))
+
+    def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
+        never_at_risk = y.new_tensor([-1.0, 0.0])
+        return (self.losses(outputs, y.where(shares[..., None] > 0, never_at_risk)) * shares).sum(1)
+
+    def misfits(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """Poisson's loss for the number of events that the model expects of each record."""
+        expected = _log_expected(outputs[:, 0], y)
+        return (expected.exp() - expected.where(y[:, 1] > 0, 0.0)).float()
+
+    def main_figure(self, width: int) -> str:
+        return "c_index"
+
+    def constant(self, y: Tensor, width: int) -> Tensor:
+        return y.new_zeros(width)
+
+    def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+        """With the events minus those expected without a model, the lead is a log-rank test."""
+        return outputs, (y[:, 1] - _log_expected(y.new_zeros(len(y)), y).exp())[:, None]
+
+    def baseline(
+        self, seen: Predictions, columns: Mapping[str, Mapping[str, Any]], least: int
+    ) -> dict[str, Any] | None:
+        import torch
+
+        units = [
+            unit_of(name, column)
+            for name, column in columns.items()
+            if column.get("predict") and not column.get("events")
+        ]
+        groups = torch.arange(len(seen)) if seen.groups is None else seen.groups
+        unit = units[0] if units else ""
+        found = Baseline.fitted(seen.outputs[:, 0], seen.y, groups, unit=unit, least=least)
+        return None if found is None else asdict(found)
+
+    def with_baseline(self, given: Any) -> Task:
+        return self if given is None else Survival(Baseline.read(given))
+
+    def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        import torch
+
+        known = self._baseline or Baseline(0.0)
+        ratio = (outputs.double() - known.typical).clamp(-MOST_SCORE, MOST_SCORE).exp()
+        hazards = ratio * ratio.new_tensor([hazard for _, hazard in known.hazards])
+        return torch.cat([ratio, -(-hazards).expm1()], 1)
+
+    def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
+        return [RELATIVE] if self._baseline is None else [RATIO, *self._baseline.names()]
+
+    def is_probability(self, answer: str) -> bool:
+        return answer not in (RATIO, RELATIVE)
+
+    def meaning(self, answers: Sequence[str]) -> list[str]:
+        if RELATIVE in answers:
+            return [f"{RELATIVE}: only the ratio between two records has a meaning"]
+        ratio = f"{RATIO}: against a typical training record of the site that exported the model"
+        if len(answers) == 1:
+            return [ratio, "that site has too few events to give risks by a time"]
+        return [ratio, "risk: of the event by that time, at that site, if nothing else comes first"]
+
+    def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
+        return super().truths(y, ("time", "event"))
+
+    def truth_text(self, truth: Mapping[str, float]) -> str:
+        time, event = truth.values()
+        return f"{'event at' if event else 'none until'} {time:g}"
+
+    def compared(
+        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+    ) -> tuple[Tensor, Tensor]:
+        return outputs, outputs.new_tensor([[*truth.values()] for truth in truths])
+
+
+def _log_expected(score: Tensor, y: Tensor) -> Tensor:
+    """The logarithm of each record's cumulative hazard at its own time, float64 [n]."""
+    from gossipd.tasks.hazards import log_cumulative_hazard
+
+    return score + log_cumulative_hazard(score, y[:, 0], y[:, 1], until=y[:, 0])
