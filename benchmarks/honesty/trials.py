@@ -23,11 +23,13 @@ import gossipd
 from benchmarks.honesty.scenarios import TARGET, Scenario, save
 from daemon.job.monitors.choice import Choice
 from daemon.job.state.round_result import RoundResult
+from gossipd.inputs.columns import inputs_of, read_columns, width
 from learner.data.drafted_job import draft_job
 from learner.data.held_out.history import FILE
+from learner.data.tables.encoding import write_inputs
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job, Model
-from learner.job.tables.columns import Own
+from learner.job.tables.columns import Column, Own
 from learner.learner import Learner
 from learner.protocol import messages
 from learner.results.comparison import compared
@@ -120,13 +122,16 @@ class _Site:
 
 def _as_arrays(table: pyarrow.Table, job: Job) -> tuple[torch.Tensor, Any]:
     """Inputs and targets, scaled as the job says."""
-    scaled = {
-        name: (table[name].to_numpy() - column["typical"]) / column["spread"]
-        for name, column in sorted(job.data.columns.items())
-        if column["kind"] == "number"
-    }
-    y = scaled.pop(TARGET) if TARGET in scaled else table[TARGET].to_numpy() == "yes"
-    return torch.tensor(numpy.stack([*scaled.values()], 1), dtype=torch.float32), y
+    columns = job.data.columns
+    names = read_columns(columns)
+    x = numpy.zeros((len(table), width(columns)), numpy.float32)
+    ends = numpy.cumsum([inputs_of(columns[name]) for name in names])
+    for name, part in zip(names, numpy.split(x, ends[:-1], 1), strict=True):
+        write_inputs(part, Column(**columns[name]), table[name].to_numpy().astype(float))
+    y, target = table[TARGET].to_numpy(), columns[TARGET]
+    is_number = target["kind"] == "number"
+    y = (y - target["typical"]) / target["spread"] if is_number else y == "yes"
+    return torch.from_numpy(x), y
 
 
 def _truth(file: Path, x: torch.Tensor, y: Any) -> dict[str, float]:

@@ -167,7 +167,9 @@ def columns(facts: Facts) -> list[Block]:
 def _values(column: dict[str, Any]) -> str | None:
     if column.get("values"):
         return ", ".join(map(str, column["values"]))
-    if "typical" in column:
+    if column.get("log_around"):
+        return f"skewed, usually about {number(column['log_around'])}; its logarithm is used"
+    if "typical" in column and column.get("spread") != 0:
         return f"{number(column['typical'])} ± {number(column.get('spread', 1.0))}"
     return None
 

@@ -2,11 +2,14 @@
 
 Training and `gossipd.load` use the same rules:
 - the inputs are in the order of the columns' names, whatever the order in a file is;
-- a number is scaled by the job's `typical` and `spread`, and limited to ±LIMIT. A date is the
-  number of days from 2000;
-- a category has an input for each of its values. Another value gives 0 for all of them;
-- yes is 1, no is −1;
-- what is missing gives 0, which is a typical number.
+- a number is scaled by the job's `typical` and `spread`, and limited to ±LIMIT. With `log_around`
+  its logarithm is. A date is the number of days from 2000;
+- a category has an input for each of its values, less the value's share in `shares`. Another value
+  has one of its `buckets`, if there are any;
+- a text has an input for each of its `buckets`: 1 if one of its words falls into it;
+- yes is 1 and no is −1; with `shares` they are 1 and 0, less the share of yes;
+- what is missing gives 0, which is a typical number, or none of a category's values. With `flag`,
+  one more input follows, which is 1 then.
 
 Columns are tables with the keys of `learner.job.tables.columns.Column`. Plain Python, without
 numpy.
@@ -22,17 +25,26 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from gossipd.inputs.words import bucket, buckets_of
+
 UNSEEN = ("group", "left out")  # the kinds of columns that a model does not read
+SCALED = ("number", "date")  # the kinds that have `typical` and `spread`
 LIMIT = 10.0
+# The logarithm of an amount is about linear below this share of `log_around`, so 0 is no outlier.
+KNEE = 0.25
 # A model has hardly seen numbers that are more spreads than this from the typical one.
 UNUSUAL = 5.0
+# A category with so many buckets expects values that the job does not list.
+MANY_BUCKETS = 64
 ORIGIN = datetime.date(2000, 1, 1)
-YES = frozenset({"yes", "true", "y", "t", "1", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim"})
-NO = frozenset({"no", "false", "n", "f", "0", "nein", "falsch", "non", "faux", "não"})
+YES = frozenset(
+    {"yes", "true", "y", "t", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim", "checked"}
+)
+NO = frozenset({"no", "false", "n", "f", "nein", "falsch", "non", "faux", "não", "unchecked"})
 # What people and programs write into a cell without a value.
 MISSING = frozenset({
     "", "na", "n/a", "n.a.", "nan", "<na>", "null", "nil", "nat", ".", "-", "--", "–", "—", "?",
-    "k.a.",
+    "k.a.", "\\n",
 })  # fmt: skip
 # The same, but in a column of texts it can be a value: no complication.
 NONE = "none"
@@ -40,7 +52,9 @@ NONE = "none"
 SHEET_ERROR = re.compile(r"#(N/?[ADV]|[^\W_][\w/]*[!?])")
 NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 ISO_DATE = re.compile(r"(\d{4}-\d\d-\d\d)([ T].*)?")
-SERIAL, SERIAL_ORIGIN = re.compile(r"[1-7]\d{4}"), 36526  # of a spreadsheet; 1 January 2000
+COMPACT_DATE = re.compile(r"((?:19|20)\d{6})(\.0*)?")  # 20240321
+# Days as spreadsheets count them, perhaps with a time of day; and their 1 January 2000.
+SERIAL, SERIAL_ORIGIN = re.compile(r"([1-7]\d{4})(\.\d*)?"), 36526
 UNIT = re.compile(r"\s*[\[(]([^\])]+)[\])]\s*$")  # in a column's name: "weight (kg)"
 SIGNS = "%€$£¥"
 LIMITS = "<>≤≥"  # of detection: "<0.1"
@@ -66,11 +80,11 @@ def number(text: str, unit: str = "") -> float | None:
 
 
 def days(text: str) -> float | None:
-    """The days from 2000 to a date such as 2024-03-21, or to the number that spreadsheets store for
-    it, 45372. None if it is none."""
-    if SERIAL.fullmatch(text):
-        return float(text) - SERIAL_ORIGIN
-    found = ISO_DATE.fullmatch(text)
+    """The days from 2000 to a date such as 2024-03-21 or 20240321, or to the number that
+    spreadsheets store for it, 45372. None if it is none."""
+    if found := SERIAL.fullmatch(text):
+        return float(found[1]) - SERIAL_ORIGIN
+    found = ISO_DATE.fullmatch(text) or COMPACT_DATE.fullmatch(text)
     try:
         return float((datetime.date.fromisoformat(found[1]) - ORIGIN).days) if found else None
     except ValueError:
@@ -79,6 +93,8 @@ def days(text: str) -> float | None:
 
 def yes_or_no(text: str) -> float | None:
     """1 for yes, −1 for no, None for another text."""
+    if NUMBER.fullmatch(text):
+        return {1.0: 1.0, 0.0: -1.0}.get(float(text))
     word = text.lower()
     return 1.0 if word in YES else -1.0 if word in NO else None
 
@@ -125,16 +141,54 @@ def read_columns(columns: Columns) -> list[str]:
 
 
 def input_names(columns: Columns) -> Iterator[str]:
-    """A name for each input of the model: 'age', 'ward=north', 'ward=south'."""
+    """A name for each input of the model: 'age', 'age missing', 'ward=north', 'ward #3'."""
     for name in read_columns(columns):
-        values = columns[name].get("values") or ()
-        yield from (f"{name}={value}" for value in values) if values else (name,)
+        column = columns[name]
+        if column.get("kind") in ("category", "text"):
+            yield from (f"{name}={value}" for value in column.get("values", ()))
+            yield from (f"{name} #{place}" for place in range(column.get("buckets", 0)))
+        else:
+            yield name
+        if column.get("flag"):
+            yield f"{name} missing"
+
+
+def inputs_of(column: Mapping[str, Any]) -> int:
+    """How many inputs a column has."""
+    places: int = len(column.get("values", ())) + column.get("buckets", 0)
+    return (places or 1) + bool(column.get("flag"))
+
+
+def width(columns: Columns) -> int:
+    """How many inputs the model has."""
+    return sum(inputs_of(columns[name]) for name in read_columns(columns))
+
+
+def continuous(columns: Columns) -> list[int]:
+    """The positions of the inputs that are numbers or dates with more than two values."""
+    found, position = [], 0
+    for name in read_columns(columns):
+        column = columns[name]
+        if column.get("kind", "number") in SCALED and len(column.get("levels", ())) not in (1, 2):
+            found.append(position)
+        position += inputs_of(column)
+    return found
 
 
 def scaled(value: float, column: Mapping[str, Any]) -> float:
     """A number as the model sees it."""
-    found = (value - column.get("typical", 0.0)) / column.get("spread", 1.0)
+    if not (spread := column.get("spread", 1.0)):
+        return 0.0
+    if around := column.get("log_around"):
+        value = math.copysign(math.log1p(abs(value) / (KNEE * around)), value)
+    found: float = (value - column.get("typical", 0.0)) / spread
     return max(-LIMIT, min(LIMIT, found))
+
+
+def yes_and_no(column: Mapping[str, Any]) -> tuple[float, float]:
+    """The inputs for yes and for no."""
+    share = column.get("shares", {}).get("yes")
+    return (1.0, -1.0) if share is None else (1.0 - share, 0.0 - share)
 
 
 def row_inputs(columns: Columns, row: Mapping[str, Any]) -> list[float]:
@@ -163,8 +217,11 @@ def doubts(columns: Columns, row: Mapping[str, Any]) -> Iterator[str]:
         column, cell = columns[name], row.get(pairs.get(name, ""))
         text = "" if cell is None else str(cell).strip()
         seen = _cell_inputs(name, column, text)
-        if column.get("kind") == "category" and not any(seen) and not is_missing(text):
-            yield f"{name} is none of the job's values: {', '.join(column['values']):.300}"
+        if column.get("kind") == "category":
+            values = column.get("values", ())
+            is_other = not is_missing(text) and folded(text) not in map(folded, values)
+            if is_other and column.get("buckets", 0) < MANY_BUCKETS:
+                yield f"{name} is none of the job's values: {', '.join(values):.300}"
         elif abs(seen[0]) > UNUSUAL:
             yield f"{name} is far from {usual(column)}"
 
@@ -173,6 +230,8 @@ def usual(column: Mapping[str, Any]) -> str:
     """What the numbers or dates of a column were like in training."""
     if column.get("kind") == "date":
         return "the dates of training"
+    if around := column.get("log_around"):
+        return f"the job's usual {around:g} {column.get('unit', '')}".rstrip()
     typical, spread = column.get("typical", 0.0), column.get("spread", 1.0)
     return f"the job's {typical:g} ± {spread:g} {column.get('unit', '')}".rstrip()
 
@@ -193,11 +252,29 @@ def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:
 
 
 def _cell_inputs(name: str, column: Mapping[str, Any], text: str) -> list[float]:
-    kind = column.get("kind", "number")
+    kind, found = column.get("kind", "number"), [0.0] * inputs_of(column)
+    has_value = not is_missing(text) and text.lower() != NONE
     if kind == "category":
-        return [float(folded(text) == folded(value)) for value in column["values"]]
-    if is_missing(text) or text.lower() == NONE:
-        return [0.0]
+        values, shares = column.get("values", ()), column.get("shares", {})
+        word = folded(text)
+        listed = [folded(value) == word for value in values]
+        for place, value in enumerate(values):
+            found[place] = float(listed[place]) - shares.get(value, 0.0)
+        has_value = any(listed) or not is_missing(text)
+        if has_value and not any(listed) and column.get("buckets"):
+            found[len(values) + bucket(word, column["buckets"])] = 1.0
+    elif has_value and kind == "text":
+        for place in buckets_of(text, column["buckets"]):
+            found[place] = 1.0
+    elif has_value:
+        found[0] = _one_input(name, column, text)
+    if column.get("flag"):
+        found[-1] = float(not has_value)
+    return found
+
+
+def _one_input(name: str, column: Mapping[str, Any], text: str) -> float:
+    kind = column.get("kind", "number")
     if kind == "yes/no":
         value = yes_or_no(text)
     else:
@@ -205,4 +282,4 @@ def _cell_inputs(name: str, column: Mapping[str, Any], text: str) -> list[float]
     if value is None:
         example = {"yes/no": "yes or no", "date": "a date such as 2024-03-21"}.get(kind, "a number")
         raise ValueError(f"{name}: {text!r:.80} is not {example}")
-    return [value if kind == "yes/no" else scaled(value, column)]
+    return yes_and_no(column)[value < 0] if kind == "yes/no" else scaled(value, column)

@@ -20,14 +20,15 @@ import torch
 from torch import Tensor
 
 from gossipd import Model
-from gossipd.inputs.columns import UNUSUAL, number, plain, read_columns, usual
+from gossipd.inputs.columns import number, plain, read_columns, usual
 from gossipd.inputs.pictures import PictureDamaged
 from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
 from learner.data.disk.readers import select
+from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.files.reading import Table
-from learner.data.tables.matching import FEWEST, Fit, Problem, as_rule, fit, inputs
+from learner.data.tables.matching import FEWEST, Fit, Problem, fit, inputs
 from learner.data.tables.source import OWN_SETTINGS, opened
 from learner.errors import LearnerError
 from learner.job import reasons
@@ -183,8 +184,7 @@ def _by_columns(
     for name in names:
         column, values = columns[name], found.values[name]
         usable |= ~numpy.isnan(values)
-        far = abs(values - column.typical) > UNUSUAL * column.spread
-        if column.kind in ("number", "date") and far.any():
+        if (far := unusual(column, values)).any():
             notes.append(
                 f"{name} is far from {usual(as_rule(column))} ({table.places(far)}); these answers"
                 " may be wrong"

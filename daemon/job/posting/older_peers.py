@@ -14,7 +14,7 @@ from daemon.job.state.messages import MERGES_SINCE, PREPARATION_SINCE
 from gossipd.tasks.metrics import METRICS
 from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
-from learner.job.tables.columns import group_column
+from learner.job.tables.columns import group_column, later_keys
 from learner.schema import as_table
 
 GROUPS_SINCE = 18
@@ -49,6 +49,8 @@ def unknown_to(version: int, job: Job, added_in: Mapping[str, int] = ADDED_IN) -
     ]
     if version < GROUPS_SINCE and group_column(job.data.columns):
         unknown.append('a column of kind "group"')
+    if version < 18:
+        unknown += later_keys(job.data.columns)
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
         unknown.append(f"training.best_by={job.training.best_by}")  # they do not compute it
     if version < 13:

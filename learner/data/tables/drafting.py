@@ -13,21 +13,52 @@ from dataclasses import dataclass, replace
 
 import numpy
 
-from gossipd.inputs.columns import UNIT, days, is_missing, number, yes_or_no
+from gossipd.inputs.columns import (
+    COMPACT_DATE,
+    MANY_BUCKETS,
+    NONE,
+    SCALED,
+    UNIT,
+    days,
+    folded,
+    is_missing,
+    number,
+    plain,
+    yes_or_no,
+)
+from gossipd.inputs.limits import amount
+from gossipd.inputs.words import words
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.held_out.digests import Digests
-from learner.data.tables.cells import Cells, Mask, Numbers, number_text
-from learner.data.tables.groups import RECORD, are_enough, ids_in, repeating
+from learner.data.tables.encoding import logarithms
+from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
+from learner.data.tables.files.notation import MOSTLY, Unclear, named
+from learner.data.tables.files.reading import NO_NAME, Table, missing
+from learner.data.tables.groups import RECORD, WHO, are_enough, ids_in, repeating
 from learner.data.tables.matching import Fit
-from learner.data.tables.notation import MOSTLY, Unclear, named
-from learner.data.tables.reading import NO_NAME, Table
 from learner.job.tables import scales
 from learner.job.tables.columns import Column
 from learner.job.tables.scales import rounded
 from learner.schema import toml_value
 
-# A text with more different values is no category, and whole numbers are no classes.
+# More different values are no classes; a category with more expects others at other owners.
 MOST_VALUES = 20
+MOST_LISTED = 500  # values of a category; the others share its buckets
+FEW_BUCKETS = 16  # for the rare values of a small category
+WORD_BUCKETS, FEWEST_WORD_BUCKETS = 2048, 128
+# The inputs of one column have at most so many numbers in all rows of the founder: 1 GiB.
+MOST_CELLS = 1 << 28
+MOST_LEVELS = 10
+SKEWED = 2.0  # the skewness of an exponential distribution
+SAMPLE = 100_000  # rows that tell the form of a column
+# With so many words in a cell, texts that mostly differ are free text; with LONG, also others.
+SHORT, LONG = 3, 5
+# Names of columns that name people or say how to reach them, in lower case without separators.
+PERSONAL = re.compile(
+    r"(first|last|given|family|middle|maiden|full|sur|vor|nach|user)?name|nom|prenom|nombre"
+    r"|(doctor|physician|surgeon|nurse|clinician|attending|provider|arzt|author|contact)(name)?"
+    r"|.*(address|adresse|street|strasse|email|phone|telefon)(number|nr|no|\d)?"
+)
 SUFFIX = re.compile(r"[\d.]\s?([^\W\d_][^\d]{0,9}|%)$")
 
 
@@ -56,8 +87,7 @@ def draft(
     for name, cells in table.columns.items():
         if table.unclear.get(name) == NO_NAME:
             continue
-        plain = UNIT.sub("", name)
-        is_unique = short[plain] == 1
+        without_unit = UNIT.sub("", name)
         if question := table.unclear.get(name):
             drafted = Draft(Column("left out"), question)
         elif name in predict:
@@ -67,7 +97,7 @@ def draft(
         drafted = _without_rare(drafted, cells, group, fewest)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
-        found[plain if is_unique else name] = drafted
+        found[without_unit if short[without_unit] == 1 else name] = drafted
     return dict(sorted(found.items()))
 
 
@@ -87,48 +117,117 @@ def _without_rare(
 ) -> Draft:
     """A column without the values and the scale that too few rows or groups have."""
     column, few = drafted.column, f"fewer than {fewest} {'groups' if group else 'rows'}"
-    if column.kind in ("number", "date"):
+    if column.kind in SCALED and column.spread:
         if cells.numbers is not None:
-            has_value = numpy.isfinite(cells.numbers)
+            values = cells.numbers
         else:
             read = days if column.kind == "date" else lambda text: number(text, column.unit)
-            has_value = ~numpy.isnan(cells.converted(read))
-        if not are_enough(has_value, group, fewest):
+            values = cells.converted(read)
+        if not are_enough(numpy.isfinite(values), group, fewest):
+            unscaled = Column(column.kind, column.unit, predict=column.predict)
             why = f"{few} have a value: write typical and spread from general knowledge"
-            return Draft(replace(column, typical=0.0, spread=1.0), why)
-    if column.kind != "category" or column.predict:
+            return Draft(
+                unscaled if column.predict else replace(unscaled, spread=0.0, flag=True), why
+            )
+        levels = tuple(one for one in column.levels if are_enough(values == one, group, fewest))
+        if len(levels) < len(column.levels):
+            # The distance of two numbers would tell the rare one.
+            is_pair = len(column.levels) == 2 and len(levels) == 1
+            column = replace(column, typical=levels[0], spread=1.0) if is_pair else column
+            return replace(drafted, column=replace(column, levels=levels if is_pair else ()))
+    if column.predict:
         return drafted
-    frequent = [one for one in column.values if are_enough(cells.rows_with([one]), group, fewest)]
-    if not frequent:
+    if column.kind == "yes/no":
+        answers = cells.converted(yes_or_no)
+        if all(are_enough(answers == answer, group, fewest) for answer in (1, -1)):
+            return drafted
+        is_known = are_enough(~numpy.isnan(answers), group, fewest)
+        share = float(round(column.shares["yes"])) if is_known else 0.5
+        return Draft(replace(column, shares={"yes": share}))
+    return _category(cells, group, fewest, few) if column.kind == "category" else drafted
+
+
+def _category(cells: Cells, group: tuple[Digests, Mask] | None, fewest: int, few: str) -> Draft:
+    """A category that lists the frequent values, each in its most frequent spelling."""
+    spellings: dict[str, list[str]] = {}
+    for text in sorted(cells.counts, key=lambda text: (-cells.counts[text], text)):
+        if not is_missing(text):
+            spellings.setdefault(folded(text), []).append(text)
+    counts = {same[0]: sum(map(cells.counts.__getitem__, same)) for same in spellings.values()}
+    most = max(MOST_VALUES, min(MOST_LISTED, MOST_CELLS // len(cells) - MANY_BUCKETS))
+    listed = [
+        value
+        for value in sorted(counts, key=lambda value: -counts[value])[:most]
+        if counts[value] >= fewest
+        and value.isprintable()
+        and (group is None or are_enough(cells.rows_with(spellings[folded(value)]), group, fewest))
+    ]
+    if not listed:
         return Draft(Column("left out"), f"each of its texts is in {few}")
-    rare = len(column.values) - len(frequent)
-    why = f"{rare} rare values count as others" if rare else ""
-    return Draft(replace(column, values=tuple(frequent)), why)
+    rare = len(counts) - len(listed)
+    buckets = MANY_BUCKETS if len(counts) > MOST_VALUES else FEW_BUCKETS if rare else 0
+    values = tuple(sorted(listed))
+    shares = {value: share for value in values if (share := round(counts[value] / len(cells), 1))}
+    why = f"{rare} rare values are not listed" if rare else ""
+    return Draft(Column("category", values=values, shares=shares, buckets=buckets), why)
 
 
 def _input(name: str, cells: Cells) -> Draft:
     if cells.numbers is not None:
         values = cells.numbers[numpy.isfinite(cells.numbers)]
-        if len(numpy.unique(values[:1000])) > 2:  # without texts, for there may be many columns
-            named_unit = UNIT.search(name)
-            return _number(name, values, named_unit[1] if named_unit else "")
+        is_plain = len(values) and not COMPACT_DATE.fullmatch(number_text(float(values[0])))
+        if is_plain and len(numpy.unique(values[:1000])) > 2:  # without texts, which take long
+            return _number(name, values, _unit(name, {}))
     known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
     total = sum(known.values())
     if not known:
-        return Draft(Column("left out"), "empty")
-    if len(known) == 2 and {yes_or_no(text) for text in known} == {-1.0, 1.0}:
-        return Draft(Column("yes/no"))
+        why = "empty here: if others have it, write its kind, or typical and spread"
+        return Draft(Column("number", _unit(name, {}), spread=0.0, flag=True), why)
+    if _are_answers(known):
+        yes = sum(count for text, count in known.items() if yes_or_no(text) == 1)
+        shares = {"yes": round(yes / total, 1)}
+        return Draft(Column("yes/no", shares=shares, flag=bool(missing(cells).any())))
     unit = _unit(name, known)
     numbers = cells.converted(lambda text: number(text, unit))
     are_codes = any(re.fullmatch(r"0\d+", text) for text in known)
-    if not are_codes and _is_mostly(numbers, total):
+    are_dates = all(COMPACT_DATE.fullmatch(text) and days(text) is not None for text in known)
+    if not are_codes and not are_dates and _is_mostly(numbers, total):
         return _number(name, numbers[~numpy.isnan(numbers)], unit)
-    if _is_mostly(dates := cells.converted(days), total):
+    if not are_codes and _is_mostly(dates := cells.converted(days), total):
         why = "days from 2000; better left out if new records will have later dates"
-        return Draft(_scaled("date", "", dates[~numpy.isnan(dates)]), why)
-    if len(known) > min(MOST_VALUES, total / 2):
-        return Draft(Column("left out"), f"{len(known)} different texts")
-    return Draft(Column("category", values=tuple(sorted(known))))
+        return Draft(replace(_scaled("date", "", dates[~numpy.isnan(dates)]), flag=True), why)
+    return _of_texts(name, known, len(cells))
+
+
+def _are_answers(known: Mapping[str, int]) -> bool:
+    """Whether all texts are yes or no. A lone 1, f or n may mean anything."""
+    answers = {yes_or_no(text) for text in known}
+    if None in answers or len({text.lower() for text in known}) > MOST_LEVELS:
+        return False
+    return len(answers) == 2 or all(text.isalpha() and len(text) > 1 for text in known)
+
+
+def _of_texts(name: str, known: Mapping[str, int], rows: int) -> Draft:
+    """Free text, neither, or a category whose values `_category` chooses."""
+    total, different = sum(known.values()), f"{len(known)} different texts"
+    if len(known) <= min(MOST_VALUES, total / 2):
+        return Draft(Column("category"))
+    if PERSONAL.fullmatch(plain(name)) or WHO.fullmatch(plain(name)):
+        return Draft(Column("left out"), f"{different}, which seem to name people")
+    # Codes such as 550e8400-e29b-41d4 have many parts, but no words.
+    some = [text for text in [*known][:: len(known) // 1000 + 1] if text.lower() != NONE]
+    spaced = [text for text in some if " " in text or not text.isascii()]
+    length = sum(not word.isdecimal() for text in spaced for word in words(text)) / max(
+        1, len(some)
+    )
+    do_repeat = len(known) <= total / 2
+    if length >= (LONG if do_repeat else SHORT):
+        buckets = min(WORD_BUCKETS, 1 << (MOST_CELLS // rows).bit_length() >> 1)
+        if buckets >= FEWEST_WORD_BUCKETS:
+            return Draft(Column("text", buckets=buckets), "hashed words; none is in the job")
+        why = f'free text; as kind = "text", each of its buckets needs {amount(4 * rows)}'
+        return Draft(Column("left out"), why)
+    return Draft(Column("category")) if do_repeat else Draft(Column("left out"), different)
 
 
 def _is_mostly(values: Numbers, total: int) -> bool:
@@ -142,14 +241,39 @@ def _number(name: str, known: Numbers, unit: str) -> Draft:
             return Draft(Column("left out"), "numbers the rows")
         if RECORD.search(UNIT.sub("", name).strip()) or RECORD.search(name.lower()):
             return Draft(Column("left out"), "has another number in each row, like a record's")
-    return Draft(_scaled("number", unit, known))
+    some = known[:: len(known) // SAMPLE + 1]
+    levels = numpy.unique(some)
+    if len(levels) <= MOST_LEVELS:
+        levels = numpy.unique(known)
+    column = replace(_scaled("number", unit, known), flag=True)
+    if len(levels) <= 2:
+        low, gap = float(levels[0]), float(f"{levels[-1] - levels[0]:.6g}")
+        typical = float(f"{low + gap * round(float((known > low).mean()), 1):.12g}")
+        column = replace(column, typical=typical, spread=gap or 1.0)
+    elif around := _skewed_around(some) if known.min() >= 0 else 0.0:
+        column = _scaled("number", unit, logarithms(known, around))
+        why = "skewed: typical and spread are those of its logarithm"
+        return Draft(replace(column, log_around=around, flag=True), why)
+    if len(levels) <= (MOST_LEVELS if is_whole else 2):
+        column = replace(column, levels=tuple(levels.tolist()))
+    return Draft(column)
+
+
+def _skewed_around(amounts: Numbers) -> float:
+    """The first digit of the median of the positive amounts if they are very skewed, else 0."""
+    if not amounts.max():
+        return 0.0
+    centred = amounts / amounts.max()
+    centred -= centred.mean()
+    if (centred**3).mean() <= SKEWED * (centred**2).mean() ** 1.5:
+        return 0.0
+    return float(f"{numpy.median(amounts[amounts > 0]):.0e}")
 
 
 def _predicted(name: str, cells: Cells, kind: str) -> Draft:
     known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
-    drafted = _input(name, cells).column
-    if drafted.kind == "yes/no" and kind != "number":
-        return Draft(replace(drafted, predict=True))
+    if kind != "number" and {yes_or_no(text) for text in known} == {-1.0, 1.0}:
+        return Draft(Column("yes/no", predict=True))
     unit = _unit(name, known)
     numbers = cells.converted(lambda text: number(text, unit))
     is_number = _is_mostly(numbers, sum(known.values()))
@@ -202,7 +326,7 @@ def figures(found: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
         values = found.values[name]
         has_value = ~numpy.isnan(values)
         if are_enough(has_value, group, max(least, scales.LEAST_ROWS)):
-            known = values[has_value]
+            known = logarithms(values[has_value], column.log_around)
             shown[name] = rounded(float(known.mean()), float(known.std()))
     return shown
 
@@ -211,12 +335,12 @@ def as_toml(columns: Mapping[str, Draft]) -> str:
     """The section `[data.columns]`, a line for each column."""
     lines = ["[data.columns]"]
     for name, drafted in columns.items():
-        column, plain = drafted.column, Column()
+        column, default = drafted.column, Column()
         given = {
             key: getattr(column, key)
             for key in Column.__slots__
             if key == "kind"
-            or getattr(column, key) != getattr(plain, key)
+            or getattr(column, key) != getattr(default, key)
             or (key in ("typical", "spread") and column.kind in ("number", "date"))
         }
         pairs = [f"{key} = {_value(value)}" for key, value in given.items()]
@@ -226,4 +350,6 @@ def as_toml(columns: Mapping[str, Draft]) -> str:
 
 
 def _value(value: object) -> str:
+    if isinstance(value, tuple):
+        return f"[{', '.join(map(_value, value))}]"
     return number_text(value) if isinstance(value, float) else toml_value(value)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import difflib
 import math
+import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,13 +21,15 @@ import numpy
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import beyond_memory
+from gossipd.inputs.words import bucket
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
 from learner.data.held_out.records import Records, with_groups
 from learner.data.tables import groups
-from learner.data.tables.cells import Cells, Mask, Numbers, Places, number_text
-from learner.data.tables.notation import MOSTLY, named
-from learner.data.tables.reading import NO_NAME, Table, missing
+from learner.data.tables.encoding import as_rule, write_inputs
+from learner.data.tables.files.cells import Cells, Mask, Numbers, Places, number_text
+from learner.data.tables.files.notation import MOSTLY, named
+from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.tables.columns import Column, Own
@@ -60,12 +63,14 @@ class Problem:
 @dataclass(slots=True)
 class Fit:
     """`values`: for each column that the model reads or predicts the numbers float64 [n], NaN where
-    a value is missing; of a category they are places in its `values`, −1 for another value."""
+    a value is missing; of a category they are places in its `values` and then its `buckets`, −1
+    for another value; of a text they are hashes, and `texts` has its cells."""
 
     columns: Mapping[str, Column]
     problems: list[Problem] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     values: dict[str, Numbers] = field(default_factory=dict)
+    texts: dict[str, Cells] = field(default_factory=dict)
     unused: list[str] = field(default_factory=list)
     missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
     group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
@@ -164,12 +169,17 @@ def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: O
     empty = missing(cells)
     if count := int(empty.sum()):
         found.missing[name] = count
-    if empty.all():
+    if empty.all() and column.predict:
         found.problems.append(Problem(name, "has no values here", reasons.EMPTY))
+    elif empty.all():
+        found.notes.append(f"{name}: has no values here; the model does without it")
     elif count > len(empty) / 2:
         found.notes.append(f"{name}: {count} of {len(empty)} values are missing")
     if column.kind == "category":
         values = _category(found, name, column, cells, own.values.get(name, {}))
+    elif column.kind == "text":
+        found.texts[name] = cells.as_texts
+        values = numpy.where(empty, numpy.nan, cells.converted(lambda t: zlib.crc32(t.encode())))
     else:
         convert = {"date": rules.days, "yes/no": rules.yes_or_no}.get(column.kind)
         if convert is not None:
@@ -195,7 +205,11 @@ def _category(
     def place(text: str) -> float:
         if (known := places.get(rules.folded(text))) is not None:
             return known
-        return math.nan if rules.is_missing(text) else -1.0
+        if rules.is_missing(text):
+            return math.nan
+        if column.buckets:
+            return len(column.values) + bucket(rules.folded(text), column.buckets)
+        return -1.0
 
     values = cells.converted(place)
     if not (other := values == -1.0).any():
@@ -268,7 +282,7 @@ def _times(values: Numbers, column: Column) -> str:
     """' (81 times)' if the numbers probably have another unit than the job's, else ''."""
     known = values[:: len(values) // ENOUGH + 1]
     known = known[~numpy.isnan(known)]
-    if not len(known):
+    if not len(known) or not column.spread or column.log_around:
         return ""
     typical, spread = column.typical, column.spread
     median = float(numpy.median(known))
@@ -329,12 +343,13 @@ def inputs(found: Fit, usable: Mask) -> Any:
     """The model's inputs for the `usable` rows, float32 [n, inputs]. It takes the values out of
     `found`. Raises LearnerError (data)."""
     tables = {name: as_rule(column) for name, column in found.columns.items()}
-    width = sum(1 for _ in rules.input_names(tables))
+    width = rules.width(tables)
     if lack := beyond_memory(4 * width * int(usable.sum())):
         raise LearnerError(
             "data",
             f"{int(usable.sum()):,} rows of {width:,} inputs need {lack}; each value of a category"
-            ' is an input: set kind = "left out" for columns with many values, or use fewer rows',
+            ' and each bucket is an input: give the job fewer, set kind = "left out" for columns'
+            " with many values, or use fewer rows",
         )
     # A column is in one piece: writing every 20th number of a large table takes much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
@@ -342,16 +357,10 @@ def inputs(found: Fit, usable: Mask) -> Any:
     for name in rules.read_columns(tables):
         column, values = found.columns[name], found.values.pop(name)
         values = values if are_all else values[usable]
-        if column.kind == "category":
-            for place in range(len(column.values)):
-                x[:, begin + place] = values == place
-            begin += len(column.values)
-            continue
-        if column.kind != "yes/no":
-            values = (values - column.typical) / column.spread
-            values.clip(-rules.LIMIT, rules.LIMIT, out=values)
-        x[:, begin] = numpy.where(numpy.isnan(values), 0.0, values)
-        begin += 1
+        end = begin + rules.inputs_of(tables[name])
+        texts = found.texts.pop(name).only(usable) if column.kind == "text" else None
+        write_inputs(x[:, begin:end], column, values, texts)
+        begin = end
     return x
 
 
@@ -365,9 +374,3 @@ def _targets(found: Fit, names: list[str], usable: Mask) -> Any:
             y[:, place] = (y[:, place] - column.typical) / column.spread
     is_class = len(names) == 1 and columns[0].kind != "number"
     return y[:, 0].astype(numpy.int64) if is_class else y.astype(numpy.float32)
-
-
-def as_rule(column: Column) -> dict[str, Any]:
-    """The column as `gossipd.inputs.columns` takes it, and as exported models carry it."""
-    found = {key: getattr(column, key) for key in Column.__slots__}
-    return {**found, "values": list(column.values)}

@@ -9,11 +9,11 @@ import numpy
 
 from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, UNIT, UNSEEN, days, is_missing, number
 from learner.data.held_out import digests
-from learner.data.tables.cells import Cells, number_text
 from learner.data.tables.drafting import Draft, draft
+from learner.data.tables.files.cells import Cells, number_text
+from learner.data.tables.files.notation import named
+from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.matching import fit, samples
-from learner.data.tables.notation import named
-from learner.data.tables.reading import NO_NAME, Table, missing
 from learner.data.tables.source import OWN_SETTINGS
 from learner.job.tables.columns import Column, Own
 
@@ -44,6 +44,9 @@ def describe(table: Table, name: str) -> list[str]:
 
 def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
     column = drafted.column
+    if missing(cells).all():
+        yield "empty"
+        return
     if column.kind in ("number", "date"):
         convert = days if column.kind == "date" else (lambda text: number(text, column.unit))
         values = cells.numbers if cells.numbers is not None else cells.converted(convert)
@@ -51,7 +54,7 @@ def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
         if (odd := numpy.isnan(values) & ~missing(cells)).any():
             texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
             yield f"{int(odd.sum())} other cells: {named(texts, 3)} ({table.places(odd)})"
-    elif column.kind not in UNSEEN:
+    elif column.kind not in (*UNSEEN, "text"):
         known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
         often = sorted(known, key=lambda text: -known[text])
         yield named([f"{text} ({known[text]})" for text in often], SHOWN_VALUES)
@@ -59,7 +62,7 @@ def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
         yield drafted.why
     if errors := [text for text in cells.texts if SHEET_ERROR.fullmatch(text)]:
         yield f"spreadsheet errors: {named(errors)} ({table.places(cells.rows_with(errors))})"
-    elif (empty := missing(cells)).any() and drafted.why != "empty":
+    elif (empty := missing(cells)).any():
         yield f"{int(empty.sum())} missing ({table.places(empty)})"
 
 
@@ -73,7 +76,10 @@ def _range(known: numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]], column:
         return
     texts = (number_text(float(f"{end:.6g}")) for end in ends)
     yield " … ".join(texts)
-    yield f"typical {number_text(column.typical)} ± {number_text(column.spread)}"
+    if column.log_around:
+        yield f"median about {number_text(column.log_around)}"
+    else:
+        yield f"typical {number_text(column.typical)} ± {number_text(column.spread)}"
     for code in {*ends} & CODES:
         rest = known[known != code]
         if len(rest) and abs(code - rest.mean()) > 5 * (rest.std() or 1.0):

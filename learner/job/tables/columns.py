@@ -15,13 +15,24 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from gossipd.inputs.columns import UNSEEN, folded
+from gossipd.inputs.columns import SCALED, UNSEEN, folded
 from gossipd.tasks import TASKS, Task
 from learner.job.files import name_patterns
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
-KINDS = ("number", "date", "yes/no", "category", "group", "left out")
+KINDS = ("number", "date", "yes/no", "category", "text", "group", "left out")
 YES_OR_NO = ("no", "yes")
+MAX_BUCKETS = 65_536
+# Of all columns together. Other inputs are bounded by the size of the job's text.
+MAX_ALL_BUCKETS = 1_000_000
+# The keys that came with protocol version 18, and the kinds of inputs that can have them.
+LATER_KEYS = {
+    "log_around": ("number",),
+    "levels": ("number",),
+    "shares": ("yes/no", "category"),
+    "buckets": ("category", "text"),
+    "flag": (*SCALED, "yes/no", "category", "text"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,18 +41,42 @@ class Column:
 
     kind: str = setting(
         "number",
-        "number, date, yes/no, category (one of `values`), group (an id whose rows are held out"
-        " together), or left out; the model never sees the last two",
+        "number, date, yes/no, category (one of `values`), text (free words), group (an id whose"
+        " rows are held out together), or left out; the model never sees the last two",
         choices=KINDS,
     )
     unit: str = setting("", "the unit of a number; an owner's other unit is noticed")
     typical: float = setting(0.0, "a usual number (for a date: days from 2000)")
     spread: float = setting(
-        1.0, "how far numbers usually are from it; the model sees (number − typical) / spread",
-        minimum=1e-300, maximum=1e300,
-    )  # fmt: skip
+        1.0,
+        "how far numbers usually are from it; the model sees (number − typical) / spread. 0: not"
+        " known yet, and the model sees only the `flag`",
+        minimum=0,
+        maximum=1e300,
+    )
     values: tuple[str, ...] = setting((), "the values of a category")
     predict: bool = setting(False, "whether the model predicts this column from the others")
+    log_around: float = setting(
+        0.0,
+        "for a skewed amount, the median of its positive numbers; `typical` and `spread` are then"
+        " those of ln(1 + 4 × number / log_around)",
+        minimum=0,
+        maximum=1e300,
+    )
+    levels: tuple[float, ...] = setting(
+        (), "the usual numbers, if there are only a few; an owner's other coding is noticed"
+    )
+    shares: dict[str, Any] = setting(
+        {}, "about which share of the rows has a value, as in {yes = 0.2}; it centres the input"
+    )
+    buckets: int = setting(
+        0,
+        "inputs into which a hash sorts the words of a text, or a category's values that are not"
+        " in `values`",
+        minimum=0,
+        maximum=MAX_BUCKETS,
+    )
+    flag: bool = setting(False, "whether one more input says that the value is missing")
 
     @property
     def classes(self) -> tuple[str, ...]:
@@ -111,17 +146,48 @@ def _wrong(name: str, column: Column) -> str:
     """What is wrong with a column by itself, or ''."""
     if not all(text.isprintable() for text in (name, column.unit, *column.values)):
         return "texts must be printable: no line breaks or control characters"
-    if (column.kind == "category") != bool(column.values):
+    if column.kind == "text" and not column.buckets:
+        return "a text needs buckets for its words, such as buckets = 1024"
+    if column.values if column.kind != "category" else not (column.values or column.buckets):
         return "a category needs its values, and only a category has them"
     if len({folded(value) for value in column.values}) < len(column.values):
         return "two of its values are the same, apart from capital letters"
-    if column.predict and column.kind in (*UNSEEN, "date"):
+    if column.predict and column.kind in (*UNSEEN, "date", "text"):
         return f"a column of kind {column.kind} cannot be predicted"
     if column.predict and column.kind == "category" and len(column.values) < 2:
         return "a predicted category needs at least two values: list those of all owners"
     if not math.isfinite(column.typical):
         return "typical must be a finite number"
+    return "" if column.kind in UNSEEN else _wrong_input(column)
+
+
+def _wrong_input(column: Column) -> str:
+    """What is wrong with the keys that say how a column becomes inputs, or ''."""
+    for key, kinds in LATER_KEYS.items():
+        if getattr(column, key) and column.predict:
+            return f"a predicted column has no {key}: leave it out"
+        if getattr(column, key) and column.kind not in kinds:
+            return f"only a column of kind {' or '.join(kinds)} has {key}: leave it out"
+    if column.spread < 1e-300 and (column.spread or column.predict or column.kind not in SCALED):
+        return "spread must be above 0"
+    if 0 < column.log_around < 1e-300 or not all(map(math.isfinite, column.levels)):
+        return "log_around and levels must be numbers of a usual size"
+    known = {"yes"} if column.kind == "yes/no" else set(column.values)
+    for value, share in column.shares.items():
+        if value not in known:
+            return f"shares has {value!r:.60}, which is not " + (
+                "in values" if column.kind == "category" else "'yes'"
+            )
+        if type(share) not in (int, float) or not 0 <= share <= 1:
+            return "shares must be numbers from 0 to 1"
     return ""
+
+
+def later_keys(table: Mapping[str, Any]) -> list[str]:
+    """What a job's `data.columns` use that peers before protocol version 18 do not know."""
+    used = {key for given in table.values() for key in LATER_KEYS if key in given}
+    used |= {"spread = 0" for given in table.values() if given.get("spread") == 0}
+    return [f"a column with {key}" for key in sorted(used)]
 
 
 def group_column(table: Mapping[str, Any]) -> str:
@@ -178,6 +244,9 @@ def check_columns(data: Any, source: str) -> list[Problem]:
         problems.append(Problem(source, "data.classes", "are those of data.columns", hint))
     if all(column.predict or column.kind in UNSEEN for column in columns.values()):
         problems.append(Problem(source, "data.columns", "there is no column to predict from"))
+    if sum(column.buckets for column in columns.values()) > MAX_ALL_BUCKETS:
+        wrong = f"all columns together can have {MAX_ALL_BUCKETS:,} buckets"
+        problems.append(Problem(source, "data.columns", wrong))
     if len(groups := [name for name, column in columns.items() if column.kind == "group"]) > 1:
         wrong = f"only one column can be the group, not {' and '.join(groups[:2])}"
         hint = "take the one that has the others in it (the patient, not the stay)"

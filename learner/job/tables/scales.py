@@ -18,7 +18,7 @@ from learner.job.tables.columns import Column
 LEAST_ROWS = 200
 
 Figures = Mapping[str, Sequence[float]]
-"""The typical number and the spread of each column."""
+"""The typical number and the spread of each column; with `log_around`, of its logarithms."""
 
 
 def rounded(mean: float, spread: float) -> tuple[float, float]:
@@ -52,6 +52,8 @@ def agreed(columns: Mapping[str, Column], owners: Iterable[Figures]) -> dict[str
         typical = fmean(mean for mean, _ in known)
         spread = math.sqrt(fmean(s**2 + (mean - typical) ** 2 for mean, s in known))
         mean, width = rounded(typical, spread)
+        if len(column.levels) == 2:  # they stay 1 apart, unless others have more numbers
+            width = max(width, column.spread)
         found[name] = replace(column, typical=mean, spread=width)
     return found
 

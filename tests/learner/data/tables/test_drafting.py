@@ -38,7 +38,7 @@ def test_each_column_gets_its_kind(table):
         outcome=lambda n: n % 2,
     ), ["outcome"])  # fmt: skip
     assert kinds(found) == {
-        "age": "number", "gap": "left out", "note": "left out", "outcome": "yes/no",
+        "age": "number", "gap": "number", "note": "left out", "outcome": "yes/no",
         "patient_id": "left out", "row": "left out", "seen": "date", "smoker": "yes/no",
         "ward": "category",
     }  # fmt: skip
@@ -68,7 +68,7 @@ def test_what_few_patients_have_stays_with_their_owner(table):
     }
     found = draft(table(**makers), ["y"])
     assert found["ward"].column.values == ("open",)
-    assert (found["dose"].column.typical, found["dose"].column.spread) == (0, 1)
+    assert (found["dose"].column.typical, found["dose"].column.spread) == (0, 0)
     assert "fewer than 10 groups have a value" in found["dose"].why
     allowed = draft(table(**makers), ["y"], fewest=9)
     assert allowed["ward"].column.values == ("open", "secret")

@@ -103,9 +103,10 @@ def test_other_patients_are_no_other_unit(fitted, median, fits):
     assert (not fitted(HEAD + rows).problems) is fits
 
 
-def test_a_column_without_values_is_as_good_as_none(fitted):
+def test_a_column_that_a_site_never_measured_is_noted(fitted):
     found = fitted(HEAD + "home,north,,1\ntransfer,north,,1.2\n")
-    assert [str(problem) for problem in found.problems] == ["smoker: has no values here"]
+    assert not found.problems
+    assert found.notes == ["smoker: has no values here; the model does without it"]
 
 
 @pytest.mark.long

@@ -1,0 +1,52 @@
+"""Texts as numbers of buckets, so that a job needs to list no word of anybody's records.
+
+Models depend on these rules: they never change. Plain Python.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+import zlib
+
+# Scripts without spaces between words: Thai, Lao, Tibetan, Burmese, Khmer, kana, Chinese.
+UNSPACED = re.compile(
+    "([\u0e00-\u109f\u1780-\u17ff\u3040-\u30ff\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]+)"
+)
+
+
+class _Separators(dict[int, int]):
+    """For `str.translate`: a space for all but letters, digits and marks. The `\\w` of regular
+    expressions would cut words of Indian scripts at each vowel sign."""
+
+    def __missing__(self, code: int) -> int:
+        self[code] = code if unicodedata.category(chr(code))[0] in "LNM" else ord(" ")
+        return self[code]
+
+
+_SEPARATORS = _Separators()
+
+
+def words(text: str) -> list[str]:
+    """The words of a text in lower case. In a script without spaces, each pair of neighbouring
+    characters is a word."""
+    spaced = unicodedata.normalize("NFKC", text).casefold().translate(_SEPARATORS)
+    if spaced.isascii():
+        return spaced.split()
+    found: list[str] = []
+    for place, part in enumerate(UNSPACED.split(spaced)):
+        if place % 2:
+            found += (part[at : at + 2] for at in range(max(1, len(part) - 1)))
+        else:
+            found += part.split()
+    return found
+
+
+def bucket(word: str, buckets: int) -> int:
+    """CRC-32 of the word in UTF-8, modulo `buckets`: the same on every machine."""
+    return zlib.crc32(word.encode(errors="replace")) % buckets
+
+
+def buckets_of(text: str, buckets: int) -> set[int]:
+    """The buckets of a text's words."""
+    return {bucket(word, buckets) for word in words(text)}

@@ -1,0 +1,85 @@
+"""The inputs that one column gives a model, for many rows at once.
+
+`gossipd.inputs.columns` states the rules and follows them for a single row; a test compares
+both.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Any
+
+import numpy
+
+from gossipd.inputs import columns as rules
+from gossipd.inputs.words import buckets_of
+from learner.data.tables.files.cells import Cells, Mask, Numbers
+from learner.job.tables.columns import Column
+
+ROWS_AT_ONCE = 100_000
+
+
+def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = None) -> None:
+    """Fill x, float32 [n, the column's inputs] of zeros. `values` are as in `matching.Fit`; a
+    column of kind text also has its `texts`."""
+    gaps = numpy.flatnonzero(numpy.isnan(values))
+    if column.kind == "category":
+        _write_category(x, column, values)
+    elif texts is not None:
+        _write_words(x, column, texts)
+        x[gaps] = 0.0
+    elif column.kind == "yes/no":
+        x[:, 0] = numpy.where(values > 0, *rules.yes_and_no(as_rule(column)))
+        x[gaps, 0] = 0.0
+    else:
+        x[:, 0] = _scaled(column, values)
+        x[gaps, 0] = 0.0
+    if column.flag:
+        x[gaps, -1] = 1.0
+
+
+def _write_category(x: Any, column: Column, places: Numbers) -> None:
+    rows = numpy.flatnonzero(places >= 0)
+    x[rows, places[rows].astype(numpy.int64)] = 1.0
+    for place, value in enumerate(column.values):
+        if share := column.shares.get(value):
+            x[:, place] -= share
+
+
+def _write_words(x: Any, column: Column, cells: Cells) -> None:
+    assert cells.places is not None
+    of_text = [list(buckets_of(text, column.buckets)) for text in cells.texts]
+    for begin in range(0, len(x), ROWS_AT_ONCE):
+        of_row = [of_text[place] for place in cells.places[begin : begin + ROWS_AT_ONCE].tolist()]
+        rows = numpy.repeat(numpy.arange(begin, begin + len(of_row)), [*map(len, of_row)])
+        x[rows, numpy.fromiter(chain.from_iterable(of_row), numpy.int64)] = 1.0
+
+
+def logarithms(values: Numbers, around: float) -> Numbers:
+    """What `typical` and `spread` describe in a column with this `log_around`, which may be 0."""
+    if not around:
+        return values
+    with numpy.errstate(over="ignore"):
+        return numpy.copysign(numpy.log1p(abs(values) / (rules.KNEE * around)), values)
+
+
+def _scaled(column: Column, values: Numbers) -> Numbers:
+    if not column.spread:
+        return numpy.zeros(len(values))
+    with numpy.errstate(over="ignore"):
+        found = logarithms(values, column.log_around) - column.typical
+        found /= column.spread
+    return found.clip(-rules.LIMIT, rules.LIMIT, out=found)
+
+
+def unusual(column: Column, values: Numbers) -> Mask:
+    """Which numbers or dates are unlike those of training."""
+    if column.kind not in rules.SCALED:
+        return numpy.zeros(len(values), numpy.bool_)
+    return abs(_scaled(column, values)) > rules.UNUSUAL
+
+
+def as_rule(column: Column) -> dict[str, Any]:
+    """The column as `gossipd.inputs.columns` takes it, and as exported models carry it."""
+    found = {key: getattr(column, key) for key in Column.__slots__}
+    return {**found, "values": list(column.values), "levels": list(column.levels)}
