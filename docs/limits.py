@@ -10,7 +10,7 @@ from gossipd.inputs.limits import amount
 from gossipd.tasks import classification
 from learner import schema
 from learner.data.disk import array_headers, zip_files
-from learner.data.tables.files import sizes, text_form, workbooks
+from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
 from learner.job import edges, reading
 from learner.job.files import brought_code, toml_files
 from learner.lab import experiment, weights
@@ -78,6 +78,7 @@ def _data() -> dict[str, dict[str, str]]:
         "any table": {
             "columns": f"{sizes.MAX_COLUMNS:,}",
             "cells: rows × columns": f"memory, at {sizes.CELL_BYTES} bytes each",
+            "unpacked, if it is `.zip`, `.gz`, `.bz2`, `.xz`, `.zst` or `.lz4`": _unpacked(),
         },
         "text table": {
             "one of the first lines": amount(text_form.MAX_LINE_BYTES),
@@ -85,7 +86,15 @@ def _data() -> dict[str, dict[str, str]]:
                 f"{amount(text_form.BLOCK_BYTES)}, or {text_form.LINES_IN_BLOCK} times the longest"
                 f" first line, up to {amount(text_form.MOST_BLOCK_BYTES)}"
             ),
-            "unpacked, if it is `.gz`, `.bz2`, `.zst` or `.lz4`": _unpacked(),
+        },
+        "JSON": {
+            "a line of JSON Lines; a whole list": amount(text_form.MAX_LINE_BYTES),
+            f"records × keys, at {json_lines.CELL_BYTES} bytes each": f"memory; and {_unpacked()}",
+        },
+        "SPSS, Stata, SAS": {
+            f"memory to read it: {statistics.CELL_BYTES} bytes for each cell, and its texts": (
+                _unpacked()
+            ),
         },
         "workbook": {
             "unpacked": _unpacked(),
@@ -105,7 +114,7 @@ def _data() -> dict[str, dict[str, str]]:
             + _unpacked(array_headers.ARRAY_BYTES, array_headers.ARRAY_EXPANSION),
             "`x` and `x_test` written by `numpy.savez`": "the disk",
         },
-        "`.npz` and workbook": {
+        "`.npz`, `.zip` and workbook": {
             "list of parts": f"{amount(zip_files.MAX_LIST_BYTES)}, about 15,000 parts",
         },
         "picture": {

@@ -23,9 +23,10 @@ from gossipd.inputs import limits, networks
 from learner import imports
 from learner.data import dataset
 from learner.data.disk import archives, array_headers
-from learner.data.tables.files import sizes, text_form
+from learner.data.tables.files import packing, sizes, text_form
 from learner.data.tables.files.notation import Unclear
-from learner.data.tables.files.reading import _parquet_columns, read
+from learner.data.tables.files.parquet import stored_columns
+from learner.data.tables.files.reading import read
 from learner.errors import LearnerError
 from learner.job.edges import edges_of
 from learner.job.files import toml_files
@@ -201,7 +202,7 @@ def test_a_compressed_table_is_read_until_it_unpacks_to_too_much(tmp_path, small
 
 
 def test_a_harmless_beginning_does_not_hide_the_rest(tmp_path, small_floor, monkeypatch):
-    monkeypatch.setattr(sizes, "UNPACKED_BYTES", -1)  # the beginning is over at once
+    monkeypatch.setattr(packing, "UNPACKED_BYTES", -1)  # the beginning is over at once
     text = b"a,b\n" + (b"1," + b"x" * 500 + b"\n") * 20_000
     (tmp_path / "a.csv.gz").write_bytes(gzip.compress(text))
     with pytest.raises(Unclear, match="200 times its size"):
@@ -264,7 +265,7 @@ def test_a_text_that_all_rows_of_parquet_have_is_in_memory_once(tmp_path):
     texts = pyarrow.DictionaryArray.from_arrays(numpy.zeros(10_000, numpy.int32), ["x" * 20_000])
     table = pyarrow.table({"a": texts, "b": numpy.ones(10_000)})
     parquet.write_table(table, tmp_path / "a.parquet", store_schema=False)
-    _, columns = _parquet_columns(tmp_path / "a.parquet")
+    _, columns = stored_columns(packing.located(str(tmp_path / "a.parquet")))
     assert sum(column.nbytes for column in columns) < 1 << 20
     assert read(str(tmp_path / "a.parquet")).columns["a"].counts == {"x" * 20_000: 10_000}
 

@@ -21,6 +21,7 @@ from cli.printable import printable_lines
 from daemon.config.loading import load_config
 from gossipd.client import REFUSED, USAGE, ControlError
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
+from learner.job.data_sources import file_and_part
 from learner.job.files.brought_code import check_code, code_hash, is_brought
 from learner.protocol.checkpoint_facts import read_metadata
 from learner.protocol.confinement import Reach, not_prevented, readable_places
@@ -83,9 +84,7 @@ def _reach(arguments: Arguments) -> Reach:
     """The model, the records, and what the owner lets all code read. Raises SchemaError."""
     flags = {"node.data_dir": arguments.data_dir} if arguments.data_dir else {}
     config = load_config(arguments.config, flags=flags, environ=os.environ)
-    records = Path(arguments.records).expanduser()
-    if not records.exists():  # ward.xlsx#March names a sheet
-        records = Path(str(records).rpartition("#")[0] or records)
+    records = Path(file_and_part(arguments.records)[0])
     named = [arguments.file, records, *map(Path, config.learner.code_reads)]
     read = tuple(str(path.expanduser().absolute()) for path in named)
     return Reach(read=read, secrets=config.secrets)

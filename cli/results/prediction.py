@@ -42,7 +42,7 @@ def add_commands(commands: Commands) -> None:
     command.add_argument("file", type=Path, help="a file of 'gossipctl model export'")
     command.add_argument(
         "records", nargs="?", default="",
-        help="a table (text, Excel or Parquet), a picture, a folder of pictures, or an .npz file;"
+        help="a table (text, Excel, SPSS, …), a picture, a folder of pictures, or an .npz file;"
              " without it, see what the model file says of itself",
     )  # fmt: skip
     command.add_argument("--output", type=Path, metavar="FILE", help="write all answers as CSV")

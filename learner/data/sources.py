@@ -39,7 +39,7 @@ NO_DATA = (
 )
 NEEDS_TABLE = (
     "the job is for tables (data.columns); start this peer with --data FILE, a text file, workbook"
-    " or Parquet file"
+    " or another table"
 )
 MNIST_MEAN, MNIST_STD = 0.1307, 0.3081
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from learner.job.references import is_code_reference
@@ -10,7 +11,12 @@ OWN = "own"  # each peer's own data; a peer without any cannot train
 BUILT_IN = ("digits", "two-moons", "mnist", "none")  # their records never change
 SOURCES = (*BUILT_IN, OWN)
 PATHS = ("folder", "npz", "csv")  # sources with a path, as in folder:/data/scans
-TABLES = {".csv", ".tsv", ".txt", ".xlsx", ".xls", ".xlsb", ".xlsm", ".ods", ".parquet"}
+TABLES = {
+    *(".csv", ".tsv", ".txt", ".jsonl", ".ndjson", ".json", ".parquet"),
+    *(".xlsx", ".xls", ".xlsb", ".xlsm", ".ods"),
+    *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
+}
+PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}
 # What a job that downloads MNIST is called in `learner.allow`; no code reference looks like this.
 DOWNLOAD = "mnist-download"
 
@@ -20,13 +26,22 @@ def source_of(text: str) -> str:
     kind = text.partition(":")[0]
     if text in SOURCES or kind in PATHS or is_code_reference(text) or not text:
         return text
-    path = Path(text.partition("#")[0]).expanduser()
+    path = Path(file_and_part(text)[0]).expanduser()
     suffixes = [suffix.lower() for suffix in path.suffixes]
     if ".npz" in suffixes[-1:]:
         return f"npz:{text}"
-    if TABLES & {*suffixes[-2:]}:
-        return f"csv:{text}"
-    return f"folder:{text}" if path.is_dir() else text
+    if path.is_dir():
+        return f"folder:{text}"
+    return f"csv:{text}" if TABLES & {*suffixes[-2:]} or PACKED & {*suffixes[-1:]} else text
+
+
+def file_and_part(path: str) -> tuple[str, str]:
+    """The file and the sheet of ward.xlsx#March. The name of a file may have a # too."""
+    pieces = path.split("#")
+    for count in range(len(pieces), 1, -1):
+        if os.path.exists(os.path.expanduser(name := "#".join(pieces[:count]))):
+            return name, "#".join(pieces[count:])
+    return pieces[0], "#".join(pieces[1:])
 
 
 def check_source(source: str) -> str:
@@ -44,7 +59,7 @@ def path_of(text: str) -> str:
     kind, colon, path = text.partition(":")
     if text in SOURCES or is_code_reference(text):
         return ""
-    return (path if colon and kind in PATHS else text).partition("#")[0]
+    return file_and_part(path if colon and kind in PATHS else text)[0]
 
 
 def missing_path(text: str) -> str:

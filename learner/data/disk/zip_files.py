@@ -46,6 +46,6 @@ def open_zip(file: IO[bytes], allowed_bytes: int | None = None) -> zipfile.ZipFi
     if allowed_bytes is not None and unpacked > allowed_bytes:
         raise ZipRefused(
             f"unpacks to {amount(unpacked)}, and the limit for a file of"
-            f" {amount(os.fstat(file.fileno()).st_size)} is {amount(allowed_bytes)}"
+            f" {amount(file.seek(0, os.SEEK_END))} is {amount(allowed_bytes)}"
         )
     return archive

@@ -16,7 +16,7 @@ import numpy
 from gossipd.inputs.columns import NONE, is_missing, plain
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
-from learner.data.tables.files.cells import Cells, Mask
+from learner.data.tables.files.cells import EXACT, Cells, Mask, Numbers
 from learner.data.tables.files.reading import Table
 
 _WHO = (
@@ -52,10 +52,29 @@ class Repeating:
 
 def ids_in(cells: Cells) -> tuple[Digests, Mask]:
     """A digest of each row's id, and which rows have one."""
-    if cells.numbers is not None:
-        return digests.of_numbers(cells.numbers), numpy.isfinite(cells.numbers)
-    found, has_id = digests.of_ids(cells.texts)
-    return found[cells.places], has_id[cells.places]
+    if (numbers := cells.numbers) is None:
+        found, has_id = digests.of_ids(cells.texts)
+        return found[cells.places], has_id[cells.places]
+    found, has_id = digests.of_numbers(numbers), numpy.isfinite(numbers)
+    # As numbers, 9100000000000003 and …04 are one id, and so are 7.1 and 7.10. 007 is 7 on purpose.
+    is_long, is_fraction = has_id & (abs(numbers) >= EXACT), numbers > numpy.floor(numbers)
+    if is_long.any() or is_fraction.any():
+        written = cells.written
+        rows = is_long | (is_fraction & _has_longer_form(numbers, written))
+        assert written.places is not None
+        used, places = numpy.unique(written.places[rows], return_inverse=True)
+        found[rows] = digests.of_texts(written.texts[place] for place in used.tolist())[places]
+    return found, has_id
+
+
+def _has_longer_form(numbers: Numbers, written: Cells) -> Mask:
+    """The rows whose number another row writes with fewer digits."""
+    lengths = written.converted(len)
+    different, places = numpy.unique(numbers, return_inverse=True)
+    shortest = numpy.full(len(different), numpy.inf)
+    numpy.minimum.at(shortest, places, lengths)
+    found: Mask = lengths > shortest[places]
+    return found
 
 
 def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bool:

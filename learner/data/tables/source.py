@@ -12,7 +12,7 @@ import numpy
 from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.tasks import Task
-from learner.data.tables.files import plain_numbers
+from learner.data.tables import plain_numbers
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
 from learner.data.tables.matching import Fit, Problem, Samples, fit, samples

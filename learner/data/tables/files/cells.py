@@ -2,12 +2,15 @@
 
 A column of numbers is an array. Any other has its different texts once, and for each row the place
 of its text, so that a text is interpreted once, however many rows have it.
+
+Whether 000071 is a number or an id, only the column's kind tells. So a column can also give its
+cells as they are `written`. Few columns need that, so their file is read again for it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -17,15 +20,24 @@ Numbers = numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]]
 Places = numpy.ndarray[tuple[int], numpy.dtype[numpy.int64]]
 Mask = numpy.ndarray[tuple[int], numpy.dtype[numpy.bool_]]
 
+EXACT = 2.0**53  # below it, a float64 has every whole number
+
 
 @dataclass(frozen=True)
 class Cells:
     """Either `numbers`, NaN where a cell is empty, or `texts` and the `places` of the rows in
-    it."""
+    it. `are_codes`: the numbers are written with zeros in front, or with more digits than a float
+    has. Of numbers with value labels, one column is the `labelled` form of the other, and that is
+    its `coded` form; the `legend` is '1 = no, 2 = yes'."""
 
     numbers: Numbers | None = None
     texts: tuple[str, ...] = ()
     places: Places | None = None
+    are_codes: bool = False
+    labelled: Cells | None = None
+    coded: Cells | None = None
+    legend: str = ""
+    read_again: Callable[[], Cells] | None = field(default=None, repr=False, compare=False)
 
     def __len__(self) -> int:
         return len(self.numbers if self.places is None else self.places)  # type: ignore[arg-type]
@@ -37,6 +49,17 @@ class Cells:
             return self
         different, places = numpy.unique(self.numbers, return_inverse=True)
         return Cells(None, tuple(map(number_text, different.tolist())), places)
+
+    @cached_property
+    def written(self) -> Cells:
+        """The texts as they stand in the file: 000071, 7.10, 21.03.2024. Raises LearnerError (data)
+        if the file has changed."""
+        if self.read_again is not None:
+            return self.read_again()
+        if self.numbers is None:
+            return self
+        different, places = numpy.unique(self.numbers, return_inverse=True)
+        return Cells(None, tuple(map(_all_digits, different.tolist())), places)
 
     @cached_property
     def counts(self) -> dict[str, int]:
@@ -63,10 +86,17 @@ class Cells:
 
     def only(self, rows: Any) -> Cells:
         """Some of the rows: a mask, or their numbers."""
-        if self.places is None:
-            assert self.numbers is not None
-            return Cells(self.numbers[rows])
-        return Cells(None, self.texts, self.places[rows])
+        again = self.read_again
+        return Cells(
+            None if self.numbers is None else self.numbers[rows],
+            self.texts,
+            None if self.places is None else self.places[rows],
+            self.are_codes,
+            None if self.labelled is None else self.labelled.only(rows),
+            None if self.coded is None else self.coded.only(rows),
+            self.legend,
+            None if again is None else lambda: again().only(rows),
+        )
 
     def with_texts(self, change: Callable[[str], str]) -> Cells:
         """The same column with other texts."""
@@ -76,6 +106,63 @@ class Cells:
         same = self.as_texts
         assert same.places is not None
         return (same.texts[place] for place in same.places)
+
+
+class Typed(str):
+    """The text of a cell whose file says what it is, such as a date. It is not interpreted."""
+
+    __slots__ = ()
+
+
+@dataclass(slots=True)
+class Contents:
+    """What the reader of a format has found. `columns` has the cells whose texts are still to be
+    interpreted, and `typed`, by the column's place, those whose file says what they are. A column
+    may have both: then each has '' in the rows of the other.
+
+    `separator`: that of the cells, from which the decimal mark follows if no text tells
+    it; `mark`: the decimal mark if it is known. `lines`: the lines of some rows, which count from 0
+    and are sorted."""
+
+    names: list[str]
+    columns: list[Cells | None]
+    notes: list[str]
+    typed: dict[int, Cells] = field(default_factory=dict)
+    separator: str = ""
+    mark: str | None = None
+    lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
+
+    def add(self, name: str, cells: Sequence[float | str]) -> None:
+        """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""
+        place, kinds = len(self.names), {type(cell) for cell in cells if cell != ""}
+        self.names.append(name)
+        if kinds <= {int, float}:
+            numbers = [numpy.nan if cell == "" else cell for cell in cells]
+            self.typed[place] = of_numbers(
+                numpy.array(numbers, numpy.float64), lambda: of_texts([*map(_all_digits, cells)])
+            )
+        elif kinds != {str}:
+            typed = ("" if type(cell) is str else _all_digits(cell) for cell in cells)
+            self.typed[place] = of_texts([*typed])
+        texts = [cell if type(cell) is str else "" for cell in cells] if str in kinds else None
+        self.columns.append(None if texts is None else of_texts(texts))
+
+
+def of_numbers(numbers: Numbers, exact: Callable[[], Cells]) -> Cells:
+    """A column of typed numbers. `exact` gives their texts; it is kept if a float lacks digits."""
+    if (abs(numbers) >= EXACT).any():
+        return Cells(numbers, are_codes=True, read_again=exact)
+    return Cells(numbers)
+
+
+def joined(texts: Cells, typed: Cells | None) -> Cells:
+    """One column of its interpreted and its typed cells."""
+    if typed is None:
+        return texts
+    assert texts.places is not None
+    assert typed.places is not None
+    places = numpy.where(typed.rows_with([""]), texts.places, typed.places + len(texts.texts))
+    return of_places([*texts.texts, *typed.texts], places)
 
 
 def of_texts(texts: Sequence[str]) -> Cells:
@@ -91,6 +178,13 @@ def of_places(texts: Iterable[str], places: Places | None) -> Cells:
     different: dict[str, int] = {}
     moved = [different.setdefault(text, len(different)) for text in texts]
     return Cells(None, tuple(different), numpy.array(moved, numpy.int64)[places])
+
+
+def _all_digits(cell: float | str) -> str:
+    """'9100000000000004', not '9.100000000000004e+15'."""
+    if not isinstance(cell, float):
+        return str(cell)
+    return f"{cell:.0f}" if EXACT <= abs(cell) < 1e21 else number_text(cell)
 
 
 def number_text(value: float) -> str:

@@ -30,13 +30,14 @@ SURE = re.compile(r"(?:[\d,]*\d(\.)|[\d.]*\d(,))\d+")
 # 1.234 may be a thousand, or a fraction with three digits.
 THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 GROUPED = {
-    mark: re.compile(rf"\d{{1,3}}([{other} ’']\d{{3}})+({re.escape(mark)}\d+)?")
+    mark: re.compile(rf"[1-9]\d{{0,2}}([{other} ’']\d{{3}})+({re.escape(mark)}\d+)?")
     for mark, other in ((".", ","), (",", "."))
 }
 # Spaces that do not break, and the wide forms of ASCII in East Asian texts.
 PLAIN: dict[int, str | int] = {0xA0: " ", 0x202F: " ", **{0xFF01 + n: 0x21 + n for n in range(94)}}
 MOSTLY = 0.9  # of the cells; the others are reported
 FEW = 50
+SHOWN_LINES = 5
 
 
 class Unclear(ValueError):
@@ -73,6 +74,14 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     raise Unclear(
         f'is {doubtful} a fraction or a thousand? write under [data]: decimal = "." or ","'
     )
+
+
+def has_points_only(texts: Iterable[str]) -> bool:
+    """Whether some of the texts have a decimal point for certain, and none has a comma."""
+    cores = [found[2] for text in texts if (found := FORMATTED.fullmatch(text))]
+    if any("," in core for core in cores):
+        return False
+    return any(SURE.fullmatch(core) and not THOUSAND.fullmatch(core) for core in cores)
 
 
 def plain_numbers(cells: Cells, mark: str) -> Cells:
@@ -122,6 +131,11 @@ def _date(text: str, form: str) -> str:
         return datetime.datetime.strptime(TIME.sub("", text), form).date().isoformat()
     except ValueError:
         return ""
+
+
+def in_lines(lines: Sequence[int], count: int) -> str:
+    """'lines 2, 52, …' for the first `lines` of so many."""
+    return f"line{'s' * (count > 1)} {', '.join(map(str, lines))}{', …' * (count > len(lines))}"
 
 
 def named(texts: Sequence[str], most: int = 5) -> str:

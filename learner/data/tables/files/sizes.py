@@ -1,16 +1,12 @@
-"""Limits of tables, checked from what a file says of itself and while it is unpacked.
-
-pyarrow unpacks a text file by the ending of its name: .gz, .bz2, .zst, .lz4. These formats do not
-say reliably how large their contents are.
-"""
+"""Limits of tables, checked from what a file says of itself and while it is unpacked."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
-from gossipd.inputs.limits import EXPANSION, UNPACKED_BYTES, amount, beyond_expansion, beyond_memory
+from gossipd.inputs.limits import amount, beyond_expansion, beyond_memory
 from learner.data.tables.files.notation import Unclear
 
 MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
@@ -19,7 +15,6 @@ CELL_BYTES = 8  # a number, or the place of a text; training needs more
 # of UNPACKED_BYTES has; a larger one so many for each of its bytes.
 PARQUET_CELLS, PARQUET_CELLS_PER_BYTE = 100_000_000, 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
-CHUNK_BYTES = 1 << 20
 SMALLER = "leave out rows or columns, or save the numbers with numpy.savez: such files stay on disk"
 UNPACK = "if it is a table, unpack it and name the unpacked file"
 
@@ -39,12 +34,11 @@ def check_cells(count: int) -> None:
         raise Unclear(f"its cells need {lack}; {SMALLER}")
 
 
-def check_parquet_footer(path: Path) -> None:
+def check_parquet_footer(file: IO[bytes]) -> None:
     """A Parquet file ends with its description, the size of that, and 4 letters. Raises Unclear,
     OSError."""
-    with path.open("rb") as file:
-        size = file.seek(max(path.stat().st_size - 8, 0))
-        claimed = int.from_bytes(file.read(4), "little")
+    size = file.seek(max(file.seek(0, os.SEEK_END) - 8, 0))
+    claimed = int.from_bytes(file.read(4), "little")
     if MAX_FOOTER_BYTES < claimed < size:
         raise Unclear(
             f"describes its columns in {amount(claimed)}, and the limit is"
@@ -81,22 +75,3 @@ def check_unpacked(unpacked_bytes: int, size_bytes: int) -> None:
     """Raises Unclear."""
     if excess := beyond_expansion(unpacked_bytes, size_bytes):
         raise Unclear(f"{excess}; {UNPACK}")
-
-
-def check_beginning(path: Path) -> None:
-    """Unpack the beginning of a text file without keeping it, so that a small file with too much
-    in it is refused before it takes memory. Raises Unclear, OSError."""
-    import pyarrow
-
-    if (codec := compression(path)) is None:
-        return
-    with pyarrow.OSFile(str(path)) as raw, pyarrow.CompressedInputStream(raw, codec) as file:
-        unpacked = 0
-        while raw.tell() <= UNPACKED_BYTES // EXPANSION and (chunk := file.read(CHUNK_BYTES)):
-            unpacked += len(chunk)
-            check_unpacked(unpacked, 0)
-
-
-def compression(path: Path) -> str | None:
-    """pyarrow's name for how a text file is compressed."""
-    return {".gz": "gzip", ".bz2": "bz2", ".zst": "zstd", ".lz4": "lz4"}.get(path.suffix)

@@ -2,121 +2,159 @@
 
 Theory of operation. `text_form` finds out how the file is written. pyarrow then reads all rows with
 the types of its beginning. If a later cell does not fit, its column is read again as text, and
-`notation` interprets it.
+`notation` interprets it. If a cell has several lines, `quotes` looks at the whole file; where it
+finds a stray quotation mark, pyarrow reads the rows again as `quotes` has told them apart.
+
+Every line is a row, is empty, or is named: in a note, or in the error.
 """
 
 from __future__ import annotations
 
-import csv
-import io
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
+from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 import numpy
 
 from gossipd.inputs.columns import MISSING, NONE
 from gossipd.inputs.limits import amount
-from learner.data.tables.files import sizes
-from learner.data.tables.files.cells import Cells
-from learner.data.tables.files.notation import Unclear, tidy
+from learner.data.tables.files import sizes, text_lines
+from learner.data.tables.files.cells import EXACT, Cells, Contents
+from learner.data.tables.files.notation import SHOWN_LINES, Unclear, tidy
+from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_form import WINDOWS, Form, find_form
+from learner.errors import LearnerError
+from learner.job.reasons import UNREADABLE
 
 # Rows that are no rows of the table, such as "Source: …" below it.
 MOST_REMARKS = 20
-MOST_REJECTED = 1000  # lines with another number of cells; then the reading ends
+MOST_REJECTED = text_lines.MOST_RAGGED  # lines with another number of cells; then the reading ends
 # After so many columns that are no numbers after all, all others are read as text as well.
 MOST_SURPRISES = 3
 # With one processor, pyarrow also names the row.
 NOT_A_TYPE = re.compile(
     r"In CSV column #(\d+): (?:Row #\d+: )?CSV conversion error to (?:double|int64)"
 )
+TOO_LONG = "straddl"  # pyarrow's word for a row that is longer than a block
 NO_VALUE = sorted({form for word in {*MISSING, NONE} for form in
                    (word, word.upper(), word.capitalize())} | {"NaN"})  # fmt: skip
 
 
 @dataclass(slots=True)
-class TextTable:
-    """The columns with their names, in the file's order."""
+class Met:
+    """What pyarrow has met: the `rejected` rows, which have another number of cells, and whether a
+    row may have several lines."""
 
-    form: Form
-    names: tuple[str, ...]
-    columns: list[Cells]
-    notes: list[str] = field(default_factory=list)
+    rejected: list[str] = field(default_factory=list)
+    has_long_rows: bool = False
 
 
-def read(path: Path, decimal: str = "") -> TextTable:
+def read(packed: Packed, decimal: str = "") -> Contents:
     """`decimal`: the decimal mark if the owner has chosen it. Raises Unclear, OSError."""
-    form = find_form(path, decimal)
-    notes, surprises = list(form.notes), 0
-    rejected: list[str]
+    form = first = find_form(packed, decimal)
+    surprises, survey = 0, None
     while True:
+        columns, failure = [], ""
         try:
-            columns = _read_rows(path, form, rejected := [])
-            break
+            columns = _read_rows(packed, form, met := Met())
         except Unclear:
             raise
         except ValueError as error:  # pyarrow.ArrowInvalid
-            if len(rejected) >= MOST_REJECTED:
-                _remarks(path, form, rejected)
-            form, surprises = _other_form(form, str(error)), surprises + 1
-            if surprises > MOST_SURPRISES:
-                form = replace(form, types=("text",) * len(form.types))
-            if form.encoding == WINDOWS and not any("UTF-8" in note for note in notes):
-                notes.append("not UTF-8: read as Windows text; check its accents")
-    notes += _remarks(path, form, rejected)
+            failure = str(error)
+        if survey is None and (met.has_long_rows or TOO_LONG in failure):
+            survey = text_lines.surveyed(packed, form)
+            if survey.stray.count:
+                form = replace(first, encoding=form.encoding, has_stray_quotes=True)
+                continue
+        if not failure:
+            break
+        if len(met.rejected) >= MOST_REJECTED:
+            _remarks(packed, form, met.rejected, survey)
+        form, surprises = _other_form(form, failure), surprises + 1
+        if surprises > MOST_SURPRISES:
+            form = replace(form, types=("text",) * len(form.types))
+    notes = [*form.notes, *_remarks(packed, form, met.rejected, survey)]
+    notes += survey.notes if survey else []
+    if form.encoding != first.encoding:
+        notes.append("not UTF-8: read as Windows text; check its accents")
     if not len(columns[0]):
         raise Unclear("there is no row below the column names")
-    return TextTable(form, form.names, columns, notes)
+    found = Contents([*form.names], [], notes, separator=form.separator)
+    found.mark = form.decimal if "double" in form.types else None
+    found.lines = partial(text_lines.of_rows, packed, form, None if survey else met.rejected)
+    for place, column in enumerate(columns):
+        numbers = column.numbers
+        is_long = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
+        again = partial(_written, packed, form, place, len(column))
+        are_codes = numbers is not None and (bool(is_long) or place in form.codes)
+        found.columns.append(replace(column, are_codes=are_codes, read_again=again))
+    return found
 
 
-def _read_rows(path: Path, form: Form, rejected: list[str]) -> list[Cells]:
-    """The columns; lines with another number of cells are added to `rejected`. Raises ArrowInvalid,
-    Unclear."""
+def _written(packed: Packed, form: Form, place: int, count: int) -> Cells:
+    """The texts of one column, which has `count` rows. Raises LearnerError (data)."""
+    try:
+        (found,) = _read_rows(packed, form, Met(), only=place)
+        if len(found) == count:
+            return found
+    except (OSError, ValueError):
+        pass
+    raise LearnerError(
+        "data", f"{packed.name} has changed while it was read; try again", UNREADABLE
+    )
+
+
+def _read_rows(packed: Packed, form: Form, met: Met, only: int | None = None) -> list[Cells]:
+    """The columns, or `only` one of them with its texts as they are. Raises ArrowInvalid, Unclear,
+    OSError."""
     import pyarrow
     from pyarrow import csv as arrow
 
     def reject(row: Any) -> str:
-        rejected.append(row.text)
-        return "skip" if len(rejected) < MOST_REJECTED else "error"
+        met.rejected.append(row.text)
+        met.has_long_rows |= '"' in row.text
+        return "skip" if len(met.rejected) < MOST_REJECTED else "error"
 
     known = {
         "int64": pyarrow.int64(), "double": pyarrow.float64(),
         "text": pyarrow.dictionary(pyarrow.int32(), pyarrow.string()),
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
-    encoding = "utf8" if form.encoding == "utf-8-sig" else form.encoding
-    columns = [Texts() if kind == "text" else Numbers() for kind in form.types]
+    types = dict(zip(names, form.types, strict=True)) if only is None else {names[only]: "text"}
+    cleaned = tidy if only is None else str.strip
+    columns = [Texts(cleaned, met) if kind == "text" else Numbers() for kind in types.values()]
+    is_mended = form.has_stray_quotes
+    is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
-        pyarrow.input_stream(str(path)) as file,
+        text_lines.mended(packed, form) if is_mended else packed.for_arrow() as file,
         # In blocks: neither the text of a large file nor a second copy of its numbers is in memory.
         arrow.open_csv(
             file,
             arrow.ReadOptions(
                 column_names=names,
-                skip_rows=form.begin,
-                encoding=encoding,
+                skip_rows=0 if is_mended else form.begin,
+                encoding="utf8" if is_utf8 else form.encoding,
                 block_size=form.block_bytes,
             ),
             arrow.ParseOptions(
                 delimiter=form.separator, newlines_in_values=True, invalid_row_handler=reject
             ),
             arrow.ConvertOptions(
-                column_types={
-                    name: known[kind] for name, kind in zip(names, form.types, strict=True)
-                },
+                column_types={name: known[kind] for name, kind in types.items()},
+                include_columns=[] if only is None else [*types],
                 null_values=NO_VALUE,
                 strings_can_be_null=False,
                 decimal_point=form.decimal or ".",
             ),
         ) as blocks,
     ):
-        rows, size = 0, path.stat().st_size
+        rows = 0
         for number, block in enumerate(blocks):
             rows += block.num_rows
-            sizes.check_unpacked(number * form.block_bytes, size)
+            sizes.check_unpacked(number * form.block_bytes, packed.size_bytes)
             sizes.check_cells(rows * len(columns))
             for column, cells in zip(columns, block.columns, strict=True):
                 column.add(cells)
@@ -159,14 +197,16 @@ class Numbers:
 class Texts:
     """Collects the blocks of a column of texts, each with its own dictionary."""
 
-    def __init__(self) -> None:
+    def __init__(self, cleaned: Callable[[str], str], met: Met) -> None:
+        self._cleaned, self._met = cleaned, met
         self._places: dict[str, int] = {}
         self._blocks = [numpy.empty(0, numpy.int64)]
 
     def add(self, block: Any) -> None:
         """Append a pyarrow DictionaryArray."""
-        known = self._places
-        moved = [known.setdefault(tidy(text), len(known)) for text in block.dictionary.to_pylist()]
+        known, texts = self._places, block.dictionary.to_pylist()
+        self._met.has_long_rows |= "\n" in (all_texts := "".join(texts)) or "\r" in all_texts
+        moved = [known.setdefault(text, len(known)) for text in map(self._cleaned, texts)]
         places: Any = numpy.from_dlpack(block.indices)
         self._blocks.append(numpy.array(moved, numpy.int64)[places])
 
@@ -179,7 +219,7 @@ def _other_form(form: Form, error: str) -> Form:
     """The form after pyarrow's error. Raises Unclear."""
     if "invalid UTF8" in error and form.encoding != WINDOWS:
         return replace(form, encoding=WINDOWS)
-    if "straddl" in error:  # pyarrow's word for a row that is longer than a block
+    if TOO_LONG in error:
         raise Unclear(
             f"has a row of more than {amount(form.block_bytes)}, which is the limit after such"
             " short first rows; look for a quote that is not closed"
@@ -191,55 +231,35 @@ def _other_form(form: Form, error: str) -> Form:
     return replace(form, types=tuple(types))
 
 
-def _remarks(path: Path, form: Form, rejected: Sequence[str]) -> list[str]:
-    """A note on lines beside the table, such as its source. Raises Unclear if rows have too few or
-    too many cells."""
+def _remarks(
+    packed: Packed, form: Form, rejected: Sequence[str], survey: text_lines.Survey | None
+) -> list[str]:
+    """A note on each line beside the table, such as its source. Raises Unclear if rows have too few
+    or too many cells."""
 
-    def cells(line: str) -> list[str]:
-        return [cell for cell in line.split(form.separator) if cell.strip()]
+    def is_remark(text: str) -> bool:
+        filled = sum(bool(cell.strip()) for cell in text.split(form.separator))
+        return filled < 2 and text.strip().count("\n") < MOST_REMARKS
 
-    remarks = [line for line in rejected if len(cells(line)) < 2]
-    if len(remarks) == len(rejected) <= MOST_REMARKS:
-        return [f"left out: {line.strip():.80}" for line in remarks if line.strip()]
-    wrong = [line for line in rejected if len(cells(line)) > 1] or remarks
-    places = lines_with(path, form, wrong[:5])
+    def lines(places: Sequence[int]) -> list[int]:
+        if survey is not None:
+            return [survey.ragged[place] for place in places if place < len(survey.ragged)]
+        return text_lines.with_texts(packed, form, [rejected[place] for place in places])
+
+    filled = [place for place, text in enumerate(rejected) if text.strip()]
+    wrong = [place for place in filled if not is_remark(rejected[place])]
+    if not wrong and len(filled) <= MOST_REMARKS and len(rejected) < MOST_REJECTED:
+        found = zip_longest(lines(filled), filled, fillvalue=0)
+        return [
+            f"{f'line {line} is ' * bool(line)}left out: {' '.join(rejected[place].split()):.80}"
+            for line, place in found
+        ]
+    wrong = wrong or filled or [*range(len(rejected))]
     count = f"{len(wrong)}{' or more' * (len(rejected) >= MOST_REJECTED)}"
+    hint = f"put cells with {form.separator!r} in quotes"
+    if any('"' in rejected[place] for place in wrong[:SHOWN_LINES]):
+        hint += ', close each quote, and write " inside one as ""'
     raise Unclear(
         f"{count} lines have another number of cells than the {len(form.names)} names"
-        f" (line {', '.join(map(str, places))}); put cells with {form.separator!r} in quotes"
+        f" (line {', '.join(map(str, lines(wrong[:SHOWN_LINES])))}); {hint}"
     )
-
-
-def lines_with(path: Path, form: Form, texts: Sequence[str]) -> list[int]:
-    """Where these lines are in the file."""
-    import pyarrow
-
-    wanted, found = set(texts), []
-    with pyarrow.input_stream(str(path)) as file:
-        for line, text in enumerate(io.TextIOWrapper(file, form.encoding, "replace"), 1):
-            if text.rstrip("\r\n") in wanted:
-                found.append(line)
-                if len(found) == len(texts):
-                    break
-    return found
-
-
-def lines_of(path: Path, form: Form, rows: Sequence[int]) -> list[int]:
-    """In which lines of the file these rows begin; `rows` count from 0, in the order of the
-    file."""
-    import pyarrow
-
-    wanted, found, row = set(rows), [], 0
-    with pyarrow.input_stream(str(path)) as file:
-        text = io.TextIOWrapper(file, form.encoding, "replace", newline="")
-        reader, end = csv.reader(text, delimiter=form.separator), 0
-        for cells in reader:
-            begin, end = end + 1, reader.line_num
-            if end <= form.begin or len(cells) != len(form.names):
-                continue
-            if row in wanted:
-                found.append(begin)
-                if len(found) == len(wanted):
-                    break
-            row += 1
-    return found

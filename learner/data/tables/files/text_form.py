@@ -11,12 +11,13 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 from gossipd.inputs.columns import NONE, NUMBER, is_missing
 from gossipd.inputs.limits import amount
 from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import Unclear, decimal_mark, named, tidy
+from learner.data.tables.files.packing import Packed
+from learner.data.tables.files.quotes import Row, rows_in
 
 SAMPLE_BYTES, SAMPLE_LINES, MOST_BYTES = 1 << 18, 20, 1 << 26
 MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
@@ -49,12 +50,14 @@ class Form:
     types: tuple[str, ...]  # of the columns: int64, double or text
     block_bytes: int  # a line must fit into a block
     notes: tuple[str, ...] = ()
+    codes: frozenset[int] = frozenset()  # the columns of numbers that have zeros in front
+    has_stray_quotes: bool = False
 
 
-def find_form(path: Path, decimal: str = "") -> Form:
+def find_form(packed: Packed, decimal: str = "") -> Form:
     """How the file is written, from its beginning. Raises Unclear, OSError."""
-    sizes.check_beginning(path)
-    raw, is_whole, longest = _sample(path)
+    packed.check_beginning()
+    raw, is_whole, longest = _sample(packed)
     text, encoding = _decoded(raw)
     notes = [] if encoding != WINDOWS else [
         f"line {_line_of_other_text(raw)} is not UTF-8: read as Windows text; check its accents"
@@ -69,8 +72,8 @@ def find_form(path: Path, decimal: str = "") -> Form:
     if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
         notes.append(f"the column names are in line {rows[place].begin}; what is above is left out")
     body = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
-    if sizes.compression(path) is None:
-        sizes.check_cells(len(body) * len(names) * path.stat().st_size // len(raw))
+    if not packed.codec:
+        sizes.check_cells(len(body) * len(names) * packed.size_bytes // len(raw))
     body = body[: max(SAMPLE_LINES, TELLING_CELLS // len(names))]
     cells = [tidy(cell) for row in body for cell in row]
     try:
@@ -81,22 +84,24 @@ def find_form(path: Path, decimal: str = "") -> Form:
     types = tuple(_type([tidy(row[n]) for row in body], mark, is_sure=is_sure)
                   for n in range(len(names)))  # fmt: skip
     block = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest), MOST_BLOCK_BYTES)
-    return Form(encoding, separator, names, rows[place].end, mark, types, block, tuple(notes))
+    codes = frozenset(
+        n for n, kind in enumerate(types) if kind != "text" and _has_codes(row[n] for row in body)
+    )
+    begin = rows[place].end
+    return Form(encoding, separator, names, begin, mark, types, block, tuple(notes), codes)
 
 
-def check_plain_size(path: Path) -> None:
+def check_plain_size(packed: Packed) -> None:
     """The limits of `find_form`, for a table of numbers with commas between them. Raises Unclear,
     OSError."""
-    raw, _, _ = _sample(path)
-    sizes.check_cells(raw.count(b",") * path.stat().st_size // max(len(raw), 1))
+    raw, _, _ = _sample(packed)
+    sizes.check_cells(raw.count(b",") * packed.size_bytes // max(len(raw), 1))
 
 
-def _sample(path: Path) -> tuple[bytes, bool, int]:
+def _sample(packed: Packed) -> tuple[bytes, bool, int]:
     """The beginning of a file, whether that is all of it, and the bytes of its longest line. Raises
     Unclear, OSError."""
-    import pyarrow
-
-    with pyarrow.input_stream(str(path)) as file:
+    with packed.opened() as file:
         pieces: list[bytes] = []
         wanted, lines, longest = 1, 0, 0
         length, marks = 0, Counter[int]()  # of the line that is not complete yet
@@ -120,15 +125,6 @@ def _sample(path: Path) -> tuple[bytes, bool, int]:
 
 def _separators(line: bytes) -> Counter[int]:
     return Counter({mark: line.count(mark) for mark in SEPARATORS.encode()})
-
-
-@dataclass(frozen=True, slots=True)
-class Row:
-    """A row of the sample: its cells, and its first and last line (from 1)."""
-
-    cells: Sequence[str]
-    begin: int
-    end: int
 
 
 def _decoded(raw: bytes) -> tuple[str, str]:
@@ -165,8 +161,11 @@ def _line_of_other_text(raw: bytes) -> int:
 def _separator(text: str, is_whole: bool) -> str:
     """The one with which most rows have the same number of cells."""
     best = 0.0, ","
-    for mark in SEPARATORS:
-        widths = Counter(len(row.cells) for row in _rows(text, mark, is_whole))
+    for mark in (mark for mark in SEPARATORS if mark in text):
+        try:
+            widths = Counter(len(row.cells) for row in _rows(text, mark, is_whole))
+        except Unclear:  # with this separator, the quotation marks make no sense
+            continue
         width, count = widths.most_common(1)[0] if widths else (0, 0)
         if width > 1 and count / widths.total() > best[0] + 0.02:
             best = count / widths.total(), mark
@@ -175,14 +174,8 @@ def _separator(text: str, is_whole: bool) -> str:
 
 def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
     """The rows that are not empty, without the last one if the sample may end in it."""
-    reader, rows, end = csv.reader(io.StringIO(text), delimiter=separator), [], 0
-    try:
-        for cells in reader:
-            if any(map(str.strip, cells)):
-                rows.append(Row(cells, end + 1, reader.line_num))
-            end = reader.line_num
-    except csv.Error as error:
-        raise Unclear(f"line {end + 1} cannot be read: {error}") from None
+    found = rows_in(io.StringIO(text), separator, longest=len(text), is_whole=is_whole)
+    rows = [row for row in found if any(map(str.strip, row.cells))]
     return rows if is_whole or len(rows) < 2 else rows[:-1]
 
 
@@ -267,6 +260,10 @@ def _check_names(names: Sequence[str], line: int) -> None:
             f"line {line} has numbers ({named(numbers, 3)}) where the column names should be; write"
             " a name for each column above the rows"
         )
+
+
+def _has_codes(cells: Iterable[str]) -> bool:
+    return any(cell[:1] == "0" and cell[1:].isdecimal() for cell in cells)
 
 
 def _is_sure(cells: Sequence[str]) -> bool:

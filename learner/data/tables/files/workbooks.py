@@ -1,75 +1,56 @@
-"""The rows of a workbook's sheet, read in a process of its own whose memory is limited.
+"""The rows of a workbook's sheet, read in a process of its own (`limited`).
 
 calamine fills the whole rectangle up to a sheet's last cell, and copies a text for each cell that
-names it. So a few kilobytes can ask for any amount of memory, and calamine ends its process if it
-gets none. Only a limit from outside holds for all four formats.
+names it, in all four formats.
 
-This module is that process too: the workbook is its standard input. It needs no numpy.
+This module is that process too. It needs no numpy.
 """
 
 from __future__ import annotations
 
-import contextlib
 import datetime
-import os
-import resource
-import subprocess
 import sys
-from pathlib import Path
-from typing import Any
+from typing import IO, TYPE_CHECKING, Any
 
-import msgpack
-
-from gossipd.inputs.limits import amount, memory_bytes, unpacked_limit
+from gossipd.inputs.limits import amount
+from learner.data.disk import limited
+from learner.data.disk.limited import Refused
 from learner.data.disk.zip_files import ZipRefused, open_zip
 
-# A row's number, from 1, and its cells.
-SheetRow = tuple[int, list[float | int | str]]
+if TYPE_CHECKING:
+    from learner.data.tables.files.packing import Packed
+
+# A row's number, from 1, and its cells. A list has the text of a date, a time or a truth value.
+SheetRow = tuple[int, list[float | int | str | list[str]]]
 CELL_BYTES = 32  # in calamine
-REFUSED, NO_MEMORY = 3, 4  # exit codes
-NO_MEMORY_IN_RUST = b"memory allocation of"
 
 
-class WorkbookRefused(ValueError):
-    """The message says why, and what to do."""
-
-
-def filled_rows(path: Path, sheet: str) -> list[SheetRow]:
-    """The rows that are not empty, of this sheet or of the only one that has rows. Dates are texts
-    such as 2024-03-21. Raises WorkbookRefused, OSError."""
-    allowed = min(unpacked_limit(path.stat().st_size), memory_bytes())
-    with path.open("rb") as file:
-        done = subprocess.run(
-            # -P: a module of the current folder may be called `learner` as well.
-            [sys.executable, "-P", "-m", __name__, str(allowed), path.name, sheet],
-            stdin=file,
-            capture_output=True,
-            env={**os.environ, "RUST_BACKTRACE": "0", "PYTHONIOENCODING": "utf-8:replace"},
-            check=False,
+def filled_rows(packed: Packed) -> list[SheetRow]:
+    """The rows that are not empty, of the named sheet or of the only one that has rows. Raises
+    Refused, Unclear, OSError."""
+    try:
+        rows = limited.answer_of(
+            __name__, packed.whole(), packed.allowed_bytes, packed.name, packed.sheet
         )
-    if done.returncode == 0:
-        return [(number, cells) for number, cells in msgpack.unpackb(done.stdout)]
-    if done.returncode == NO_MEMORY or NO_MEMORY_IN_RUST in done.stderr:
-        raise WorkbookRefused(
-            f"needs more than {amount(allowed)} of memory, which is the limit for a workbook of its"
-            " size. Is there a cell far from the table? Ctrl+End goes to the last one; delete it,"
-            " or save the table as .csv"
-        )
-    said = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-    if done.returncode == REFUSED:
-        raise WorkbookRefused(said)
-    raise WorkbookRefused(_unreadable(said or f"its reader ended with {done.returncode}"))
+    except MemoryError:
+        raise Refused(
+            f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit"
+            " for a workbook of its size. Is there a cell far from the table? Ctrl+End goes to the"
+            " last one; delete it, or save the table as .csv"
+        ) from None
+    except limited.ReaderFailed as error:
+        raise Refused(_unreadable(error)) from None
+    return [(number, cells) for number, cells in rows]
 
 
 def _unreadable(reason: object) -> str:
-    return f"is no readable workbook ({' '.join(str(reason).split()):.200}); save it as .csv"
+    return f"is no readable workbook ({limited.in_one_line(reason)}); save it as .csv"
 
 
-def _read(allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
-    """Raises WorkbookRefused, MemoryError."""
+def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
+    """Raises Refused, MemoryError."""
     from python_calamine import CalamineError, CalamineWorkbook
 
-    file = sys.stdin.buffer
     filled: list[str] = []
     rows: list[SheetRow] = []
     try:
@@ -84,16 +65,14 @@ def _read(allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
                 rows = _rows(sheet, allowed_bytes) if len(filled) == 1 else []
             del sheet  # before the next one takes its memory
     except ZipRefused as error:
-        raise WorkbookRefused(f"{error}; save it as .csv") from error
+        raise Refused(f"{error}; save it as .csv") from error
     except CalamineError as error:
         if "Cell limit exceeded" in str(error):  # its own limit is 3 GB
             raise MemoryError from error
-        raise WorkbookRefused(_unreadable(error)) from error
+        raise Refused(_unreadable(error)) from error
     if len(filled) != 1:
         example = " ".join(next(iter(filled), "SHEET").splitlines())
-        raise WorkbookRefused(
-            f"{len(filled)} sheets have rows; name one of them, as in {name}#{example}"
-        )
+        raise Refused(f"{len(filled)} sheets have rows; name one of them, as in {name}#{example}")
     return rows
 
 
@@ -105,34 +84,18 @@ def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
     rows: list[SheetRow] = []
     for number, cells in enumerate(sheet.iter_rows(), 1):  # also the empty rows above
         if number > first and cells.count("") < len(cells):
-            plain = [cell if type(cell) in (float, int, str) else _text(cell) for cell in cells]
+            plain = [cell if type(cell) in (float, int, str) else _other(cell) for cell in cells]
             rows.append((number, [""] * (right + 1 - len(plain)) + plain))
             if len(rows) * (right + 1) * CELL_BYTES > allowed_bytes:
                 raise MemoryError
     return rows
 
 
-def _text(cell: Any) -> str:
+def _other(cell: Any) -> str | list[str]:
     if isinstance(cell, datetime.datetime):
-        return cell.date().isoformat()
-    return "" if cell is None else str(cell)
-
-
-def main() -> int:
-    """Write the rows to standard output, or one line to standard error. Returns the exit code."""
-    allowed, name, sheet = sys.argv[1:]
-    for kind, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_DATA, int(allowed))):
-        with contextlib.suppress(ValueError, OSError):  # the limit is lower already
-            resource.setrlimit(kind, (most, most))
-    try:
-        sys.stdout.buffer.write(msgpack.packb(_read(int(allowed), name, sheet)))
-    except MemoryError:
-        return NO_MEMORY
-    except WorkbookRefused as error:
-        print(error, file=sys.stderr)
-        return REFUSED
-    return 0
+        return [cell.date().isoformat()]
+    return "" if cell is None else [str(cell)]
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(limited.serve(_read))

@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy
 
+from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_form import MOST_BYTES, check_plain_size
 
 
@@ -31,8 +32,9 @@ def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
     """None if the file is no such table, is beyond the limits of tables, or lacks one of the
     `targets`."""
     try:
-        check_plain_size(Path(source).expanduser())
-        with Path(source).expanduser().open(encoding="utf-8-sig", newline="") as file:
+        path = Path(source).expanduser()
+        check_plain_size(Packed(path, path.stat().st_size))
+        with path.open(encoding="utf-8-sig", newline="") as file:
             lines = iter(lambda: file.readline(MOST_BYTES), "")
             header = [name.strip() for name in next(csv.reader(lines), [])]
             if not targets or not set(targets) < set(header):

@@ -1,0 +1,92 @@
+"""Run the reader of a binary format in a process of its own, whose memory is limited.
+
+A few kilobytes of such a file can ask for any amount of memory, and the libraries end their process
+if they get none, or if the file is damaged. Only a limit from outside holds for all of them.
+
+The file is the process's standard input; its answer is msgpack. Nothing here needs numpy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import re
+import resource
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, Any
+
+import msgpack
+
+REFUSED, NO_MEMORY = 3, 4  # exit codes
+NO_MEMORY_IN_RUST = b"memory allocation of"
+SETTINGS = {"RUST_BACKTRACE": "0", "PYTHONIOENCODING": "utf-8:replace", "OPENBLAS_NUM_THREADS": "1"}
+
+
+class Refused(ValueError):
+    """The message says why, and what to do."""
+
+
+class ReaderFailed(Exception):
+    """The process has ended without an answer; the message is its last line."""
+
+
+def answer_of(module: str, file: Path | bytes, allowed_bytes: int, *arguments: str) -> Any:
+    """What the `module`, which calls `serve`, makes of a file. Raises Refused, ReaderFailed,
+    MemoryError, OSError."""
+    # -P: a module of the current folder may be called `learner` as well.
+    command = [sys.executable, "-P", "-m", module, str(allowed_bytes), *arguments]
+    with file.open("rb") if isinstance(file, Path) else contextlib.nullcontext() as opened:
+        done = subprocess.run(
+            command,
+            stdin=opened,
+            input=file if isinstance(file, bytes) else None,
+            capture_output=True,
+            env={**os.environ, **SETTINGS},
+            check=False,
+        )
+    if done.returncode == 0:
+        return msgpack.unpackb(done.stdout)
+    if done.returncode == NO_MEMORY or NO_MEMORY_IN_RUST in done.stderr:
+        raise MemoryError
+    said = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    if done.returncode == REFUSED:
+        raise Refused(said)
+    raise ReaderFailed(said or f"its reader ended with {done.returncode}")
+
+
+def serve(read: Callable[..., Any]) -> int:
+    """Write what `read(file, allowed_bytes, *arguments)` returns to standard output, or one line to
+    standard error. Returns the exit code."""
+    allowed, *arguments = sys.argv[1:]
+    file: IO[bytes] = sys.stdin.buffer
+    if not file.seekable():
+        file = io.BytesIO(file.read())
+    limits = {resource.RLIMIT_CORE: 0, resource.RLIMIT_DATA: _used_bytes() + int(allowed)}
+    for kind, most in limits.items():
+        with contextlib.suppress(ValueError, OSError):  # the limit is lower already
+            resource.setrlimit(kind, (most, most))
+    try:
+        sys.stdout.buffer.write(msgpack.packb(read(file, int(allowed), *arguments)))
+    except MemoryError:
+        return NO_MEMORY
+    except Refused as error:
+        print(error, file=sys.stderr)
+        return REFUSED
+    return 0
+
+
+def _used_bytes() -> int:
+    """What the libraries have taken so far, if the system tells."""
+    with contextlib.suppress(OSError):
+        if found := re.search(r"VmData:\s*(\d+) kB", Path("/proc/self/status").read_text()):
+            return int(found[1]) << 10
+    return 0
+
+
+def in_one_line(reason: object) -> str:
+    """A library's error, for a message."""
+    return f"{' '.join(str(reason).split()):.200}"

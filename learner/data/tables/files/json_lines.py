@@ -1,0 +1,132 @@
+"""Read JSON Lines, which has an object in each line, and a JSON list of such objects.
+
+Keys are the names of columns, and a key that a record lacks is an empty cell. Numbers stay numbers,
+and strings stay texts.
+"""
+
+from __future__ import annotations
+
+import codecs
+import io
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from gossipd.inputs.limits import amount, unpacked_limit
+from learner.data.tables.files import sizes, text_form
+from learner.data.tables.files.cells import Contents, Typed
+from learner.data.tables.files.notation import Unclear, tidy
+from learner.data.tables.files.packing import Packed
+
+START = re.compile(r'\s*(\[\s*)?\{\s*(\}|"(?:[^"\\]|\\.)*"\s*:)')
+CELL_BYTES = 32  # each is a Python object at first
+LONGEST_NUMBER = 300  # digits; a float has no more
+CHECKED_EVERY = 1000  # records
+ONE_A_LINE = "write one record in each line (pandas: orient='records', lines=True)"
+
+
+def is_json(start: bytes) -> bool:
+    """Whether a file with these first bytes has JSON objects."""
+    return START.match(start.decode(_encoding(start), "replace")) is not None
+
+
+def _encoding(start: bytes) -> str:
+    return "utf-16" if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+
+
+def read(packed: Packed) -> Contents:
+    """Raises Unclear, OSError."""
+    packed.check_beginning()
+    columns: dict[str, list[Any]] = {}
+    lines: list[int] = []
+    for line, record in _records(packed):
+        width = len(columns) + sum(key not in columns for key in record)
+        if width > len(columns) or not len(lines) % CHECKED_EVERY:
+            _check_size(len(lines) + 1, width, packed.size_bytes)
+        for key, value in record.items():
+            cells = columns.setdefault(key, [])
+            if len(cells) < len(lines):
+                cells += [None] * (len(lines) - len(cells))
+            cells.append(value)
+        lines.append(line)
+    found = Contents([], [], [], lines=lambda rows: [lines[row] for row in rows])
+    for key in [*columns]:
+        cells, name = columns.pop(key), tidy(_encodable(key))
+        if any(isinstance(cell, list | dict) for cell in cells):
+            found.notes.append(f"{name:.60}: lists and objects are no single values: left out")
+            continue
+        found.add(name, [*map(_cell, cells), *[""] * (len(lines) - len(cells))])
+    if not found.names:
+        raise Unclear(f"has no record with single values; {ONE_A_LINE}")
+    return found
+
+
+def _check_size(rows: int, columns: int, size_bytes: int) -> None:
+    """A few bytes can name a new column, which all rows then have. Raises Unclear."""
+    sizes.check_columns(columns)
+    sizes.check_cells(rows * columns * CELL_BYTES // sizes.CELL_BYTES)
+    if rows * columns * CELL_BYTES > (allowed := unpacked_limit(size_bytes)):
+        raise Unclear(
+            f"its {columns:,} different keys need more than {amount(allowed)} of memory, which is"
+            " the limit for JSON of its size; save the table as .csv"
+        )
+
+
+def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Each record with its line; in a list, with its number. Raises Unclear, OSError."""
+    start, most = packed.start(1 << 12), text_form.MAX_LINE_BYTES
+    decoder = json.JSONDecoder(object_pairs_hook=_object, parse_int=_whole_number)
+    with packed.opened() as file, io.TextIOWrapper(file, _encoding(start)) as text:
+        line = 1
+        try:
+            if start.decode(text.encoding, "replace").lstrip().startswith("["):
+                if len(whole := text.read(most + 1)) > most:
+                    raise Unclear(f"is a list of more than {amount(most)}, the limit; {ONE_A_LINE}")
+                for number, record in enumerate(decoder.decode(whole), 1):
+                    yield number, _checked(record, f"entry {number}")
+                return
+            for line, written in enumerate(iter(lambda: text.readline(most + 1), ""), 1):
+                if len(written) > most:
+                    raise Unclear(f"line {line} has more than {amount(most)}, which is the limit")
+                if written.strip():
+                    yield line, _checked(decoder.decode(written.rstrip()), f"line {line}")
+        except json.JSONDecodeError as error:
+            where = f"line {line + error.lineno - 1}"
+            raise Unclear(f"{where} is no JSON ({error.msg}); {ONE_A_LINE}") from None
+        except KeyError as error:
+            raise Unclear(f"line {line} has the key {error!s:.60} twice; rename one") from None
+        except RecursionError:
+            raise Unclear(f"line {line} has too many levels of lists; {ONE_A_LINE}") from None
+        except UnicodeError:
+            raise Unclear("is not UTF-8, as JSON must be; save it with this encoding") from None
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(found := dict(pairs)) < len(pairs):
+        raise KeyError(Counter(key for key, _ in pairs).most_common(1)[0][0])
+    return found
+
+
+def _whole_number(digits: str) -> int | str:
+    return int(digits) if len(digits) <= LONGEST_NUMBER else digits
+
+
+def _checked(record: Any, place: str) -> dict[str, Any]:
+    if not isinstance(record, dict):
+        raise Unclear(f"{place} is no object with the names of columns; {ONE_A_LINE}")
+    return record
+
+
+def _cell(value: Any) -> float | str:
+    if isinstance(value, bool):
+        return Typed(str(value).lower())
+    if isinstance(value, str):
+        return tidy(_encodable(value))
+    return "" if value is None else value
+
+
+def _encodable(text: str) -> str:
+    """JSON can have half of a character, which cannot be printed."""
+    return text if text.isascii() else text.encode(errors="replace").decode()

@@ -1,0 +1,236 @@
+"""Where the bytes of a table are: in a plain file, a compressed one, or a zip archive.
+
+Rules kept here:
+- the first bytes of a file tell how it is packed, not its name;
+- nothing is unpacked to the disk: a confined process has no place for it;
+- what is unpacked is counted, because most formats do not say reliably how much it will be.
+"""
+
+from __future__ import annotations
+
+import io
+import lzma
+import re
+import threading
+import zipfile
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import IO, Any
+
+from gossipd.inputs.limits import (
+    EXPANSION,
+    UNPACKED_BYTES,
+    beyond_memory,
+    memory_bytes,
+    unpacked_limit,
+)
+from learner.data.disk.zip_files import ZipRefused, open_zip
+from learner.data.tables.files import sizes
+from learner.data.tables.files.notation import Unclear, named
+from learner.job.data_sources import TABLES, file_and_part
+
+# The first bytes, by pyarrow's names. It does not know xz.
+CODECS = {
+    "gzip": rb"\x1f\x8b",
+    "bz2": rb"BZh[1-9]1AY&SY",
+    "zstd": rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18",
+    "lz4": rb"\x04\x22\x4d\x18",
+    "xz": rb"\xfd7zXZ\x00",
+}
+ZIP = (b"PK\x03\x04", b"PK\x05\x06")
+# Workbooks are zip archives too.
+WORKBOOK_PARTS = {"[content_types].xml", "xl/workbook.xml", "xl/workbook.bin", "content.xml"}
+# What macOS, Excel and publishers put beside the tables of an archive.
+BESIDE = re.compile(r"(^|/)(__MACOSX/|\.[^/.]|~\$)")
+ABOUT = re.compile(r"read_?me|licen[cs]e|sha\d*sums", re.IGNORECASE)
+CHUNK_BYTES = 1 << 20
+UNPACK = "unpack it, and name the table"
+
+
+@dataclass(frozen=True, slots=True)
+class Packed:
+    """The bytes of a table: `codec` is '' for a plain file, and 'zip' for the `member` of an
+    archive. `size_bytes` is that of the file on disk; `sheet` is the one that the owner named."""
+
+    path: Path
+    size_bytes: int
+    codec: str = ""
+    member: str = ""
+    sheet: str = ""
+
+    @property
+    def name(self) -> str:
+        """What the owner types for it."""
+        return f"{self.path.name}#{self.member}" if self.member else self.path.name
+
+    @property
+    def allowed_bytes(self) -> int:
+        """The memory that a reader of this file may take."""
+        return min(unpacked_limit(self.size_bytes), memory_bytes())
+
+    @contextmanager
+    def opened(self) -> Iterator[IO[bytes]]:
+        """The unpacked bytes. Reading raises Unclear, OSError."""
+        with self.path.open("rb") as file:
+            if not self.codec:
+                yield file
+                return
+            with self._unpacking(file) as unpacked:
+                yield unpacked
+
+    @contextmanager
+    def for_arrow(self) -> Iterator[Any]:
+        """The same for pyarrow's threads, which are faster without Python. The caller counts."""
+        import pyarrow
+
+        if self.codec in ("zip", "xz"):
+            with self.opened() as file:
+                yield file
+        else:
+            with pyarrow.input_stream(str(self.path), compression=self.codec or None) as file:
+                yield file
+
+    def start(self, count: int) -> bytes:
+        """The first bytes. Raises Unclear, OSError."""
+        with self.opened() as file:
+            return file.read(count)
+
+    def whole(self) -> Path | bytes:
+        """A plain file, or else all bytes, for formats that are not read in their order. Raises
+        Unclear, OSError."""
+        if not self.codec:
+            return self.path
+        self.check_beginning()
+        found = io.BytesIO()
+        with self.opened() as file:
+            while chunk := file.read(CHUNK_BYTES):
+                if lack := beyond_memory(2 * found.tell()):
+                    raise Unclear(f"needs {lack}; {UNPACK}")
+                found.write(chunk)
+        return found.getvalue()
+
+    def check_beginning(self) -> None:
+        """Unpack the beginning without keeping it, so that a small file with too much in it is
+        refused before it takes memory. Raises Unclear, OSError."""
+        if self.codec in ("", "zip"):  # an archive has said its size
+            return
+        with self.path.open("rb") as file, self._unpacking(file) as unpacked:
+            count = 0
+            while file.tell() <= UNPACKED_BYTES // EXPANSION and (
+                chunk := unpacked.read(CHUNK_BYTES)
+            ):
+                count += len(chunk)
+                sizes.check_unpacked(count, 0)
+
+    @contextmanager
+    def _unpacking(self, file: IO[bytes]) -> Iterator[IO[bytes]]:
+        import pyarrow
+
+        with ExitStack() as stack:
+            with _damage():
+                if self.codec == "zip":
+                    stream: Any = stack.enter_context(open_zip(file)).open(self.member)
+                elif self.codec == "xz":
+                    stream = lzma.LZMAFile(file)  # noqa: SIM115
+                else:
+                    stream = pyarrow.CompressedInputStream(file, self.codec)
+            stack.enter_context(stream)
+            yield stack.enter_context(io.BufferedReader(Chunks(self._counted(stream))))
+
+    def _counted(self, stream: IO[bytes]) -> Iterator[bytes]:
+        count = 0
+        with _damage():
+            while chunk := stream.read(CHUNK_BYTES // 16):
+                count += len(chunk)
+                sizes.check_unpacked(count, self.size_bytes)
+                yield chunk
+
+
+class Chunks(io.RawIOBase):
+    """A file with these pieces in it. pyarrow's threads read ahead, so `close` waits for them."""
+
+    def __init__(self, pieces: Iterator[bytes]) -> None:
+        self._pieces, self._rest, self._lock = pieces, memoryview(b""), threading.Lock()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        with self._lock:
+            self._rest = self._rest or memoryview(next(self._pieces, b""))
+            count = min(len(buffer), len(self._rest))
+            buffer[:count], self._rest = self._rest[:count], self._rest[count:]
+            return count
+
+    def close(self) -> None:
+        with self._lock:
+            self._pieces = iter(())
+        super().close()
+
+
+@contextmanager
+def _damage() -> Iterator[None]:
+    try:
+        yield
+    except (zipfile.BadZipFile, lzma.LZMAError, zlib.error, EOFError, OSError) as error:
+        if isinstance(error, OSError) and error.errno is not None:
+            raise
+        raise Unclear(f"is damaged or not complete ({error}); copy it again") from error
+    except NotImplementedError as error:
+        raise Unclear(f"cannot be unpacked here ({error}); {UNPACK}") from error
+
+
+def located(source: str) -> Packed:
+    """The table that PATH, PATH#SHEET, ARCHIVE#FILE or ARCHIVE#FILE#SHEET names. Raises Unclear,
+    OSError."""
+    name, part = file_and_part(source)
+    path = Path(name).expanduser()
+    with path.open("rb") as file:
+        start, size = file.read(16), path.stat().st_size
+        if not start.startswith(ZIP):
+            codec = next((codec for codec, magic in CODECS.items() if re.match(magic, start)), "")
+            return Packed(path, size, codec, sheet=part)
+        try:
+            with open_zip(file) as archive:
+                members = archive.infolist()
+        except ZipRefused as error:
+            raise Unclear(f"{error}; save the table as .csv") from error
+    if WORKBOOK_PARTS & {member.filename.lower() for member in members}:
+        return Packed(path, size, sheet=part)
+    member, sheet = _member(path.name, members, part)
+    if member.flag_bits & 1:
+        raise Unclear(f"has a password; {UNPACK}")
+    # Python unpacks the other methods without a bound.
+    if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+        raise Unclear(f"is compressed in an unusual way; {UNPACK}")
+    sizes.check_unpacked(member.file_size, size)
+    return Packed(path, size, "zip", member.filename, sheet)
+
+
+def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zipfile.ZipInfo, str]:
+    """The table of an archive, and the rest of `part`. Raises Unclear."""
+    files = {
+        one.filename: one for one in members if not one.is_dir() and not BESIDE.search(one.filename)
+    }
+    for name, one in files.items():
+        if part == name or part.startswith(f"{name}#"):
+            return one, part[len(name) + 1 :]
+    tables = [name for name in files if PurePosixPath(name).suffix.lower() in TABLES]
+    tables = [name for name in tables if not ABOUT.match(PurePosixPath(name).name)] or tables
+    if len(files) == 1:
+        tables = [*files]
+    if not tables:
+        raise Unclear(
+            f"has no table in it ({named([*files]) or 'it is empty'}); if these are pictures,"
+            " unpack them and name their folder"
+        )
+    if len(tables) > 1:
+        said = f"has no {part}, but" if part else "has"
+        raise Unclear(
+            f"{said} {len(tables)} tables ({named(tables, 10)}); name one of them, as in"
+            f" {archive}#{tables[0]:.200}"
+        )
+    return files[tables[0]], part

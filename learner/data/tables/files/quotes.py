@@ -1,0 +1,157 @@
+"""Rows of a text file, and whether a quotation mark begins a cell of several lines or is stray.
+
+To any CSV reader, a cell that begins with a quotation mark goes on until the next one. Exports that
+do not quote their cells have marks that mean no such thing, and the rows up to the next mark would
+vanish in one cell. A mark is taken for plain text if
+- no mark closes it; or
+- the closing mark stands inside a cell, unless only that reading gives a row of the table; or
+- the lines between the marks are rows like the first one: as many cells, numbers in its places.
+"""
+
+from __future__ import annotations
+
+import csv
+import functools
+import re
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from gossipd.inputs.columns import NUMBER
+from learner.data.tables.files.notation import Unclear
+
+# Lines between two marks are rows if so many numbers are in place, or if they are so many.
+SURE_NUMBERS, SURE_LINES = 3, 5
+ALIKE = 0.8  # of these lines; a title or a footer may be among them
+# Lines are read again after a stray mark: so many, and so many times those of the file.
+MOST_AGAIN, TIMES_AGAIN = 100_000, 20
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """The cells of a row, and its first and last line (from 1)."""
+
+    cells: Sequence[str]
+    begin: int
+    end: int
+    has_stray_quote: bool = False
+
+
+class _Lines:
+    """Gives lines to a CSV reader, remembers those of its present row, and takes some back. It ends
+    early in a row of more than `most` characters."""
+
+    def __init__(self, lines: Iterable[str], most: int) -> None:
+        self._new, self._again, self._most = iter(lines), deque[str](), most
+        self.taken: list[str] = []
+        self.has_ended, self._length = False, 0
+
+    def __iter__(self) -> _Lines:
+        return self
+
+    def __next__(self) -> str:
+        if not self.taken:
+            self.has_ended, self._length = False, 0
+        if self._length > self._most:
+            line = ""
+        else:
+            line = self._again.popleft() if self._again else next(self._new, "")
+        if not line:
+            self.has_ended = True
+            raise StopIteration
+        self._length += len(line)
+        self.taken.append(line)
+        return line
+
+    def take_back(self, lines: Sequence[str]) -> None:
+        self._again.extendleft(reversed(lines))
+
+
+def rows_in(
+    lines: Iterable[str],
+    separator: str,
+    *,
+    longest: int,
+    is_whole: bool = True,
+    above: int = 0,
+    width: int = 0,
+) -> Iterator[Row]:
+    """Every line is in exactly one row; an empty line has no cells. `longest`: the characters after
+    which a quotation mark counts as not closed. If the lines are not the whole file, a last cell
+    that may be closed later is left out. `above`: the number of lines before these; `width`: the
+    cells of a row, if that is known. Raises Unclear."""
+    source, end, again, is_known = _Lines(lines, longest), above, 0, bool(width)
+    reader = csv.reader(source, delimiter=separator)
+    while True:
+        source.taken = taken = list[str]()
+        try:
+            cells = next(reader, None)
+        except csv.Error as error:
+            raise Unclear(f"line {end + 1} cannot be read: {error}") from None
+        if cells is None:
+            return
+        is_stray = False
+        if source.has_ended and not is_whole and not _are_rows(taken[1:], separator):
+            return
+        if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
+            cells, is_stray, again = _cells(taken[0], separator), True, again + len(taken) - 1
+            if again > MOST_AGAIN + TIMES_AGAIN * end + longest // 8:
+                raise Unclear(
+                    f"line {end + 1} and many before it have a quotation mark that is not closed;"
+                    " export the table again, with quotes around its texts"
+                )
+            source.take_back(taken[1:])
+            del taken[1:]
+        yield Row(cells, end + 1, end + len(taken), is_stray)
+        end, width = end + len(taken), width if is_known else len(cells) or width
+
+
+def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width: int) -> bool:
+    """Whether `lines`, which a CSV reader takes for one row with these `cells`, are several. The
+    table, or the row above, has `width` cells."""
+    first = _cells(lines[0], separator)
+    is_row = len(first) > 1 and len(first) >= min(width, len(cells))
+    others = [_cells(line, separator) for line in lines[1:] if line.strip()] if is_row else []
+    alike = [row for row in others if len(row) == len(first)]
+    are_rows = bool(alike) and len(alike) >= ALIKE * len(others)
+    if not _is_closed_well(lines, separator):
+        return are_rows or len(cells) != width
+    if not are_rows:
+        return False
+    numbers = [place for place, cell in enumerate(first) if _is_number(cell)]
+    in_place = sum(_is_number(row[place]) for row in alike for place in numbers)
+    if len(cells) != len(first) == width or in_place >= SURE_NUMBERS:
+        return True
+    return not numbers and len(alike) >= SURE_LINES and len(alike) == len(others)
+
+
+def _is_closed_well(lines: Sequence[str], separator: str) -> bool:
+    try:
+        next(csv.reader(lines, delimiter=separator, strict=True))
+    except csv.Error:
+        return False
+    return True
+
+
+def _are_rows(lines: Sequence[str], separator: str) -> bool:
+    widths = Counter(len(_cells(line, separator)) for line in lines if line.strip())
+    return any(width > 1 and count >= ALIKE * widths.total() for width, count in widths.items())
+
+
+def _is_number(cell: str) -> bool:
+    return NUMBER.fullmatch(cell.strip().replace(",", ".")) is not None
+
+
+def _cells(line: str, separator: str) -> list[str]:
+    """The cells of a line by itself: a quotation mark that it does not close is text."""
+    line = line.rstrip("\r\n")
+    if '"' not in line:
+        return line.split(separator)
+    found = _cell(separator).findall(line + separator)
+    return [quoted.replace('""', '"') + rest + plain for quoted, rest, plain in found]
+
+
+@functools.cache
+def _cell(separator: str) -> re.Pattern[str]:
+    mark = re.escape(separator)
+    return re.compile(rf'(?:"((?:[^"]++|"")*+)"([^{mark}]*+)|([^{mark}]*+)){mark}')

@@ -1,0 +1,223 @@
+"""The files of SPSS, Stata and SAS, read by pyreadstat in a process of its own (`limited`).
+
+Rules kept here:
+- what a file declares as missing (999, .a) is missing;
+- a number with the format of a date is that date, whichever day its program counts from;
+- numbers keep their value labels beside them. SAS has these in another file, which is not read.
+
+This module is that process too.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import IO, Any
+
+import numpy
+
+from gossipd.inputs.limits import amount
+from learner.data.disk import limited
+from learner.data.tables.files import sizes
+from learner.data.tables.files.cells import Cells, Contents, Numbers, number_text, of_places
+from learner.data.tables.files.notation import MOSTLY, Unclear, named, tidy
+from learner.data.tables.files.packing import Packed
+
+# The first bytes, by the names of pyreadstat's functions.
+FORMATS = {
+    "sav": rb"\$FL[23]@",
+    "dta": rb"<stata_dta>|[\x68-\x73][\x01\x02]\x01[\x00\x01]",
+    "sas7bdat": rb"\x00{12}\xc2\xea\x81\x60",
+    "xport": rb"HEADER RECORD\*{7}LIB",
+}
+PROGRAMS = {"sav": "SPSS", "dta": "Stata", "sas7bdat": "SAS", "xport": "SAS"}
+CELL_BYTES = 32  # pyreadstat makes a Python object of each
+# Formats of dates: the day that is 0, numpy's unit, and how many of that a number is.
+_SAS = (
+    (r"DATETIME|DATEAMPM|MDYAMPM|DT(DATE|MONYY|WKDATX|YEAR|YYQC)|NLDATM[A-Z]*|EURDFDT"
+     r"|([BE]|IS)8601(D[NTXZ]|LX)", ("1960-01-01", "D", 1 / 86400)),
+    (r"DATE|DAY|(DDMMYY|MMDDYY|YYMMDD|MMYY|YYMM|YYQR?)[BCDNPS]?|([BE]|IS)8601DA|JULIAN|JULDAY"
+     r"|MONYY|YYMON|YEAR|QTRR?|MONTH|MONNAME|DOWNAME|WEEK(DAY|DATE|DATX|[UVW])|WORDDAT[EX]"
+     r"|NLDATE[A-Z]*|EURDF(DD|DE|MY|WDX|WKX)|MINGUO|NENGO", ("1960-01-01", "D", 1.0)),
+)  # fmt: skip
+DATES = {
+    "SPSS": {r"([AEJS]?DATE|DATETIME|YMDHMS|QYR|MOYR|WKYR)[\d.]*": ("1582-10-14", "D", 1 / 86400)},
+    "Stata": {
+        r"%-?T?D.*": ("1960-01-01", "D", 1.0),
+        r"%-?TC.*": ("1960-01-01", "D", 1 / 86_400_000),
+        r"%-?TW.*": ("1960-01-01", "D", 365.25 / 52),
+        r"%-?TM.*": ("1960-01", "M", 1.0),
+        r"%-?TQ.*": ("1960-01", "M", 3.0),
+        r"%-?TH.*": ("1960-01", "M", 6.0),
+    },
+    "SAS": {rf"({names})[\d.]*": counted for names, counted in _SAS},
+}
+# A time of day is its seconds, as in SPSS and SAS.
+STATA_TIME = re.compile(r"%-?t[cC]([Hh]H|MM|mm|SS|[aA][mM]|[:._s])+")
+# Formats that write zeros in front of a whole number.
+PADDED = re.compile(r"(?:N|Z|%0)(\d\d?)(?:\.0?[fg]?)?")
+XPORT_RECORD, XPORT_TABLE = 80, re.compile(rb"HEADER RECORD\*{7}MEMB")
+SHOWN_COLUMNS = 5
+
+
+def format_of(start: bytes) -> str:
+    """Which of the `FORMATS` a file with these first bytes has, or ''."""
+    return next((name for name, magic in FORMATS.items() if re.match(magic, start)), "")
+
+
+def read(packed: Packed, form: str) -> Contents:
+    """Raises Unclear, OSError."""
+    program = PROGRAMS[form]
+    if importlib.util.find_spec("pyreadstat") is None:
+        raise Unclear(
+            f"is a file of {program}, which needs a library: pip install 'gossipd[statistics]';"
+            " or save the table as .csv"
+        )
+    try:
+        columns, notes = limited.answer_of(__name__, packed.whole(), packed.allowed_bytes, form)
+    except MemoryError:
+        raise Unclear(
+            f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit"
+            f" for a file of {program} of its size; save the table as .csv"
+        ) from None
+    except limited.Refused as error:
+        raise Unclear(str(error)) from None
+    except limited.ReaderFailed as error:
+        reason = limited.in_one_line(error)
+        raise Unclear(f"is no readable file of {program} ({reason}); save it as .csv") from None
+    found = Contents([], [], notes)
+    partly = []
+    for name, shown_as, numbers, texts, places, labels in columns:
+        found.names.append(tidy(name))
+        if numbers is None:
+            found.columns.append(of_places(map(tidy, texts), numpy.frombuffer(places, numpy.int64)))
+            continue
+        found.typed[len(found.columns)] = cells = _column(
+            numpy.frombuffer(numbers).copy(), program, shown_as, dict(labels)
+        )
+        found.columns.append(None)
+        if cells.labelled is not None:
+            partly.append(f"{name} ({cells.legend})")
+    if partly:
+        found.notes.append(
+            "only some values have labels, so these are numbers, also where a label says that"
+            f" one is missing: {named(partly, SHOWN_COLUMNS)}"
+        )
+    return found
+
+
+def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float, str]) -> Cells:
+    numbers = Cells(values)
+    if STATA_TIME.fullmatch(shown_as):
+        return Cells(values / 1000)
+    for pattern, counted in DATES[program].items():
+        if re.fullmatch(pattern, shown_as.upper()):
+            return _dates(values, *counted)
+    if padded := PADDED.fullmatch(shown_as):
+
+        def written() -> Cells:
+            return Cells(values).written.with_texts(
+                lambda text: text and text.zfill(int(padded[1]))
+            )
+
+        numbers = Cells(values, are_codes=True, read_again=written)
+    if not labels:
+        return numbers
+    different, places, counts = numpy.unique(values, return_inverse=True, return_counts=True)
+    words = [tidy(labels.get(value, "")) for value in different.tolist()]
+    has_label, is_known = numpy.array([*map(bool, words)], bool), ~numpy.isnan(different)
+    if not has_label.any():
+        return numbers
+    codes = [*map(number_text, different.tolist())]
+    legend = named([f"{code} = {word}" for code, word in zip(codes, words, strict=True) if word])
+    texts = of_places((word or code for code, word in zip(codes, words, strict=True)), places)
+    # A scale has labels at its ends, an age one for 999; a category may have a few stray codes.
+    is_category = counts[has_label].sum() >= MOSTLY * counts[is_known].sum() and (
+        2 * (is_known & ~has_label).sum() <= has_label.sum()
+    )
+    if is_category:
+        return replace(texts, coded=numbers, legend=legend)
+    return replace(numbers, labelled=texts, legend=legend)
+
+
+def _dates(values: Numbers, origin: str, unit: Any, times: float) -> Cells:
+    """A number that is no day of the calendar stays a number, and is reported as no date."""
+    different, places = numpy.unique(numpy.floor(values * times + 1e-9), return_inverse=True)
+    is_day = abs(different) < (1e6 if unit == "D" else 3e4)
+    steps = numpy.where(is_day, different, 0).astype(numpy.int64)
+    days = (numpy.datetime64(origin, unit) + steps).astype("datetime64[D]").astype(str).tolist()
+    others = map(number_text, different.tolist())
+    both = zip(is_day, days, others, strict=True)
+    return of_places((day if is_one else other for is_one, day, other in both), places)
+
+
+def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], list[str]]:
+    """The columns as `_packed` makes them, and notes. Raises Refused, MemoryError, and pyreadstat's
+    errors."""
+    import pyreadstat
+
+    def parsed(**more: Any) -> Any:
+        file.seek(0)
+        read = getattr(pyreadstat, f"read_{form}")
+        try:
+            return read(file, output_format="dict", disable_datetime_conversion=True, **more)
+        except pyreadstat.ReadstatError as error:
+            if "allocate memory" in str(error):
+                raise MemoryError from error
+            raise
+
+    if form == "xport":
+        _check_xport(file)
+    notes, chosen = [], dict[str, str]()
+    while True:
+        try:
+            _, facts = parsed(metadataonly=True, **chosen)
+            if facts.number_columns > sizes.MAX_COLUMNS:
+                raise limited.Refused(f"has more than {sizes.MAX_COLUMNS:,} columns, the limit")
+            if (facts.number_rows or 0) * facts.number_columns * CELL_BYTES > allowed_bytes:
+                raise MemoryError
+            cells, facts = parsed(**chosen)
+            break
+        except (UnicodeDecodeError, pyreadstat.ReadstatError) as error:
+            if chosen or not re.search("encoding|decode|character set", str(error)):
+                raise
+            chosen = {"encoding": "WINDOWS-1252"}
+            notes.append("its encoding is not clear: read as Windows text; check its accents")
+    return [_packed(name, cells.pop(name), facts) for name in facts.column_names], notes
+
+
+def _check_xport(file: IO[bytes]) -> None:
+    """The format does not count its rows, and pyreadstat reads a second table as more of them."""
+    tables = 0
+    while chunk := file.read(XPORT_RECORD << 12):
+        tables += len(XPORT_TABLE.findall(chunk))
+        if len(chunk) % XPORT_RECORD:
+            raise limited.Refused("is not complete: it ends within a record; copy it again")
+    if tables > 1:
+        raise limited.Refused(f"has {tables} tables; export each to a file of its own")
+
+
+def _packed(name: str, cells: Sequence[Any], facts: Any) -> list[Any]:
+    """The name, the format, then either numbers or texts and their places, and the value labels."""
+    kind, shown_as = facts.readstat_variable_types[name], facts.original_variable_types[name] or ""
+    if kind == "string":
+        known: dict[str, int] = {}
+        texts = (cell if isinstance(cell, str) else "" for cell in cells)
+        places = numpy.array([known.setdefault(text, len(known)) for text in texts], numpy.int64)
+        return [name, shown_as, None, [*known], places.tobytes(), []]
+    numbers = numpy.array(cells, numpy.float64)
+    if kind == "float":  # Stata's default has 7 digits: 0.669, not 0.6690000295639038
+        different, places = numpy.unique(numbers.astype(numpy.float32), return_inverse=True)
+        short = different.astype(str).astype(numpy.float64)
+        numbers = numpy.where(different == different.round(), different, short)[places]
+    labels = facts.variable_value_labels.get(name, {})
+    pairs = [(float(code), word) for code, word in labels.items() if not isinstance(code, str)]
+    return [name, shown_as, numbers.tobytes(), None, None, pairs]
+
+
+if __name__ == "__main__":
+    importlib.import_module("pyreadstat")  # before the limit
+    sys.exit(limited.serve(_read))

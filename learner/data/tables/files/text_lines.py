@@ -1,0 +1,157 @@
+"""Go through the lines of a text file with a table: where its rows are, and its stray quotes.
+
+pyarrow reads the cells, but does not tell their lines. This is much slower than pyarrow, so it runs
+only if there is something to say.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import itertools
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import IO
+
+from learner.data.tables.files.notation import SHOWN_LINES, in_lines, named
+from learner.data.tables.files.packing import CHUNK_BYTES, Chunks, Packed
+from learner.data.tables.files.quotes import Row, rows_in
+from learner.data.tables.files.text_form import MOST_BLOCK_BYTES, WINDOWS, Form
+
+MOST_RAGGED = 1000
+ROWS_AT_ONCE = 1000
+
+
+@dataclass(slots=True)
+class Some:
+    """How many rows there are of a kind, and the first of them."""
+
+    count: int = 0
+    first: list[Row] = field(default_factory=list)
+
+    def add(self, row: Row) -> None:
+        """Count one more."""
+        self.count += 1
+        self.first += [row] * (len(self.first) < SHOWN_LINES)
+
+
+@dataclass(slots=True)
+class Survey:
+    """The rows with a `stray` quotation mark, those with `several` lines, and the lines of those
+    with another number of cells."""
+
+    stray: Some = field(default_factory=Some)
+    several: Some = field(default_factory=Some)
+    ragged: list[int] = field(default_factory=list)
+
+    @property
+    def notes(self) -> list[str]:
+        """What the owner is told."""
+        notes = []
+        if count := self.stray.count:
+            lines = in_lines([row.begin for row in self.stray.first], count)
+            notes.append(f"{lines}: a quotation mark that is not closed is read as text")
+        if count := self.several.count:
+            spans = named([f"{row.begin}-{row.end}" for row in self.several.first])
+            rows = f"{count} rows have" if count > 1 else "a row has"
+            more = ", …" * (count > SHOWN_LINES)
+            notes.append(f"{rows} a cell of several lines in quotes (lines {spans}{more})")
+        return notes
+
+
+def surveyed(packed: Packed, form: Form) -> Survey:
+    """Raises Unclear, OSError."""
+    found = Survey()
+    for row in _rows(packed, form):
+        if row.has_stray_quote:
+            found.stray.add(row)
+        if row.end > row.begin:
+            found.several.add(row)
+        if len(row.cells) != len(form.names) and len(found.ragged) < MOST_RAGGED:
+            found.ragged.append(row.begin)
+    return found
+
+
+@contextmanager
+def mended(packed: Packed, form: Form) -> Iterator[IO[bytes]]:
+    """The rows below the column names as a file whose quotation marks are right. It is
+    UTF-8, unless it is Windows text."""
+
+    def pieces() -> Iterator[bytes]:
+        rows = (row.cells for row in _rows(packed, form))
+        encoding = WINDOWS if form.encoding == WINDOWS else "utf-8"
+        while some := [*itertools.islice(rows, ROWS_AT_ONCE)]:
+            csv.writer(text := io.StringIO(), delimiter=form.separator).writerows(some)
+            yield text.getvalue().encode(encoding, "surrogateescape")
+
+    with io.BufferedReader(Chunks(pieces())) as file:
+        yield file
+
+
+def of_rows(
+    packed: Packed, form: Form, rejected: Sequence[str] | None, rows: Sequence[int]
+) -> list[int]:
+    """The lines in which these rows begin; they count from 0, and are sorted. `rejected`: the lines
+    that are no rows, None if rows may have several lines."""
+    found: list[int] = []
+    count = 0
+    for lines in _lines_of_rows(packed, form, rejected):
+        wanted = rows[len(found) : bisect_left(rows, count + len(lines))]
+        found += (lines[row - count] for row in wanted)
+        count += len(lines)
+        if len(found) == len(rows):
+            break
+    return found
+
+
+def _lines_of_rows(
+    packed: Packed, form: Form, rejected: Sequence[str] | None
+) -> Iterator[Sequence[int]]:
+    if rejected is None:
+        yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
+        return
+    others = {"", *rejected}
+    for first, chunk in _chunks(packed, form):
+        if any(f"\n{text}\n" in chunk for text in others):
+            texts = chunk.split("\n")[1:-1]
+            yield [line for line, text in enumerate(texts, first) if text not in others]
+        else:
+            yield range(first, first + chunk.count("\n") - 1)
+
+
+def with_texts(packed: Packed, form: Form, texts: Sequence[str]) -> list[int]:
+    """The first lines below the column names that have one of these texts, as many as these."""
+    wanted, found = set(texts), list[int]()
+    for first, chunk in _chunks(packed, form) if texts else ():
+        if any(f"\n{text}\n" in chunk for text in wanted):
+            lines = enumerate(chunk.split("\n")[1:-1], first)
+            found += (line for line, text in lines if text in wanted)
+        if len(found) >= len(texts):
+            break
+    return found[: len(texts)]
+
+
+def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
+    """Many lines at once, each between two line feeds, and the number of the first."""
+    with packed.opened() as file, io.TextIOWrapper(file, form.encoding, "replace") as text:
+        for _ in range(form.begin):
+            text.readline(MOST_BLOCK_BYTES)
+        first = form.begin + 1
+        while chunk := text.read(CHUNK_BYTES) + text.readline(MOST_BLOCK_BYTES):
+            chunk = "\n" + chunk.removesuffix("\n") + "\n"
+            yield first, chunk
+            first += chunk.count("\n") - 1
+
+
+def _rows(packed: Packed, form: Form) -> Iterator[Row]:
+    """The rows below the column names, without empty lines. Bytes that the encoding does not have
+    are kept, for pyarrow to find them."""
+    errors = "replace" if form.encoding.startswith("utf-16") else "surrogateescape"
+    with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, "") as text:
+        lines = iter(lambda: text.readline(MOST_BLOCK_BYTES), "")
+        below = itertools.islice(lines, form.begin, None)
+        width, longest = len(form.names), form.block_bytes
+        rows = rows_in(below, form.separator, longest=longest, above=form.begin, width=width)
+        yield from (row for row in rows if row.cells)
