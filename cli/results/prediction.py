@@ -15,7 +15,7 @@ from cli.printable import printable
 from cli.tables import number, pairs, percent, table
 from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
-from gossipd.inputs.columns import UNSEEN
+from gossipd.inputs.columns import NUMBER, UNSEEN
 from gossipd.tasks import Task, task_named
 from gossipd.tasks.metrics import shown, title_of
 
@@ -174,7 +174,7 @@ def as_text(cell: Any) -> Any:
     if not isinstance(cell, str):
         return cell
     plain = CONTROLS.sub(lambda found: printable(found[0]), cell)
-    return f"'{plain}" if cell.startswith(FORMULAS) else plain
+    return f"'{plain}" if cell.startswith(FORMULAS) and not NUMBER.fullmatch(cell) else plain
 
 
 def answers(found: dict[str, Any]) -> str:

@@ -2,7 +2,7 @@
 
 Rules kept here:
 - a table is compared with the model's columns as in training, but a few odd rows do not make it
-  another owner's table: what is odd is named, and counts as missing;
+  another owner's table: what is odd is named, and counts as missing. Empty cells are named too;
 - a record without anything that the model reads gets no answer;
 - right answers are optional, and compared where they are.
 """
@@ -10,6 +10,7 @@ Rules kept here:
 from __future__ import annotations
 
 import unicodedata
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,14 +21,16 @@ import torch
 from torch import Tensor
 
 from gossipd import Model
-from gossipd.inputs.columns import number, plain, read_columns, usual
+from gossipd.inputs.columns import matched, number, plain, read_columns, usual
 from gossipd.inputs.pictures import PictureDamaged
 from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
 from learner.data.disk.readers import select
 from learner.data.tables.encoding import as_rule, unusual
-from learner.data.tables.files.reading import Table
+from learner.data.tables.files.cells import Mask
+from learner.data.tables.files.notation import named
+from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.matching import FEWEST, Fit, Problem, fit, inputs
 from learner.data.tables.source import OWN_SETTINGS, opened
 from learner.errors import LearnerError
@@ -38,6 +41,7 @@ from learner.schema import suggestion
 
 PORTION = 64  # records that are answered at a time
 MOST_PROBLEMS = 4
+MOST_EMPTY = 5  # columns whose empty cells are named with their lines
 
 
 @dataclass(slots=True)
@@ -141,8 +145,9 @@ def _table(
         if name not in table.columns:
             hint = suggestion(name, table.columns)
             raise LearnerError("data", f"{source} has no column {name!r} ({hint})")
-    kept = {name: [*table.columns[name]] for name in keep}
+    kept = {name: [*table.columns[name].written] for name in keep}
     notes += table.notes
+    table = table.with_known_lines()
     if columns := model.facts.get("columns"):
         x, usable, right = _by_columns(meaning.read(columns), table, source, own, notes)
     else:
@@ -165,6 +170,8 @@ def _by_columns(
 ) -> tuple[Any, Any, list[Any]]:
     """The inputs of the usable rows, which these are, and the right answers of all rows."""
     count = len(table)
+    here = matched([name for name in columns if name not in own.names], table.columns)
+    cells = {name: table.columns.get(own.names.get(name, here.get(name, ""))) for name in columns}
     found = fit(table, columns, own, is_split=False)
     found.problems, odd = _sorted_out(found, count)
     notes += [*found.notes, *odd]
@@ -189,7 +196,31 @@ def _by_columns(
                 f"{name} is far from {usual(as_rule(column))} ({table.places(far)}); these answers"
                 " may be wrong"
             )
+    # Other cells without a value, and columns without any, are named above.
+    empty = {
+        name: usable & numpy.isnan(found.values[name]) & missing(some)
+        for name in names
+        if 0 < found.missing.get(name, 0) < count and (some := cells[name]) is not None
+    }
+    notes += _on_empty_cells(table, {name: rows for name, rows in empty.items() if rows.any()})
     return inputs(found, usable), usable, right
+
+
+def _on_empty_cells(table: Table, empty: Mapping[str, Mask]) -> list[str]:
+    """A line for each of the columns that have the most, and one for all records."""
+    if not empty:
+        return []
+    counts = Counter({name: int(rows.sum()) for name, rows in empty.items()})
+    notes = [
+        f"{name}: {count:,} cell{'s are' if count > 1 else ' is'} empty"
+        f" ({table.places(empty[name])})"
+        for name, count in counts.most_common(MOST_EMPTY)
+    ]
+    if others := [name for name, _ in counts.most_common()[MOST_EMPTY:]]:
+        notes.append(f"there are also empty cells in {named(others)}")
+    records = int(numpy.logical_or.reduce([*empty.values()]).sum())
+    answers = f"{records:,} answers were" if records > 1 else "1 answer was"
+    return [*notes, f"{answers} given without the values of empty cells, and may be less exact"]
 
 
 def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[str]]:

@@ -34,6 +34,7 @@ from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
 from learner.data.tables.files.notation import MOSTLY, Unclear, named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
+from learner.data.tables.forms import for_draft
 from learner.data.tables.groups import RECORD, WHO, are_enough, ids_in, repeating
 from learner.data.tables.matching import Fit
 from learner.job.tables import scales
@@ -93,7 +94,7 @@ def draft(
         elif name in predict:
             drafted = _predicted(name, cells, kind)
         else:
-            drafted = ids.get(name) or _input(name, cells)
+            drafted = ids.get(name) or _input(name, cells := for_draft(cells))
         drafted = _without_rare(drafted, cells, group, fewest)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
@@ -189,7 +190,7 @@ def _input(name: str, cells: Cells) -> Draft:
         return Draft(Column("yes/no", shares=shares, flag=bool(missing(cells).any())))
     unit = _unit(name, known)
     numbers = cells.converted(lambda text: number(text, unit))
-    are_codes = any(re.fullmatch(r"0\d+", text) for text in known)
+    are_codes = any(re.fullmatch(r"0\d+|\d{16,}", text) for text in known)
     are_dates = all(COMPACT_DATE.fullmatch(text) and days(text) is not None for text in known)
     if not are_codes and not are_dates and _is_mostly(numbers, total):
         return _number(name, numbers[~numpy.isnan(numbers)], unit)

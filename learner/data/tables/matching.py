@@ -30,6 +30,7 @@ from learner.data.tables.encoding import as_rule, write_inputs
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places, number_text
 from learner.data.tables.files.notation import MOSTLY, named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
+from learner.data.tables.forms import for_column
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.tables.columns import Column, Own
@@ -165,7 +166,8 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
 
 def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: Own) -> None:
     """Convert one column and note what is wrong with it."""
-    cells = table.columns.pop(here)
+    cells, note = for_column(table.columns.pop(here), column, own.values.get(name, {}).values())
+    found.notes += [f"{name}: {note}"] * bool(note)
     empty = missing(cells)
     if count := int(empty.sum()):
         found.missing[name] = count

@@ -10,7 +10,7 @@ from safetensors.torch import save_file
 
 from cli import gossipctl
 from cli.results.model_code import chosen_network
-from cli.results.prediction import about, answers, write_csv
+from cli.results.prediction import about, answers, as_text, write_csv
 from gossipd.client import ControlError
 from learner.job.files.brought_code import code_hash
 from learner.protocol.confinement import not_prevented
@@ -62,6 +62,10 @@ def test_a_spreadsheet_shows_text_as_text(tmp_path):
                     "probability of kleiner", "right answer"]  # fmt: skip
     assert first == ["line 2", "'=cmd()", "größer", "0.75", "0.25", "kleiner"]
     assert second[-1] == ""
+
+
+def test_an_id_with_a_sign_is_no_formula():
+    assert [*map(as_text, ["-071", "+49", "-1+1"])] == ["-071", "+49", "'-1+1"]
 
 
 def test_a_file_of_an_earlier_version_says_what_it_knows():

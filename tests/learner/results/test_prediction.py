@@ -77,6 +77,24 @@ def test_what_cannot_be_read_is_named_and_the_rest_is_answered(ward, tmp_path):
         ask(ward, tmp_path / "new.csv", "patient,age,smoker\nB,,\n")
 
 
+def test_empty_cells_are_named_briefly(ward, tmp_path):
+    found = ask(ward, tmp_path / "new.csv", "age,smoker\n50,no\n60,\n" + 500 * "70,no\nNA,no\n")
+    assert found["notes"] == [
+        "age: 500 cells are empty (lines 5, 7, 9, 11, 13, …)",
+        "smoker: 1 cell is empty (line 3)",
+        "501 answers were given without the values of empty cells, and may be less exact",
+    ]
+
+
+@pytest.mark.parametrize(
+    "ids", [["000071", "72"], ["7.1", "7.10"], ["9100000000000003", "9100000000000004"]]
+)
+def test_kept_cells_are_as_they_stand_in_the_table(ward, tmp_path, ids):
+    text = "patient,age,smoker\n" + "".join(f"{one},50.25,no\n" for one in ids)
+    found = ask(ward, tmp_path / "new.csv", text, keep=["patient"])
+    assert [row["kept"]["patient"] for row in found["rows"]] == ids
+
+
 def test_one_old_patient_has_no_other_unit_but_twenty_have(ward, tmp_path):
     row = "A,300,yes\n"
     found = ask(ward, tmp_path / "new.csv", "patient,age,smoker\n" + row)

@@ -1,0 +1,66 @@
+"""Which form of a column's cells its kind needs: numbers, texts as written, or value labels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import numpy
+
+from gossipd.inputs.columns import folded, is_missing, number, yes_or_no
+from learner.data.tables.files.cells import Cells, joined
+from learner.data.tables.files.notation import MOSTLY
+from learner.job.tables.columns import Column
+
+SQL_NULL = "\\N"  # a job of an earlier release may have it among the values of a category
+
+
+def for_draft(cells: Cells) -> Cells:
+    """The cells before their kind is known: 000071 and 18 digits are no amounts."""
+    if not cells.are_codes or cells.numbers is None:
+        return cells
+    return cells if (cells.numbers > numpy.floor(cells.numbers)).any() else cells.written
+
+
+def for_column(cells: Cells, column: Column, own_words: Iterable[str] = ()) -> tuple[Cells, str]:
+    """The cells for a column of the job, and a note or ''. `own_words`: the owner's for its
+    values."""
+    if cells.legend:
+        return _labels_or_codes(cells, column, own_words)
+    if cells.numbers is None:
+        return cells, ""
+    if column.kind == "text":
+        return for_draft(cells), ""
+    if column.kind == "category" and SQL_NULL in column.values:
+        nulls = cells.written.with_texts(lambda text: text * (text == SQL_NULL))
+        return joined(cells.as_texts, nulls), ""
+    return cells, ""
+
+
+def _labels_or_codes(cells: Cells, column: Column, own_words: Iterable[str]) -> tuple[Cells, str]:
+    """A job has the labels if it was drafted from such a file, else perhaps the codes. Whether
+    these mean the same at all sites, only the owner can tell."""
+    labels = cells if cells.labelled is None else cells.labelled
+    codes = cells if cells.coded is None else cells.coded
+    if column.kind == "category":
+        known = {folded(value) for value in (*column.values, *own_words)}
+        by_label, by_code = (
+            _share(one, lambda text: folded(text) in known) for one in (labels, codes)
+        )
+        has_labels = by_label > by_code or (by_label == by_code and labels is cells)
+    elif column.kind == "yes/no":
+        has_labels = _share(labels, lambda text: yes_or_no(text) is not None) > 1 / 2
+    elif column.kind == "text":
+        has_labels = True
+    else:  # labels may be the numbers themselves: 1 = "10 mg", 2 = "20 mg"
+        is_numbers = _share(labels, lambda text: number(text, column.unit) is not None) >= MOSTLY
+        has_labels = labels is cells and is_numbers
+    if has_labels:
+        return labels, ""
+    note = f"read as its codes ({cells.legend}); check that the job means the same by them"
+    return codes, note * (codes is not cells)
+
+
+def _share(cells: Cells, fits: Callable[[str], bool]) -> float:
+    """Of the rows that have a value."""
+    counts = {text: count for text, count in cells.counts.items() if not is_missing(text)}
+    return sum(count for text, count in counts.items() if fits(text)) / max(1, sum(counts.values()))
