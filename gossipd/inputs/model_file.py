@@ -23,7 +23,7 @@ from torch import Tensor, nn
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import check_model_header
-from gossipd.inputs.networks import BUILT_IN, count_weights, of_torchvision
+from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchvision
 from gossipd.inputs.pictures import pixels
 from gossipd.inputs.preparation import UNNAMED
 from gossipd.printable import printable, printable_lines
@@ -130,7 +130,7 @@ class Model:
                     "the weights are not of this network: the file describes a larger one than it"
                     " has; export it again"
                 )
-            return BUILT_IN[name]
+            return built_in(name, self.facts.get("columns"))
         if not name.startswith("torchvision:"):
             raise ValueError(f"give the function that makes the network: {printable(name)}")
         from torchvision import models

@@ -8,19 +8,22 @@ from __future__ import annotations
 import itertools
 import math
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import torch
 from torch import nn
 
+from gossipd.inputs.columns import Columns, continuous
 from gossipd.inputs.limits import beyond_memory
+from gossipd.inputs.table_network import Bends, Beside, bends_of
 
 Shape = tuple[int, ...]
 # A weight as float32, and its gradient or its copy in a file. Training needs more.
 WEIGHT_BYTES = 8
-HIDDEN, CHANNELS = 128, (32, 64)
+HIDDEN, CHANNELS, TABLE_HIDDEN = 128, (32, 64), 64
 
 
 def linear(input_shape: Shape, classes: int) -> nn.Module:
@@ -39,6 +42,47 @@ def mlp(
     for wide, narrow in itertools.pairwise(widths):
         layers += [nn.Linear(wide, narrow), nn.ReLU(), *_dropout(dropout)]
     return nn.Sequential(*layers, nn.Linear(widths[-1], classes))
+
+
+def table(
+    input_shape: Shape,
+    classes: int,
+    numbers: Sequence[int] | None = None,
+    /,
+    *,
+    hidden: int = TABLE_HIDDEN,
+    bends: bool = True,
+) -> nn.Module:
+    """A linear path beside a layer of `hidden` units (0: none), on the inputs and the `bends` of
+    those at the positions `numbers` (None: all); see `gossipd.inputs.table_network`.
+
+    The linear path begins at 0 and the units' outputs are small, so the first answers are nearly
+    constant."""
+    if len(input_shape) != 1:
+        raise ValueError(f"table needs rows, but the data is {input_shape}; take mlp or cnn")
+    if type(hidden) is not int or hidden < 0:
+        raise ValueError(f"model.options.hidden must be one whole number, not {hidden!r}")
+    if type(bends) is not bool:
+        raise ValueError(f"model.options.bends must be true or false, not {bends!r}")
+    (inputs,) = input_shape
+    numbers = range(inputs) if numbers is None else numbers
+    if len(numbers) and numbers[-1] >= inputs:
+        raise ValueError(f"the columns give more inputs than the {inputs} of the data")
+    check_weights(_table_weights(inputs, len(numbers) * bends, hidden, classes))
+    first = Bends(inputs, numbers if bends else ())
+    layers: OrderedDict[str, nn.Module] = OrderedDict(bends=first)
+    if hidden:
+        layers["hidden"] = Beside(first.features, hidden)
+    layers["output"] = output = nn.Linear(first.features + hidden, classes)
+    with torch.no_grad():
+        output.bias.zero_()
+        output.weight.normal_(std=1 / max(1, hidden))[:, : first.features] = 0
+    return nn.Sequential(layers)
+
+
+def _table_weights(inputs: int, numbers: int, hidden: int, classes: int) -> int:
+    features = inputs + numbers * sum(bends_of(numbers))
+    return (features + 1) * hidden + (features + hidden + 1) * classes
 
 
 def cnn(
@@ -79,7 +123,7 @@ def cnn(
 
 def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[str, Any]) -> int:
     """The weights of a built-in network, without making it. 0 for other networks, and for options
-    that the network refuses."""
+    that the network refuses. Those of `table` are without the bends, which are limited."""
     widths, filters = [math.prod(input_shape)], 0
     try:
         if name == "mlp":
@@ -91,6 +135,9 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
             filters = (9 * depth + 1) * first + (9 * first + 1) * second
             hidden = _counts("hidden", [options.get("hidden", HIDDEN)])
             widths = [second * math.prod(pooled), *hidden]
+        elif name == "table":
+            hidden = options.get("hidden", TABLE_HIDDEN)
+            return _table_weights(widths[0], 0, hidden, classes) if type(hidden) is int else 0
         elif name != "linear":
             return 0
     except ValueError:
@@ -128,7 +175,20 @@ class GrayToColour(nn.Module):
         return x.expand(-1, 3, -1, -1)
 
 
-BUILT_IN: dict[str, Callable[..., nn.Module]] = {"linear": linear, "mlp": mlp, "cnn": cnn}
+BUILT_IN: dict[str, Callable[..., nn.Module]] = {
+    "linear": linear,
+    "mlp": mlp,
+    "table": table,
+    "cnn": cnn,
+}
+
+
+def built_in(name: str, columns: Columns | None) -> Callable[..., nn.Module]:
+    """The function that makes the network `name` of BUILT_IN, for data with these columns."""
+    if name != "table" or not columns:
+        return BUILT_IN[name]
+    numbers = continuous(columns)
+    return lambda shape, classes, **options: table(shape, classes, numbers, **options)
 
 
 def of_torchvision(models: Any, name: str) -> Callable[..., nn.Module]:

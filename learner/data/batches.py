@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import torch
 from torch import Tensor
 
@@ -37,6 +39,11 @@ class Batches:
         batch = self._order[self._position : end]
         self._position = min(end, self._samples)
         return batch
+
+    def resize(self, batch_size: int) -> None:
+        """From now on, batches have at most this size. Those of an epoch are about equal, so that
+        no step rests on a few samples that were left over."""
+        self._size = math.ceil(self._samples / math.ceil(self._samples / batch_size))
 
     @property
     def per_epoch(self) -> int:

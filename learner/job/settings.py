@@ -23,7 +23,7 @@ from learner.job.files.brought_code import is_brought
 from learner.job.references import call, is_code_reference
 from learner.schema import as_table, section, setting
 
-MODELS = ("linear", "mlp", "cnn", "values", "script")
+MODELS = ("linear", "mlp", "table", "cnn", "values", "script")
 _PREDICTED = [f"{name} ({task.predicts})" for name, task in tasks.TASKS.items()]
 AUGMENTATIONS = ("flip", "crop", "brightness")
 TOPOLOGIES = (
@@ -57,6 +57,7 @@ LATER = (
     "data.image_white", "data.image_colours", "data.columns", "data.attached", "gossip.wire",
     "gossip.fraction", "gossip.fragments", "model.trained", "model.personal", "model.code",
     "model.attached", "data.preparation", "data.event", "data.groups",
+    "optimizer.penalty", "training.passes", "training.rows",
     "privacy.mechanism", "privacy.epsilon", "privacy.delta", "privacy.clip", "privacy.settle",
 )  # fmt: skip
 
@@ -73,7 +74,8 @@ class Model:
 
     name: str = setting(
         "mlp",
-        "script (each peer's own training script, docs/scripts.md), linear, mlp, cnn,"
+        "script (each peer's own training script, docs/scripts.md), linear, mlp, table (a"
+        " linear path beside a hidden layer, on numbers with bends; docs/data.md), cnn,"
         " torchvision:NAME (a torchvision classifier), values (for algorithm consensus: a vector"
         " per part, in options.start), package.module:factory, or FILE.py:factory, whose text the"
         " job brings along;"
@@ -299,6 +301,14 @@ class Optimizer:
     weight_decay: float = setting(
         0.0, "L2 penalty, as torch's SGD and Adam add it; adamw decouples it", minimum=0, maximum=10
     )
+    penalty: float = setting(
+        0.0,
+        "L2 penalty times the training records of all sites, so that more records need less of it."
+        " It is weaker the further the loss is below that of the constant answer (not in private"
+        " jobs), and spares the last bias",
+        minimum=0,
+        maximum=1e9,
+    )
     clip_norm: float = setting(
         5.0, "clip each batch's gradient to this Euclidean norm; 0 is off", minimum=0, maximum=1e9
     )
@@ -345,6 +355,21 @@ class Training:
     )  # fmt: skip
     local_epochs: int = setting(
         0, "passes over the local data per round; 0: use local_steps", minimum=0, maximum=1_000_000
+    )
+    passes: int = setting(
+        0,
+        "passes over the records of all sites in the whole job: a round gets more steps than"
+        " local_steps and larger batches than batch_size if they are needed for it, up to 200 and"
+        " 1,024 (not in private jobs); 0 is off",
+        minimum=0,
+        maximum=1_000_000,
+    )
+    rows: int = setting(
+        0,
+        "the training records of all sites, for optimizer.penalty and passes; 0: as the sites tell"
+        " each other, or in a private job this site's times min_peers",
+        minimum=0,
+        maximum=10**12,
     )
     delay: int = setting(
         0, "script: steps that a script trains on while its weights are exchanged; the result is"

@@ -17,7 +17,8 @@ import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
-from gossipd.inputs.networks import BUILT_IN, cnn, linear, mlp, of_torchvision
+from gossipd.inputs.columns import Columns
+from gossipd.inputs.networks import BUILT_IN, built_in, cnn, linear, mlp, of_torchvision, table
 from learner import imports, seeds
 from learner.errors import LearnerError
 from learner.job import references
@@ -26,7 +27,7 @@ from learner.job.files.brought_code import is_brought
 from learner.model.trained_part import freeze
 from learner.schema import suggestion
 
-__all__ = ["build", "cnn", "linear", "mlp", "values"]  # own models are made of them
+__all__ = ["build", "cnn", "linear", "mlp", "table", "values"]  # own models are made of them
 
 Shape = tuple[int, ...]
 
@@ -40,20 +41,26 @@ class Values(nn.Module):
 
 
 def build(
-    model: job.Model, input_shape: Shape, classes: int, seed: int, part: int = 0
+    model: job.Model,
+    input_shape: Shape,
+    classes: int,
+    seed: int,
+    part: int = 0,
+    *,
+    columns: Columns | None = None,
 ) -> nn.Module:
     """A module [n, *input_shape] float32 -> logits [n, classes], in training mode.
 
     `input_shape` is (features,) or (channels, height, width). Only the model `values` depends on
-    the part. Raises LearnerError (kind model) for an unknown name, an invalid option, or a module
-    with other input or output shapes.
+    the part, and only `table` on the job's `columns`. Raises LearnerError (kind model) for an
+    unknown name, an invalid option, or a module with other input or output shapes.
     """
     if model.name == "values":
         if unknown := sorted(model.options.keys() - {"start"}):
             hint = suggestion(unknown[0], ("start",))
             raise LearnerError("model", f"model.options: values has no {unknown[0]!r} ({hint})")
         return values(part, **model.options)
-    make = _factory(model)
+    make = _factory(model, columns)
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seeds.integer(seed, seeds.SHARED, "initial weights"))
         module = _made(make, model, input_shape, classes)
@@ -86,12 +93,12 @@ def _torchvision_factory(name: str) -> Callable[..., nn.Module]:
     return of_torchvision(models, name)
 
 
-def _factory(model: job.Model) -> Callable[..., Any]:
+def _factory(model: job.Model, columns: Columns | None) -> Callable[..., Any]:
     name = model.name
     if is_brought(name):
         return references.load_text(name, model.code, kind="model")
     if name in BUILT_IN:
-        return BUILT_IN[name]
+        return built_in(name, columns)
     if name.startswith("torchvision:"):
         return _torchvision_factory(name.partition(":")[2])
     if references.is_code_reference(name):

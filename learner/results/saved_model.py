@@ -150,7 +150,7 @@ def _data(job: Job, question: Question) -> Dataset:
 def _model(job: Job, found: Checkpoint, meaning: dict[str, Any]) -> nn.Module:
     """The module with the checkpoint's weights. Raises LearnerError."""
     shape, outputs = tuple(meaning.get("shape", ())), meaning.get("outputs", 0)
-    model = networks.build(job.model, shape, outputs, job.seed)
+    model = networks.build(job.model, shape, outputs, job.seed, columns=job.data.columns)
     layout = Layout.of(model, job.model.buffers, frozen_last=job.model.trained != "all")
     if layout.digest != found.facts.layout:
         raise LearnerError(

@@ -7,7 +7,7 @@ import hashlib
 import json
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import torch
 from torch import Tensor
@@ -40,6 +40,7 @@ from learner.training.gradients import (
     is_plain,
 )
 from learner.training.objective import Objective
+from learner.training.optimizers import Penalty
 from learner.training.private_gradients import PrivateGradients, check_layers
 from learner.training.trainer import Trainer
 
@@ -70,7 +71,9 @@ def one_peer_on(
 ) -> Trainer:
     """The trainer of one part that trains on all of `samples`. A private job draws from `random`;
     its caller then sets the noise. Without `random` it is the laboratory's. Raises LearnerError."""
-    model = models.build(job.model, samples.input_shape, samples.classes, job.seed, part)
+    model = models.build(
+        job.model, samples.input_shape, samples.classes, job.seed, part, columns=job.data.columns
+    )
     try:
         model.to(device)
     except TypeError as error:  # Apple's GPU has no float64
@@ -108,8 +111,9 @@ def one_peer_on(
         batches=[batches],
         samples=[count],
         optimizer=_optimizer(job),
-        training=job.training,
+        training=_training(job),
         frozen=frozen,
+        penalty=_penalty(job, layout, [samples.y_train], samples.classes, device),
     )
     if job.privacy.active and random is None:
         trainer.use_noise(*_noise(job, [count]))
@@ -123,7 +127,9 @@ def many_peers(
     all peers if the model allows it, else (or if `singly`) one per peer. Raises LearnerError."""
     if job.model.name == "values" and not singly:
         return [_values(job, len(parts))]
-    model = models.build(job.model, dataset.input_shape, dataset.classes, job.seed)
+    model = models.build(
+        job.model, dataset.input_shape, dataset.classes, job.seed, columns=job.data.columns
+    )
     weights = sum(weight.numel() for weight in model.parameters())
     if lack := beyond_memory(len(parts) * weights * WEIGHT_BYTES):
         raise LearnerError(
@@ -154,7 +160,8 @@ def many_peers(
             batches=batches,
             samples=[len(part) for part in parts],
             optimizer=_optimizer(job),
-            training=job.training,
+            training=_training(job),
+            penalty=_penalty(job, layout, (dataset.y_train[one] for one in parts), dataset.classes),
         )
     ]
 
@@ -214,6 +221,18 @@ def _optimizer(job: Job) -> settings.Optimizer:
     if not job.privacy.active:
         return job.optimizer
     return dataclasses.replace(job.optimizer, clip_norm=0.0)
+
+
+def _training(job: Job) -> settings.Training:
+    """The job's rounds. Those of a private job have the steps and batches for which its noise is
+    planned, whatever the number of records."""
+    return dataclasses.replace(job.training, passes=0) if job.privacy.active else job.training
+
+
+def _penalty(
+    job: Job, layout: Layout, targets: Iterable[Tensor], outputs: int, device: torch.device = CPU
+) -> Penalty | None:
+    return Penalty(job, layout, list(targets), outputs, device) if job.optimizer.penalty else None
 
 
 def _batches(

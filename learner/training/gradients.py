@@ -15,6 +15,7 @@ from typing import Protocol
 import torch
 from torch import Tensor, nn
 
+from gossipd.inputs.table_network import Bends, Beside
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import UpcomingBatches
 from learner.errors import LearnerError
@@ -29,12 +30,14 @@ from learner.training.torch_internals import has_hooks
 # Cheap layers that depend only on weights and input: computing many peers at once is faster.
 PLAIN = (
     nn.Sequential, nn.Linear, nn.Flatten, nn.Identity, nn.ReLU, nn.LeakyReLU, nn.Tanh, nn.Sigmoid,
-    nn.GELU, nn.SiLU, nn.ELU,
+    nn.GELU, nn.SiLU, nn.ELU, Bends, Beside,
 )  # fmt: skip
 
 
 # Samples times peers in one forward pass: about 100 MB of activations.
 EVALUATED_AT_ONCE = 1 << 17
+# The features of the network `table` in one forward pass, which needs several copies of them.
+FEATURES_AT_ONCE = 1 << 22
 
 
 class Computation(Protocol):
@@ -213,9 +216,12 @@ class ManyPeers:
         """float32 [n, b, k] of inputs [n, b, …] at the models [n, d]. Each linear layer's input and
         output is added to `layers`."""
         parts = self._layout.stacked(weights)
+        beside = None  # the layer of a Beside follows it
         # A layer without weights may occur several times in the sequence.
         for name, layer in self._model.named_modules(remove_duplicate=False):
-            if isinstance(layer, nn.Linear):
+            if isinstance(layer, Beside):
+                beside = layer
+            elif isinstance(layer, nn.Linear):
                 matrix = parts[f"{name}.weight"].transpose(1, 2)
                 bias = parts.get(f"{name}.bias")
                 flat = inputs.flatten(1, -2)  # Linear works on the last of any dimensions
@@ -227,7 +233,7 @@ class ManyPeers:
                 outputs = flat.view(*inputs.shape[:-1], -1)
                 if layers is not None:
                     layers[name] = inputs, outputs.requires_grad_()
-                inputs = outputs
+                inputs, beside = outputs if beside is None else beside.joined(inputs, outputs), None
             elif isinstance(layer, nn.Flatten):
                 inputs = inputs.flatten(2)
             elif not isinstance(layer, nn.Sequential):
@@ -251,7 +257,9 @@ class ManyPeers:
             ]
         for rows in torch.split(x, max(1, EVALUATED_AT_ONCE // len(labels))):
             with torch.no_grad(), self._objective.computing(CPU):
-                outputs = self._outputs(rows, inputs.expand(len(rows), *inputs.shape))
+                portions = inputs.split(self._portion(len(rows)) or len(inputs))
+                each = [self._outputs(rows, one.expand(len(rows), *one.shape)) for one in portions]
+            outputs = torch.cat(each, 1)
             losses = self._objective.losses(outputs, labels.expand(len(rows), *labels.shape))
             right = self._objective.task.correct(outputs, labels)
             shares = [None] * len(rows) if right is None else right.sum(1).tolist()
@@ -265,6 +273,13 @@ class ManyPeers:
                 accuracy = None if share is None else share / len(labels)
                 found.append(Evaluation(accuracy, loss, len(labels), predictions=predictions))
         return found
+
+    def _portion(self, peers: int) -> int:
+        """How many samples so many peers evaluate at a time; 0: all."""
+        first = next(self._model.children(), None)
+        if not isinstance(first, Bends):
+            return 0
+        return max(1, FEATURES_AT_ONCE // (peers * first.features))
 
     def state(self) -> dict[str, Tensor]:
         return {}

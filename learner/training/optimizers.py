@@ -1,17 +1,37 @@
-"""The optimizers of a job, and the learning rate of a step."""
+"""The optimizers of a job, the learning rate of a step, and the L2 penalty.
+
+Rules kept for the penalty (`optimizer.penalty`), a prior on the weights that more records outweigh:
+- it is divided by the training records of all sites, so the sites together minimise what one site
+  with all records would;
+- the last bias has none, or the risk of a rare event would move towards one half;
+- it is multiplied by the share of the constant answer's loss that the model leaves. So noisy
+  targets get a strong penalty and clear ones a weak one, as in ridge regression, where the best
+  penalty is proportional to the variance of the noise. A private job does without this factor,
+  because its losses have no noise.
+"""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 import torch
+from torch import Tensor
 
-from learner.job.settings import Optimizer
+from learner.job.settings import Job, Optimizer
+from learner.model.vector import Layout
 from learner.training.torch_internals import plain
 
 SGD = plain(torch.optim.SGD)
 Adam = plain(torch.optim.Adam)
 AdamW = plain(torch.optim.AdamW)
+
+LEAST_SHARE, MOST_SHARE = 0.02, 2.0
+# At a site with hardly any events the constant answer is nearly perfect. That is no sign of noise.
+LEAST_CONSTANT_LOSS = 0.1
+# Penalty times learning rate. With momentum, steps would diverge from about 1.4 on.
+MOST_PULL = 0.25
+MOST_RECORDS = 50_000  # from which the constant answer's loss is estimated
 
 
 def rate(settings: Optimizer, step: int, total: int) -> float:
@@ -37,3 +57,51 @@ def _share(settings: Optimizer, at: int, done: float) -> float:
     if settings.schedule == "step":
         return float(settings.decay ** (at // settings.decay_steps))
     return 1.0
+
+
+class Penalty:
+    """The penalty of n models."""
+
+    def __init__(
+        self,
+        job: Job,
+        layout: Layout,
+        targets: Sequence[Tensor],
+        outputs: int,
+        device: torch.device,
+    ) -> None:
+        """`targets`: the y of each peer's training records. The model has so many `outputs`."""
+        self._job, self._targets, self._outputs = job, targets, outputs
+        self._constant_losses: dict[int, Tensor] = {}  # float32 [n], by the size of a batch
+        trained = layout.trained - layout.fixed
+        self._applies = (torch.arange(layout.dimension, device=device) < trained).float()
+        parts = zip(layout.entries, layout.parts(self._applies), strict=True)
+        if biases := [part for entry, part in parts if entry.name.endswith("bias") and part.any()]:
+            biases[-1].zero_()
+
+    def added(
+        self, gradients: Tensor, x: Tensor, losses: Tensor, records: Sequence[int], batch: int
+    ) -> Tensor:
+        """`gradients` plus that of the penalty, for the models x float32 [n, d] with these `losses`
+        [n] on batches of the size `batch`. `records`: of all sites, for each model."""
+        optimizer = self._job.optimizer
+        most = MOST_PULL / (optimizer.lr or 1.0)
+        strength = x.new_tensor([min(most, optimizer.penalty / count) for count in records])
+        if not self._job.privacy.active:
+            if batch not in self._constant_losses:
+                each = [self._constant_loss(y, batch) for y in self._targets]
+                self._constant_losses[batch] = x.new_tensor(each)
+            strength *= (losses / self._constant_losses[batch]).clamp(LEAST_SHARE, MOST_SHARE)
+        return torch.addcmul(gradients, x * self._applies, strength[:, None])
+
+    def _constant_loss(self, y: Tensor, batch: int) -> float:
+        """The loss of the constant answer on a site's targets. Cox's depends on the batch."""
+        task = self._job.data.task
+        order = torch.randperm(len(y), generator=torch.Generator().manual_seed(0))
+        y = y[order[:MOST_RECORDS]]
+        answer = task.constant(y, self._outputs)
+        batches = [y] if task.has_own_losses else torch.split(y, batch)
+        total = sum(
+            len(one) * float(task.loss(answer.expand(len(one), -1), one)) for one in batches
+        )
+        return max(LEAST_CONSTANT_LOSS, total / len(y))

@@ -20,6 +20,7 @@ from torch import Tensor, nn
 from torch.func import functional_call, grad_and_value, vmap
 from torch.nn import functional
 
+from gossipd.inputs.table_network import Bends, Beside
 from learner.errors import LearnerError
 from learner.model.vector import Layout
 from learner.training.objective import Objective
@@ -32,7 +33,7 @@ MOST_VALUES = 1 << 27
 BY_RECORD = (
     nn.Sequential, nn.Linear, nn.Conv2d, nn.Flatten, nn.Identity, nn.Dropout, nn.MaxPool2d,
     nn.AvgPool2d, nn.AdaptiveAvgPool2d, nn.GroupNorm, nn.LayerNorm, nn.ReLU, nn.LeakyReLU, nn.Tanh,
-    nn.Sigmoid, nn.GELU, nn.SiLU, nn.ELU,
+    nn.Sigmoid, nn.GELU, nn.SiLU, nn.ELU, Bends, Beside,
 )  # fmt: skip
 
 

@@ -6,6 +6,8 @@ Rules kept here:
 - batches and random numbers come from each peer's own generators, derived from (seed, part);
 - the round and the step in it determine the learning rate, so that joining and resumed peers have
   the same rate as the others;
+- the records of all sites (`use_sites`) determine the penalty and the length of a round. A round
+  keeps the figures with which it began, also when it is resumed;
 - x, gradients and the optimizer's state are on one device; the batches' indices, and the losses
   that `take_progress` returns, are on the CPU;
 - `between_steps` is called between two batches, where `state` can be saved;
@@ -26,13 +28,14 @@ from learner.data.dataset import Dataset
 from learner.data.poisson import PoissonBatches
 from learner.errors import LearnerError
 from learner.job import settings as job
+from learner.job.tables.length import round_length
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.training import optimizers
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
 from learner.training.local_training import Progress, State
-from learner.training.optimizers import rate
+from learner.training.optimizers import Penalty, rate
 from learner.training.private_gradients import PrivateGradients
 
 DIVERGED = (
@@ -57,19 +60,22 @@ class Trainer:
         optimizer: job.Optimizer,
         training: job.Training,
         frozen: Tensor | None = None,
+        penalty: Penalty | None = None,
     ) -> None:
         """`batches` and `samples`: one per peer. `frozen`: bool [d], values that never change."""
         self.x, self.layout = x, layout
         self.samples = tuple(samples)
         self.compute, self._batches = compute, list(batches)
         self._settings, self._training = optimizer, training
-        self._frozen = frozen
+        self._frozen, self._penalty = frozen, penalty
         self._trained = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
         self._optimizer = self._new_optimizer()
         self._round = 0  # the current round, from 1
         self._steps = 0  # steps of the learning rate schedule
         self._losses: list[Tensor] = []
         self._rests = False
+        self._told: tuple[int, int] | None = None
+        self._take_sites(None)
         self.between_steps: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -77,10 +83,10 @@ class Trainer:
 
     @property
     def round_steps(self) -> int:
-        """Batches per round: those of the job's local_epochs if set (n = 1), else its
-        local_steps."""
+        """Batches per round: those of the job's local_epochs if set (n = 1), else what follows from
+        its local_steps and passes."""
         epochs = self._training.local_epochs
-        return epochs * self._batches[0].per_epoch if epochs else self._training.local_steps
+        return epochs * self._batches[0].per_epoch if epochs else self._length.steps
 
     @property
     def steps_done(self) -> int:
@@ -111,6 +117,27 @@ class Trainer:
         assert isinstance(self.compute, PrivateGradients)
         self.compute.use_noise([noise] * len(self), self.x)
 
+    def use_sites(self, records: int, count: int) -> None:
+        """`count` sites with `records` training records together train, from the next round that
+        begins. Until then each peer is the only site."""
+        self._told = records, count
+
+    def _take_sites(self, sites: tuple[int, int] | None) -> None:
+        """Derive from (records, count) of all sites what depends on them. The job's `rows` go
+        before what the sites tell."""
+        training = self._training
+        untold = training.min_peers if isinstance(self.compute, PrivateGradients) else 1
+        count = sites[1] if sites else untold
+        self._sites = sites
+        self._records = [
+            max(1, own, training.rows or (sites[0] if sites else count * own))
+            for own in self.samples
+        ]
+        self._length = round_length(training, max(self._records), count)
+        for batches in self._batches:
+            if training.passes and isinstance(batches, Batches):
+                batches.resize(self._length.batch)
+
     # Steps.
 
     def begin(self, round: int, *, rests: bool = False) -> None:
@@ -118,6 +145,8 @@ class Trainer:
         steps, and all gradients are 0."""
         self._rests = rests
         if round != self._round:
+            if self._told not in (None, self._sites):
+                self._take_sites(self._told)
             self._round, self._steps = round, (round - 1) * self.round_steps
 
     def repeat(self) -> None:
@@ -210,6 +239,8 @@ class Trainer:
         tensors |= {f"gradients.{key}": v for key, v in self.compute.state().items()}
         place = {"steps": torch.tensor([self._steps]), "round": torch.tensor([self._round])}
         tensors |= {"x": self.x, **place}
+        if self._sites and (self._training.passes or self._penalty):
+            tensors["sites"] = torch.tensor(self._sites)
         if not copy:
             return {name: tensor.detach() for name, tensor in tensors.items()}
         return {
@@ -228,6 +259,8 @@ class Trainer:
         if entries:
             full = {**self._optimizer.state_dict(), "state": {0: entries}}
             self._optimizer.load_state_dict(full)
+        sites = state.get("sites")
+        self._take_sites(None if sites is None else (int(sites[0]), int(sites[1])))
         for number, batches in enumerate(self._batches):
             batches.restore(select_prefix(f"batches.{number}.", state))
         self._steps = int(state["steps"])
@@ -236,7 +269,8 @@ class Trainer:
         self._losses = []
 
     def _gradient(self) -> Tensor:
-        """The clipped gradients on the next batch of each peer, float32 [n, d]."""
+        """The clipped gradients on the next batch of each peer, plus those of the penalty, float32
+        [n, d]."""
         self.between_steps()
         gradients, losses = self.compute.gradients_and_losses(
             self.x, [next(batches) for batches in self._batches]
@@ -244,7 +278,15 @@ class Trainer:
         if not bool(torch.isfinite(losses).all()):
             raise LearnerError("model", DIVERGED)
         self._losses.append(losses)
-        return clipped(gradients, self._settings.clip_norm)
+        gradients = clipped(gradients, self._settings.clip_norm)
+        if self._penalty is None:
+            return gradients
+        gradients = self._penalty.added(
+            gradients, self.x, losses, self._records, self._length.batch
+        )
+        if self._frozen is not None:
+            gradients[:, self._frozen] = 0
+        return gradients
 
     def _decayed(self, gradients: Tensor) -> Tensor:
         decay, trained = self._settings.weight_decay, self.layout.trained

@@ -11,10 +11,12 @@ from dataclasses import dataclass, replace
 
 from learner.data.dataset import Dataset
 from learner.job.settings import Algorithm, Gossip, Job, Model, Optimizer
+from learner.job.tables.length import round_length
 
 # L2 penalties times the number of records: a prior on the weights. scikit-learn's default is 1.
 PENALTIES = (0.0, 3.0, 15.0, 75.0)
 RATE_STEP = 5.0  # between two rates that are tried
+PENALTY_STEP = 4.0  # a job's optimizer.penalty is also tried so much weaker and stronger
 # A short job still gets so many steps alone, and a long one no more than these rounds or passes.
 LEAST_STEPS, MOST_ROUNDS, MOST_PASSES = 1000, 300, 100
 # The model that is taken home trains this share of the job's rounds, with this share of its rate.
@@ -41,6 +43,7 @@ class Candidate:
 
 def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     """The job's model, and for a table a linear one. The joint model has `trained` rounds."""
+    job = _of_one_site(job, data)
     records, steps = len(data.y_train), _steps(job, data)
     least = min(job.training.rounds, math.ceil(LEAST_STEPS / steps))
     passes = math.ceil(MOST_PASSES * records / (steps * job.training.batch_size))
@@ -49,9 +52,17 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     optimizer = job.optimizer
     if optimizer.schedule == "constant":  # no neighbour averages the noise of the last steps away
         optimizer = replace(optimizer, schedule="cosine")
-    own = Candidate(_local(job, optimizer, rounds, steps), penalties)
+    own = [Candidate(_local(job, optimizer, rounds, steps), penalties)]
+    if optimizer.penalty:  # it follows the records already, so its neighbours are enough
+        own = [
+            Candidate(
+                _local(job, replace(optimizer, penalty=factor * optimizer.penalty), rounds, steps),
+                has_other_rates=factor == 1,
+            )
+            for factor in (1, 1 / PENALTY_STEP, PENALTY_STEP)
+        ]
     if len(data.input_shape) != 1:
-        return [own]
+        return own
     steps = math.ceil(LINEAR_PASSES * records / (LINEAR_BATCH * LINEAR_ROUNDS))
     linear = _local(job, LINEAR, LINEAR_ROUNDS, max(LINEAR_LEAST_STEPS, steps))
     linear = replace(
@@ -60,15 +71,25 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
         algorithm=Algorithm("dpsgd"),
         training=replace(linear.training, batch_size=LINEAR_BATCH, shuffle=True),
     )
-    return [own, Candidate(linear, penalties, has_other_rates=False)]
+    return [*own, Candidate(linear, penalties, has_other_rates=False)]
 
 
 def for_home(job: Job, data: Dataset, trained: int) -> list[Candidate]:
-    """Fine-tuning of a joint model that has `trained` rounds."""
-    rate = HOME_RATE * job.optimizer.lr
-    optimizer = replace(job.optimizer, lr=rate, schedule="constant", warmup_steps=0)
+    """Fine-tuning of a joint model that has `trained` rounds. A penalty for this site's few records
+    would make it forget those of the others; the length keeps it from overfitting instead."""
+    job, rate = _of_one_site(job, data), HOME_RATE * job.optimizer.lr
+    optimizer = replace(job.optimizer, lr=rate, schedule="constant", warmup_steps=0, penalty=0.0)
     rounds = math.ceil(HOME_ROUNDS * trained)
     return [Candidate(_local(job, optimizer, rounds, _steps(job, data)), has_other_rates=False)]
+
+
+def _of_one_site(job: Job, data: Dataset) -> Job:
+    """The job with the rounds and the penalty that it would have if this site were the only one."""
+    length = round_length(job.training, len(data.y_train), 1)
+    training = replace(
+        job.training, local_steps=length.steps, batch_size=length.batch, passes=0, rows=0
+    )
+    return replace(job, training=training)
 
 
 def _steps(job: Job, data: Dataset) -> int:

@@ -60,7 +60,8 @@ class Choice:
 class Tuned:
     """The trained model, and how it was picked: from how many that were `tried`, in how many
     `folds` (0: records were too few). `effort`: the rounds that there was time for, and those of
-    the first candidate. It `is_complete` if there was time for all."""
+    the first candidate. It `is_complete` if there was time for all. It has so many training
+    `records`."""
 
     module: nn.Module
     choice: Choice
@@ -68,15 +69,17 @@ class Tuned:
     folds: int
     effort: tuple[int, int]
     is_complete: bool
+    records: int
 
     @property
     def picked(self) -> dict[str, Any]:
         """For the result of a comparison."""
         job = self.choice.candidate.job
+        by_records = job.optimizer.penalty / self.records
         return {
             "model": job.model.name,
             "rate": job.optimizer.lr,
-            "penalty": job.optimizer.weight_decay + self.choice.penalty,
+            "penalty": job.optimizer.weight_decay + by_records + self.choice.penalty,
             "rounds": self.choice.rounds,
             "folds": self.folds,
             "tried": self.tried,
@@ -99,16 +102,17 @@ def tuned(
     if search.folds:
         search.run(candidates)
     choice, wanted = search.best, candidates[0].job.training.rounds
+    records = len(data.y_train)
     if choice.module is not None and not search.has_time_for_winner():
         effort = min(search.first_rounds, wanted), wanted
-        return Tuned(choice.module, choice, search.tried, len(search.folds), effort, False)
+        return Tuned(choice.module, choice, search.tried, len(search.folds), effort, False, records)
     trainer = search.trainers(choice.candidate, [None], [choice.penalty])[0]
     done = max(_rounds([trainer], choice.candidate, choice.rounds, until), default=0)
     is_done = done == choice.rounds
     module = trainer.module() if is_done or choice.module is None else choice.module
     effort = (search.first_rounds if search.tried else done), wanted
     is_complete = is_done and search.is_complete
-    return Tuned(module, choice, search.tried, len(search.folds), effort, is_complete)
+    return Tuned(module, choice, search.tried, len(search.folds), effort, is_complete, records)
 
 
 def folds_of(groups: Tensor, count: int, seed: int) -> list[Tensor]:

@@ -49,7 +49,9 @@ class Evaluator:
         self.parts = peer_samples(job, self.dataset)
         self.objective = Objective.of(job)
         shape, classes = self.dataset.input_shape, self.dataset.classes
-        self.model: nn.Module = networks.build(job.model, shape, classes, job.seed)
+        self.model: nn.Module = networks.build(
+            job.model, shape, classes, job.seed, columns=job.data.columns
+        )
         self.layout = Layout.of(
             self.model, job.model.buffers, frozen_last=job.model.trained != "all"
         )
