@@ -98,7 +98,8 @@ def _combinations() -> str:
         cells = []
         for settings in FEATURES.values():
             try:
-                job_from_table({"algorithm": name, **mode, **settings}, source="")
+                algorithm = {"name": name, **settings.get("algorithm", {})}
+                job_from_table({**mode, **settings, "algorithm": algorithm}, source="")
                 cells.append("yes")
             except SchemaError as error:
                 words = list(dict.fromkeys(p.message.replace(name, "it") for p in error.problems))

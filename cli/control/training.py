@@ -77,15 +77,23 @@ def allowed(answer: dict[str, Any]) -> str:
 def status(answer: dict[str, Any]) -> str:
     """`gossipctl train status`."""
     rows = [
-        (peer[:SHORT], neighbour["state"], neighbour["round"], neighbour["samples"],
+        (peer[:SHORT], neighbour["state"], neighbour["round"], neighbour["samples"] or None,
          _influence(neighbour.get("influence")))
         for peer, neighbour in answer["neighbour_states"].items()
     ]  # fmt: skip
     text = "\n\n".join(filter(None, (pairs(progress(answer)), _all_figures(answer))))
     if rows:
         text += "\n\n" + table(("NEIGHBOUR", "STATE", "ROUND", "SAMPLES", "ITS MODEL"), rows)
+    if len(shares := answer.get("shares", {})) > 1:
+        text += "\n\n" + table(("SITE", "RECORDS", "SHARE"), [*map(_share, shares.values())])
     problems = _problems(answer["trust"])
     return text + "\n\n" + table(("PEER", "PROBLEMS"), problems) if problems else text
+
+
+def _share(site: dict[str, Any]) -> tuple[str, str, str | None]:
+    is_cut = site["counted"] < site["records"]
+    cut = f" ({site['counted']:,} count, by the robust rule)" if is_cut else ""
+    return site["name"], f"{site['records']:,}{cut}", percent(site["share"])
 
 
 def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:

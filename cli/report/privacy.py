@@ -22,6 +22,7 @@ KINDS = {
     "results": "figures of the joint and the own model, for all members",
     "figures": "rounded figures of the table's columns, for all members",
     "end": "the round in which training could end, for all members",
+    "records": "the number of training records, for all members",
     "job": "the job, with any figures of its columns",
     "columns": "the job's columns, with their figures",
 }

@@ -20,6 +20,7 @@ from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import FOR_GOOD, Orders
+from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
@@ -131,6 +132,7 @@ class LocalJob:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(watch_absences, self.local)
+            nursery.start_soon(share_sizes, self.local, self.notices, self.board)
             if self._has_learner:
                 nursery.start_soon(self.local.rounds.run)
                 nursery.start_soon(self.left_out.tell)

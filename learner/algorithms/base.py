@@ -97,14 +97,21 @@ class Algorithm(abc.ABC):
         step. Averaged buffers become the mean of the current ones and the neighbour's, because
         adding a difference could make a variance negative. Rows with equal messages do not change.
         """
+        self.meet_by(0.5, mine, theirs)
+
+    def meet_by(self, share: float | Tensor, mine: Tensor, theirs: Tensor) -> None:
+        """`meet` with another share than a half, one for all peers or [n, 1]: where records are
+        weighted, it is the neighbour's share of the records of both."""
+        if isinstance(share, Tensor):
+            share = share.to(self.x.device)
         ranges = self.fragments.ranges(1)
         current = take(self.x, ranges)
         weights = current.shape[1] - self.fragments.exact
         mine, theirs = mine.to(self.x.device), theirs.to(self.x.device)
         differ = (mine != theirs).any(dim=1, keepdim=True)
         mine, theirs = self.models(mine), self.models(theirs)
-        stepped = current[:, :weights] + (theirs - mine)[:, :weights] / 2
-        buffers = (current[:, weights:] + theirs[:, weights:]) / 2
+        stepped = current[:, :weights] + share * (theirs - mine)[:, :weights]
+        buffers = (1 - share) * current[:, weights:] + share * theirs[:, weights:]
         changed = torch.where(differ, torch.cat([stepped, buffers], dim=1), current)
         self.trainer.put(changed, ranges)
 

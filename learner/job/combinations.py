@@ -1,5 +1,5 @@
-"""Which forms of messages (`gossip.wire`, `gossip.fragments`) go with which algorithm, rule and
-mode. docs/reference/combinations.md is written from these checks. No torch."""
+"""Which forms of messages (`gossip.wire`, `gossip.fragments`) and which weighting go with which
+algorithm, rule and mode. docs/reference/combinations.md is written from these checks. No torch."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from learner.job.algorithms import SEND_TRAINED, TRAITS
 from learner.job.references import is_code_reference
+from learner.job.sizes import weighs_records
 from learner.schema import Problem
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ FEATURES: dict[str, dict[str, Any]] = {
     "`nna`, `topk`": {"robust": {"liars": 1}, "gossip": {"wire": "topk", "fraction": 0.1}},
     "`nna`, fragments": {"robust": {"liars": 1}, "gossip": {"fragments": 4}},
     "`async`": {"training": {"mode": "async"}},
+    "`samples`": {"algorithm": {"weighting": "samples"}},
     "own scripts": {"model": {"name": "script"}},
 }
 ASYNC_DPSGD = 'earlier versions know it without this; dpsgd with mode "async" is the same'
@@ -39,6 +41,35 @@ WHOLE = {
 ONE_MODEL = ("consensus", "dgd", "dgd-classic", "dpsgd", "qg-dsgdm", "gossip-nesterov")
 # Rules that work value by value, or ignore the neighbours' weights.
 WITHOUT_WEIGHTS = ("median", "trimmed-mean", "byzfl")
+ONE_WAY = ("exponential", "one-peer-exponential")
+
+
+def check_weighting(job: Job, source: str) -> list[Problem]:
+    """What a job cannot have unless all peers count the same."""
+    algorithm, gossip, robust = job.algorithm, job.gossip, job.robust
+    equal, found = 'set algorithm.weighting = "equal"', []
+    if algorithm.weighting == "quality":
+        if algorithm.name != "dpsgd":
+            found.append(("algorithm.weighting", "does not fit", "it is for algorithm dpsgd"))
+        if robust.active:
+            found.append(("robust.rule", "does not go with weighting by quality", equal))
+    elif algorithm.weighting == "samples" and job.traits.pushes:
+        if algorithm.name != "sgp":
+            reason = "an algorithm that pushes weighs the records itself"
+            found.append(("algorithm.weighting", reason, equal))
+    elif weighs_records(job):
+        if algorithm.name == "gossip-learning":
+            found.append(("algorithm.weighting", "gossip-learning weighs models by age", equal))
+        if gossip.topology in ONE_WAY or any("->" in edge for edge in gossip.edges):
+            reason = "over one-way edges, only sgp lets each record count the same"
+            found.append(("algorithm.weighting", reason, f'take algorithm "sgp", or {equal}'))
+        if gossip.mixing == "uniform":
+            reason = "uniform favours the records of peers with many partners"
+            found.append(("gossip.mixing", reason, f'take "metropolis", or {equal}'))
+        if robust.active and robust.rule in WITHOUT_WEIGHTS:
+            reason = f"{robust.rule} has no weights, so each peer would count the same"
+            found.append(("robust.rule", reason, f'take "nna", or {equal}'))
+    return [Problem(source, *problem) for problem in found]
 
 
 def check_wire(job: Job, source: str) -> list[Problem]:
@@ -54,7 +85,7 @@ def check_wire(job: Job, source: str) -> list[Problem]:
         found.append((reason, 'set gossip.wire = "fp32"'))
     if job.gossip.sends_changes and not found:
         is_own_topk = is_tolerant and wire == "topk"
-        if not (algorithm.name in ONE_MODEL or is_own_topk) or algorithm.weighting != "equal":
+        if not (algorithm.name in ONE_MODEL or is_own_topk) or algorithm.weighting == "quality":
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
             found.append((reason, f'take one of {", ".join(ONE_MODEL)}, or gossip.wire = "int8"'))
         if job.accelerates and not is_own_topk:
@@ -133,6 +164,8 @@ def added_in_13(job: Job) -> list[str]:
     name, is_own = job.algorithm.name, job.algorithm.name not in TRAITS
     is_known = name in SEND_TRAINED or (is_own and job.traits.over_rounds)
     is_plain = is_known and job.algorithm.weighting == "equal"
+    if weighs_records(job):
+        return [f"algorithm.weighting=samples with {name}"]
     if job.trains_script and job.traits.own_steps:
         return [f"algorithm {job.algorithm.name} with training scripts"]
     if (short or gossip.fragments > 1) and not (is_plain and not job.robust.active):
@@ -146,6 +179,8 @@ def refused_in_17(job: Job) -> list[str]:
     gossip, algorithm = job.gossip, job.algorithm
     is_own = is_code_reference(algorithm.name)
     is_short = gossip.wire not in ("fp32", "auto")
+    if weighs_records(job):
+        return [f"algorithm.weighting=samples with {algorithm.name}"]
     if (is_own and gossip.sends_changes) or (job.traits.pairs and is_short):
         return [f"gossip.wire with algorithm {algorithm.name}"]
     is_part = gossip.sends_changes or gossip.fragments > 1 or bool(job.model.personal)

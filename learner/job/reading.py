@@ -20,7 +20,7 @@ from learner.job.checks import (
     check_partition,
     check_script,
 )
-from learner.job.combinations import check_fragments, check_personal, check_wire
+from learner.job.combinations import check_fragments, check_personal, check_weighting, check_wire
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
 from learner.job.files.brought_code import beside, check_code, with_code
@@ -121,9 +121,6 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
         hint = f'take one of {those(lambda traits: traits.robust)}, or robust.rule = "mean"'
         message = f"{algorithm.name} goes with no rule but the weighted average"
         problems.append(Problem(source, "robust.rule", message, hint))
-    if robust.active and algorithm.weighting != "equal":
-        hint = 'set algorithm.weighting = "equal"'
-        problems.append(Problem(source, "robust.rule", "goes with equal weighting only", hint))
     if robust.active and robust.liars and job.gossip.topology in FEW_A_ROUND:
         hint = 'take topology = "expander" or "complete"'
         message = (
@@ -187,10 +184,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     if job.training.mode == "sync" and not job.traits.sync:
         hint = 'set training.mode = "async"'
         problems.append(Problem(source, "training.mode", "must be async here", hint))
-    fitting = {"samples": "sgp", "quality": "dpsgd"}.get(job.algorithm.weighting)
-    if fitting not in (None, job.algorithm.name):
-        hint = f"it is for algorithm {fitting}"
-        problems.append(Problem(source, "algorithm.weighting", "does not fit", hint))
+    problems += check_weighting(job, source)
     if name == "values" and job.algorithm.name != "consensus":
         hint = 'set algorithm = "consensus"'
         problems.append(Problem(source, "model.name", "values cannot be trained", hint))

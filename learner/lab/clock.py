@@ -4,7 +4,7 @@ Rules kept here, as in an asynchronous job on the network:
 - after its local work, a peer adds the steps that have arrived, and offers the result as its next
   message. Then it exchanges messages with those neighbours that have added their last step as well;
 - an exchange gives each of the two peers a step w (theirs − mine), so the sum of all models stays
-  the same. Over a one-way edge only the receiver gets one;
+  the same, or their sum weighted by records. Over a one-way edge only the receiver gets one;
 - values that a round makes anew, such as gradients, are averaged as they were sent.
 
 Local work takes `work` units of time, an exchange none. Simultaneous peers act in the order of
@@ -25,6 +25,7 @@ from learner.data.dataset import Dataset
 from learner.exchange.law import Late, Law, offered
 from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
+from learner.lab.sites import Sites
 from learner.lab.weights import Mixing
 from learner.model.fragments import take
 from learner.training.assembly import many_peers
@@ -59,6 +60,8 @@ class Asynchronous:
         self.dataset, self._weights = dataset, weights
         trainers = many_peers(job, dataset, parts, singly=True)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
+        self._sites = Sites(job, parts)
+        self._sites.add(range(len(parts)), weights)
         self._laws = [Law(algorithm) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
         part = self.peers[0].part(1)
@@ -122,6 +125,7 @@ class Asynchronous:
     def _complete_round(self, peer: int) -> None:
         """One peer does its local work, mixes, and exchanges its new message."""
         algorithm, number = self.peers[peer], self.completed[peer] + 1
+        self._sites.tell(algorithm.trainer)
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
         own = algorithm.message(number)
         mixed = self._mixed(peer, number, own)
@@ -145,8 +149,9 @@ class Asynchronous:
             if back is None:
                 self._give_step(peer, other, weight)
             elif peer not in self._steps[other]:
-                self._give_step(peer, other, min(weight, back))
-                self._give_step(other, peer, min(weight, back))
+                ratio = self._sites.of(other) / self._sites.of(peer)
+                self._give_step(peer, other, min(weight, back * ratio))
+                self._give_step(other, peer, min(weight / ratio, back))
 
     def _give_step(self, peer: int, other: int, weight: float) -> None:
         mine, theirs = self._offered[peer], self._offered[other]

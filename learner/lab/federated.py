@@ -21,6 +21,7 @@ from learner import seeds
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
 from learner.job.settings import Job
+from learner.lab.sites import Sites
 from learner.schema import setting
 from learner.training.assembly import many_peers
 from learner.training.evaluation import Evaluation
@@ -68,6 +69,8 @@ class Federated:
             )
         self._trainers = many_peers(job, dataset, parts)
         self._samples = torch.tensor([float(len(part)) for part in parts])
+        self._sites = Sites(job, parts)
+        self._sites.add(range(len(parts)))
         self._random = seeds.generator(job.seed, seeds.SHARED, "federation")
         self.model = self._trainers[0].x[:1].clone()
         self.round = self.void = 0
@@ -115,6 +118,7 @@ class Federated:
         for trainer in self._trainers_of(answers):
             trainer.put(self.model.expand(len(trainer), -1))
             trainer.reset_optimizer()  # clients keep no state between rounds
+            self._sites.tell(trainer)
             trainer.begin(self.round, rests=self._job.rests(self.round))
             trainer.run(trainer.round_steps)
             trainer.check()

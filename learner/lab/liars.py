@@ -102,6 +102,8 @@ class Inboxes:
 
     def _weight(self, full: Round, peer: int) -> float:
         """The weight of each added attacker: that of a neighbour with the victim's degree."""
+        if full.extra:
+            return full.extra[peer]
         return 1 / (1 + len(full.rows[peer]) + self._each)
 
     def _forged(

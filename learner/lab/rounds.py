@@ -4,7 +4,8 @@ Rules kept here:
 - the algorithm objects are those of the learner process; only the exchange differs, with all
   messages in one matrix;
 - a joining peer starts from the average of its neighbours' models, weighted as on the network
-  (samples × (1 + rounds)); the state of an absent peer does not change.
+  (samples × (1 + rounds)); the state of an absent peer does not change;
+- a peer's records count from its first round on (`learner.lab.sites`).
 """
 
 from __future__ import annotations
@@ -25,8 +26,10 @@ from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import WireFormat
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
+from learner.job.sizes import are_told, weighs_records
 from learner.lab.conditions import Conditions, Faults
 from learner.lab.liars import Inboxes, Liars, with_flipped_labels
+from learner.lab.sites import Sites
 from learner.lab.slow_lines import SlowLines
 from learner.lab.weights import Mixing, Round
 from learner.model.fragments import take
@@ -46,12 +49,15 @@ class Lockstep:
         weights: Mixing,
         conditions: Conditions,
         liars: Liars = Liars(),  # noqa: B008 (frozen)
+        alone: bool = False,
     ) -> None:
-        """`parts`: each peer's training samples, indices int64."""
+        """`parts`: each peer's training samples, indices int64. `alone`: the peers do not know of
+        each other's records."""
         if liars.flip_labels:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
         self._job, self.dataset = job, dataset
-        trainers = many_peers(job, dataset, parts, singly=conditions.churns)
+        singly = conditions.churns or (alone and are_told(job))
+        trainers = many_peers(job, dataset, parts, singly=singly)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self._rule, self._inboxes = rule_of(job), Inboxes(liars, len(parts))
         self._by_rows = job.robust.active or liars.active
@@ -65,6 +71,11 @@ class Lockstep:
             initial = torch.cat([group.as_message() for group in self.groups])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
+        self._sites = Sites(job, parts, liars=liars)
+        if not alone:
+            self._sites.add(self.present, weights)
+        self._alone = alone
+        self._masses: list[float] = []  # in the merge, if records are weighted
         self._rounds_done = [0] * len(parts)
         self.round = 0
         self._number = 0  # of the mixing graph
@@ -114,6 +125,7 @@ class Lockstep:
         there = self._groups_and_presence()
         for group, is_there in there:
             if is_there:
+                self._sites.tell(group.trainer)
                 group.trainer.begin(self.round, rests=self._job.rests(self.round))
         message = self._stacked(
             [
@@ -140,6 +152,8 @@ class Lockstep:
     def merge(self) -> int:
         """After the last round, average the models until they are equal, as peers on the network
         do. Returns how many models a peer has sent for it, on average."""
+        if weighs_records(self._job) and not self._by_rows:
+            self._masses = [float(self._sites.of(peer)) for peer in range(self.count)]
         job = self._job = merging_job(self._job)
         self.groups = [Consensus(group.trainer, job) for group in self.groups]
         self._top_k, self._slow_lines = None, SlowLines((), 1)  # peers wait for slow lines
@@ -169,19 +183,26 @@ class Lockstep:
         if not done:
             return
         mine = torch.zeros(self.count, self.groups[0].message_values)
-        theirs = mine.clone()
+        theirs, shares = mine.clone(), torch.zeros(self.count, 1)
         for exchange in done:
             mine[list(exchange.pair)] = exchange.messages
             theirs[list(exchange.pair)] = exchange.messages.flip(0)
-        rows = zip(self.groups, self._by_group(mine), self._by_group(theirs), strict=True)
-        for group, own, other in rows:
-            group.meet(own, other)
+            sizes = torch.tensor([[float(self._sites.of(peer))] for peer in exchange.pair])
+            shares[list(exchange.pair)] = sizes.flip(0) / sizes.sum()
+        rows = zip(self.groups, *map(self._by_group, (shares, mine, theirs)), strict=True)
+        for group, share, own, other in rows:
+            if weighs_records(self._job):
+                group.meet_by(share, own, other)
+            else:
+                group.meet(own, other)
 
     def _apply_churn(self) -> None:
         joined, left = self._faults.churn(self.round)
         if not joined and not left:
             return
         self._weights.set_present(self.present)
+        if not self._alone:
+            self._sites.add(joined, self._weights)
         for group, is_there in self._groups_and_presence():
             if is_there:
                 group.restart()
@@ -202,7 +223,8 @@ class Lockstep:
         robust = self._job.robust
         if len(donors) <= (2 * robust.liars if robust.active else 0):
             return
-        weights = [max(1, self._samples[o]) * (1.0 + self._rounds_done[o]) for o in donors]
+        samples = [0] * self.count if self._job.privacy.active else self._samples
+        weights = [max(1, samples[o]) * (1.0 + self._rounds_done[o]) for o in donors]
         group = self.groups[peer]
         average = average_of(self.shared[donors], weights, robust)[None]
         group.trainer.put(average, group.shared_ranges)
@@ -249,6 +271,8 @@ class Lockstep:
         pushes = algorithm.traits.pushes
         remaining = self._faults.without_failed(full, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)
+        if self._masses:
+            remaining, self._masses = remaining.by_masses(self._masses)
         if self._by_rows:
             return self._mixed_by_rows(message, full, remaining)
         matrix = remaining.matrix

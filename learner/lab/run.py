@@ -277,7 +277,9 @@ def build(
                 ' others, or set training.mode = "sync"',
             )  # fmt: skip
         return Asynchronous(job, dataset, parts, weights=weights, work=conditions.work)
-    return Lockstep(job, dataset, parts, weights=weights, conditions=conditions, liars=liars)
+    return Lockstep(
+        job, dataset, parts, weights=weights, conditions=conditions, liars=liars, alone=alone
+    )
 
 
 def _refuse_liars(liars: Liars) -> None:
@@ -293,10 +295,10 @@ def _mixes_whole_messages(traits: Traits) -> bool:
 
 
 def _check_liars(job: Job, liars: Liars) -> None:
-    fits = job.training.mode == "sync" and job.algorithm.weighting == "equal"
+    fits = job.training.mode == "sync" and job.algorithm.weighting != "quality"
     if liars.active and not (fits and _mixes_whole_messages(job.traits)):
         raise LearnerError(
-            "job", "liars need a sync job, equal weighting and one of the algorithms"
+            "job", "liars need a sync job without weighting by quality, and one of the algorithms"
             f" {those(_mixes_whole_messages)}; leave [liars] out, or use one of them",
         )  # fmt: skip
 

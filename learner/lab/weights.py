@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import functools
 import warnings
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Protocol
 
 import torch
@@ -19,6 +19,7 @@ from gossipd.inputs.limits import beyond_memory
 from learner.errors import LearnerError
 from learner.job.edges import parse_edge, peer_names
 from learner.job.settings import Job
+from learner.job.sizes import records_around, weights_by_masses, weights_by_records
 from overlay.topology.mixing_graph import Choice, NamedEdge, Topology, exact, make
 from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
 from overlay.topology.rings import Rings
@@ -34,10 +35,12 @@ Row = dict[int, float]
 @dataclass(eq=False)
 class Round:
     """W of one round: `rows[i]` has the weights that peer i gives to others' messages, `own[i]` the
-    weight of its own. Rows sum to 1; for push-sum columns sum to 1."""
+    weight of its own. Rows sum to 1; for push-sum columns sum to 1. If records are weighted,
+    `extra[i]` is the weight of each neighbour outside the graph."""
 
     rows: list[Row]
     own: list[float]
+    extra: list[float] = field(default_factory=list)
 
     def without(self, missing: set[tuple[int, int]], *, push: bool = False) -> Round:
         """W without the exchanges (receiver, sender) in `missing`. Their weight is added to the
@@ -47,7 +50,14 @@ class Round:
         rows, own = [dict(row) for row in self.rows], list(self.own)
         for receiver, sender in sorted(missing):
             own[sender if push else receiver] += rows[receiver].pop(sender, 0.0)
-        return Round(rows, own)
+        return Round(rows, own, self.extra)
+
+    def by_masses(self, masses: Sequence[float]) -> tuple[Round, list[float]]:
+        """W of a step of the merge for models with these masses, and the masses afterwards."""
+        each = dict(enumerate(masses))
+        found = [weights_by_masses(each[peer], each, row) for peer, row in enumerate(self.rows)]
+        rows = [row for row, _ in found]
+        return Round(rows, [1.0 - sum(row.values()) for row in rows]), [mass for _, mass in found]
 
     @functools.cached_property
     def matrix(self) -> Tensor:
@@ -82,6 +92,10 @@ class Mixing(Protocol):
     def set_present(self, present: Sequence[int]) -> None:
         """Only these peers mix from now on."""
 
+    def set_sizes(self, sizes: Mapping[int, int]) -> None:
+        """From now on, each of these records of the peers counts the same. Neighbours outside the
+        graph count as the largest peer."""
+
     @property
     def period(self) -> int:
         """The number of rounds after which the matrices repeat."""
@@ -105,6 +119,9 @@ class NoMixing:
     period = 1
 
     def set_present(self, present: Sequence[int]) -> None:
+        pass
+
+    def set_sizes(self, sizes: Mapping[int, int]) -> None:
         pass
 
     def average_exactly(self) -> None:
@@ -167,7 +184,12 @@ class Weights:
             choice, self._rings, self._is_present, lambda name: None, seed=seed
         )
         self._rule = "push" if job.traits.pushes else gossip.mixing
+        self._sizes: Mapping[int, int] = {}
         self._made: dict[int, Round] = {}
+
+    def set_sizes(self, sizes: Mapping[int, int]) -> None:
+        self._sizes = sizes
+        self._made.clear()
 
     def _is_present(self, name: str) -> bool:
         return name in self._present
@@ -175,7 +197,7 @@ class Weights:
     def average_exactly(self) -> None:
         """From now on, each period gives all peers their exact average."""
         self._topology = exact(self._choice, self._topology, self._rings, self._is_present)
-        self._rule = "metropolis"
+        self._rule, self._sizes = "metropolis", {}
         self._made.clear()
 
     @property
@@ -218,10 +240,24 @@ class Weights:
         if self._extra_neighbours:
             self._refuse_given_weights(given)
             receivers = [degree + self._extra_neighbours for degree in receivers]
+        if self._sizes:
+            return self._by_records(given)
         rows = [self._weighed(row, len(row) + self._extra_neighbours, receivers) for row in given]
         if self._rule == "push":
             return Round(rows, [1 / (1 + degree) for degree in receivers])
         return Round(rows, [1.0 - sum(row.values()) for row in rows])
+
+    def _by_records(self, given: list[dict[int, float | None]]) -> Round:
+        outside = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
+        own = [self._sizes.get(peer, 1) for peer in range(len(given))]
+        sizes = [{other: own[other] for other in row} | outside for row in given]
+        around = list(map(records_around, own, sizes, given))
+        rows = [
+            weights_by_records(own[peer], sizes[peer], row, {other: around[other] for other in row})
+            for peer, row in enumerate(given)
+        ]
+        extra = [outside[-1] / records for records in around] if outside else []
+        return Round(rows, [1.0 - sum(row.values()) for row in rows], extra)
 
     def _refuse_given_weights(self, given: list[dict[int, float | None]]) -> None:
         if any(weight is not None for row in given for weight in row.values()):

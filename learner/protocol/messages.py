@@ -106,13 +106,16 @@ class RunLocal:
     """Do round `round`'s local work. Answered by LocalDone with the message, or by Working.
 
     `restart`: the set of participating peers changed since the previous round. `lie_to`: the
-    neighbours for which an attacker forges messages. `rests`: do no optimizer step.
+    neighbours for which an attacker forges messages. `rests`: do no optimizer step. `records`: the
+    training records of all `sites`; both are 0 if sites do not tell them (`learner.job.sizes`).
     """
 
     round: int
     restart: bool = False
     lie_to: tuple[str, ...] = ()
     rests: bool = False
+    records: int = 0
+    sites: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,10 +202,12 @@ class Mixed:
 class Meet:
     """Complete an exchange with a neighbour that took several rounds: x ← x + (theirs − mine) / 2.
     Payload: float32 [2, values], this peer's message and the neighbour's. With gossip.wire topk,
-    these are whole copies, and the learner keeps that of `peer`, of `round`. Answered by Met."""
+    these are whole copies, and the learner keeps that of `peer`, of `round`. `share` replaces the
+    half in a job that weighs records. Answered by Met."""
 
     peer: str = ""
     round: int = 0
+    share: float = 0.5
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ from learner.exchange.merging import Merging
 from learner.exchange.peer import Exchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
+from learner.job.sizes import weighs_records
 from learner.model.vector import Layout
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
@@ -37,7 +38,7 @@ from learner.session.pauses import Pause, Pauses
 from learner.training import assembly
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks
-from learner.training.local_training import LocalTraining, Progress
+from learner.training.local_training import FollowsSites, LocalTraining, Progress
 from learner.training.private_plan import choose_noise
 
 Answer = tuple[messages.Reply, memoryview]
@@ -160,6 +161,8 @@ class Session:
         with self._model.undone_on_error(mixes=False):
             if command.restart:
                 self._algorithm.restart()
+            if command.sites and isinstance(self._trainer, FollowsSites):
+                self._trainer.use_sites(command.records, command.sites)
             self._trainer.begin(command.round, rests=command.rests)
             message = self._algorithm.message(command.round)
             self._trainer.check()
@@ -201,7 +204,10 @@ class Session:
         if (pair := self._exchange.pair(command, payload)) is None:
             return messages.Met(rejected=True), NO_PAYLOAD
         with self._model.undone_on_error(mixes=True):
-            self._algorithm.meet(*pair)
+            if weighs_records(self._job):
+                self._algorithm.meet_by(command.share, *pair)
+            else:
+                self._algorithm.meet(*pair)
             self._trainer.check()
         return messages.Met(rejected=False), NO_PAYLOAD
 

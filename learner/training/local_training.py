@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from torch import Tensor, nn
 
@@ -27,6 +27,16 @@ class Progress:
     steps: int
     figures: dict[str, float] = field(default_factory=dict)
     ended: bool = False
+
+
+@runtime_checkable
+class FollowsSites(Protocol):
+    """A trainer whose penalty and batches follow from the sizes of all sites. A script chooses its
+    own."""
+
+    def use_sites(self, records: int, count: int) -> None:
+        """The training records of all sites, and the number of sites; called before each `begin`,
+        if the sites tell them (`learner.job.sizes`)."""
 
 
 class LocalTraining(Protocol):

@@ -139,6 +139,26 @@ async def test_a_merge_with_a_robust_rule_uses_it(peers):
     assert float((models - expected).norm() / expected.norm()) < 1e-5
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("algorithm", "liars", "gossip"),
+    [
+        ("qg-dsgdm", 0, {}),
+        ("gt-atc", 0, {"topology": "base-k", "degree": 1}),
+        ("dpsgd", 0, {"topology": "star", "fragments": 3}),
+        ("qg-dsgdm", 1, {"topology": "complete"}),
+    ],
+)
+async def test_weighted_records_give_the_same_models(peers, algorithm, liars, gossip):
+    equal = merging(dataclasses.replace(job_of(algorithm, **gossip), robust=Robust(liars=liars)))
+    weighted = dataclasses.replace(equal.algorithm, weighting="samples")
+    job = dataclasses.replace(equal, algorithm=weighted)
+    models, names, network = await live(peers, job)
+    expected, other = (in_the_lab(each, names, network, merges=True) for each in (job, equal))
+    assert float((models - expected).norm() / expected.norm()) < 1e-5
+    assert float((models - other).norm() / other.norm()) > 1e-4
+
+
 def merging(job):
     return dataclasses.replace(job, training=dataclasses.replace(job.training, merge="end"))
 

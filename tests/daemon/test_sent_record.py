@@ -61,4 +61,4 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have", "Paired"}
     names = {note.__name__ for note in typing.get_args(messages.Note)}
     assert names == recorded | others | {"Fetched", "InJob"}
-    assert TELLING_TOPICS == (notices.FIGURES, notices.RESULTS, notices.END)
+    assert TELLING_TOPICS == (notices.FIGURES, notices.RESULTS, notices.END, notices.RECORDS)

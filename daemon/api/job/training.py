@@ -12,6 +12,7 @@ from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from gossipd.inputs.preparation import VERSIONS
 from learner.job import reasons
+from learner.job.sizes import weighs_records
 from learner.protocol.messages import Judged
 
 MAX_HISTORY = 10_000
@@ -20,7 +21,10 @@ MAX_POINTS = 1000
 
 @method("train.status", read_only=True)
 async def status(job: LocalJob, /) -> dict[str, Any]:
-    """The state of training, at this peer and at its neighbours."""
+    """The state of training, at this peer and at its neighbours.
+
+    `shares`: if the job's sites tell their training records, for each member by id its `name`, the
+    `records` that it claims, how many of them are `counted`, and its `share` of the joint model."""
     local, posted = job.local, job.posted
     left_out = job.left_out.members()
     neighbours = {
@@ -40,8 +44,24 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
         "paused": local.paused,
         "job": posted.brief() if posted else None,
         "neighbour_states": neighbours,
+        "shares": shares(job),
         "trust": local.trust.to_json(),
         "script_socket": str(job.config.script_socket),
+    }
+
+
+def shares(job: LocalJob) -> dict[str, dict[str, Any]]:
+    """How much each site counts, the largest first."""
+    sizes, posted = job.local.sizes, job.posted
+    total, weighs = sizes.total, posted is not None and weighs_records(posted.job)
+    return {
+        peer: {
+            "name": job.local.name_of(peer),
+            "records": sizes.claims[peer],
+            "counted": sizes.counted[peer],
+            "share": sizes.counted[peer] / total if weighs else 1 / len(sizes.claims),
+        }
+        for peer in sorted(sizes.claims, key=lambda peer: (-sizes.claims[peer], peer))
     }
 
 

@@ -9,7 +9,8 @@ Rules kept here:
 - as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
   equally fast peers would stay in the same pairs;
 - the weight of an edge is 1 / (1 + the larger number of exchanges that one of its ends has open at
-  a time), so the steps of a round never overshoot the average;
+  a time), so the steps of a round never overshoot the average. If records are weighted, it is the
+  neighbour's share of those at this peer and at so many of its largest partners;
 - before its last round is complete, a peer waits for the exchanges that are open, and begins none.
   It goes on giving its last message, which slower peers mix in each of their rounds;
 - neighbours that speak an earlier protocol version mix this peer's newest message, and give theirs.
@@ -31,6 +32,7 @@ from daemon.job.exchange.outbox import Outbox, Outgoing
 from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
 from daemon.job.state.mixing_graph import participants, row_and_receivers
 from daemon.job.state.neighbours import tolerated_lead
+from learner.job.sizes import weighs_records
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
@@ -62,6 +64,7 @@ class AsyncExchange:
             newest=self._outbox.newest,
             accepts=self._accepts,
             share=self._share,
+            ratio=lambda peer: local.sizes.ratio(peer) if weighs_records(setup.job) else 1.0,
             at_once=self._at_once,
         )
         self._older_pairs = OlderPairs(local, nursery, run=run, ready=ready)
@@ -202,7 +205,11 @@ class AsyncExchange:
         return HALF if self._is_older(peer) else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
-        given = self._row.get(peer)
+        given, sizes = self._row.get(peer), self._local.sizes
+        if weighs_records(self._job):
+            others = sorted({*self._partners} - {peer}, key=sizes.of, reverse=True)
+            together = [peer, *(others[: self._at_once() - 1] if given is None else others)]
+            return min(1.0, sizes.weights(together, self._row, {peer: 0.0})[1][peer])
         return 1 / (1 + min(len(self._partners), self._at_once())) if given is None else given
 
     def _is_older(self, peer: str) -> bool:

@@ -12,7 +12,8 @@ Rules kept here:
 - `at_once` exchanges are open at a time, so that they do not share a slow connection. Then the
   neighbours take turns: one is refused until this peer has asked all those with which it has
   exchanged less recently;
-- w is the smaller of the shares that both sides name, so it is the same at both;
+- w is the smaller of the shares that both sides name, so it is the same at both. If records are
+  weighted, w times a side's records is the same at both (`learner.job.sizes`);
 - a round adds steps whose weights sum to 1 at most, or it would overshoot the average. When the
   number of neighbours has changed, more may be complete: they are added in the next round;
 - after a lost link, the exchange goes on over the next one. If a neighbour ends before the last
@@ -100,17 +101,19 @@ class Edges:
         newest: Callable[[str], Blob | None],
         accepts: Callable[[str], bool],
         share: Callable[[str], float] = lambda peer: HALF,
+        ratio: Callable[[str], float] = lambda peer: 1.0,
         at_once: Callable[[], int] = lambda: 1,
         check: Callable[[Offer], None] | None = None,
     ) -> None:
         """`newest(peer)`: this peer's last message for a neighbour, the true one for ''.
         `accepts(peer)`: whether this peer exchanges with a neighbour that asks. `share(peer)`: the
-        largest weight that this peer gives to their difference. `check` replaces the comparison of
-        an offer with the layout and size in `ready`."""
+        largest weight that this peer gives to their difference. `ratio(peer)`: how many times as
+        much as this peer the neighbour counts. `check` replaces the comparison of an offer with the
+        layout and size in `ready`."""
         self._local, self._nursery, self._run = local, nursery, run
         self._check = check or (lambda offer: check_fit(offer, ready.layout, ready.message_bytes))
         self._newest, self._accepts, self._share = newest, accepts, share
-        self._at_once = at_once
+        self._ratio, self._at_once = ratio, at_once
         self._open: dict[str, Edge] = {}
         self._completed: dict[str, Exchanged] = {}
         self._added: set[str] = set()  # whose step is in no message of this peer yet
@@ -235,7 +238,7 @@ class Edges:
         if note.over:
             self._end(edge)
         elif note.round == edge.mine.version:
-            edge.weight = min(edge.share, note.share)
+            edge.weight = min(edge.share, note.share * self._ratio(peer))
             self._complete(edge)
 
     # Internals.

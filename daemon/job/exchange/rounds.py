@@ -36,6 +36,7 @@ from daemon.job.state.mixing_graph import mixing_row, participants, row_and_rece
 from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.trust import NOT_FINITE
 from daemon.job.state.waiting import SILENT_S, max_duration_s, straggler_deadline
+from learner.job.sizes import weighs_records
 from learner.protocol.messages import Meet, Met
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -102,6 +103,8 @@ class RoundExchange:
             ready=ready,
             newest=self._newest,
             accepts=self._is_slow,
+            share=lambda peer: self._ratio(peer) / (1 + self._ratio(peer)),
+            ratio=self._ratio,
             check=None if self._copies is None else self._copies.check_whole,
         )
 
@@ -225,7 +228,7 @@ class RoundExchange:
             self._on_completed(exchanged)
         added = []
         for exchanged in completed:
-            command = Meet(exchanged.peer, exchanged.offer.version)
+            command = Meet(exchanged.peer, exchanged.offer.version, exchanged.weight)
             reply, _ = await self._learner.call(command, Met, [exchanged.mine, exchanged.theirs])
             if reply.rejected:
                 detail = "in an exchange over several rounds"
@@ -251,7 +254,9 @@ class RoundExchange:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
         local training before."""
         row, partners, receivers = self._find_partners(number)
-        self._announce(number, receivers)
+        sizes = self._local.sizes  # as they were announced, also if others arrive meanwhile
+        weighs = weighs_records(self._job)
+        self._announce(number, receivers, sizes.around(partners, row) if weighs else 0.0)
         began, view = trio.current_time(), self._local.view
         early_s = view.early_s(partners, number, began)
         if self._copies is not None:
@@ -267,10 +272,14 @@ class RoundExchange:
         for peer in received:  # a slow connection over which a message arrived in time is fast
             self._slow.forget(peer)
         slow = tuple(p for p in partners if self._is_slow(p) and p not in received)
-        degrees = {p: view.degree(p, number) for p in received}
-        known = {p: len(partners) if degree is None else degree for p, degree in degrees.items()}
-        own = len(receivers) if self._rule == "push" else len(partners)
-        own_weight, weights = mixing_row(self._rule, own, known, row)
+        notes = {peer: view.announced(peer, number) for peer in received}
+        if weighs:
+            around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
+            own_weight, weights = sizes.weights(partners, row, around)
+        else:
+            degrees = {peer: note.degree if note else len(partners) for peer, note in notes.items()}
+            own = len(receivers) if self._rule == "push" else len(partners)
+            own_weight, weights = mixing_row(self._rule, own, degrees, row)
         return Gathered(
             received,
             weights,
@@ -294,6 +303,10 @@ class RoundExchange:
         """The mixing rule; `push` if the sender determines the weights."""
         return "push" if self._job.traits.pushes else self._job.gossip.mixing
 
+    def _ratio(self, peer: str) -> float:
+        """How many times as much as this peer a neighbour counts."""
+        return self._local.sizes.ratio(peer) if weighs_records(self._job) else 1.0
+
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
         """This peer's row of the mixing matrix, the partners whose messages it mixes, and those
         that mix its message (the same partners unless the graph is directed)."""
@@ -306,11 +319,11 @@ class RoundExchange:
             view.partners(mine, receivers & linked, lead=self.lead),
         )
 
-    def _announce(self, number: int, receivers: tuple[str, ...]) -> None:
+    def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
         """Tell all neighbours, because those without a part in this round also need its number."""
         for peer in self._local.overlay.links:
             pair = NOTHING if peer not in receivers else SLOW if peer in self._slow else MIX
-            note = Announce(self._run, number, pair, len(receivers), self.epoch)
+            note = Announce(self._run, number, pair, len(receivers), self.epoch, around)
             self._tell(peer, note)
 
     def _tell(self, peer: str, note: Announce | Passed) -> None:

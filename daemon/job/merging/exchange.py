@@ -46,17 +46,20 @@ class Partner:
     has_come: int = 0  # the last step in which its model has arrived
     failed: int = 0  # the last step in which its model could not be fetched
     is_absent: bool = False  # waiting for it has timed out
+    offered: MergeStep | None = None  # in this peer's current step; it may be further by now
     model: Buffer = field(default_factory=bytearray)
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
     """One step's result: the partners' models that differed from this peer's, and whether a partner
-    that takes part `agrees` with it or `differs`. One that is ahead may differ and send nothing."""
+    that takes part `agrees` with it or `differs`. One that is ahead may differ and send nothing.
+    `records`: what the partners told whose models were exchanged in this step, or were equal."""
 
     models: dict[str, Buffer]
     agrees: bool
     differs: bool
+    records: dict[str, float]
 
 
 class MergeExchange:
@@ -102,6 +105,8 @@ class MergeExchange:
         partner = self._partners[peer]
         if isinstance(note, MergeStep):
             partner.is_absent = False
+            if self._mine is not None and note.step == self._mine.step:
+                partner.offered = note
         else:
             partner.has_mine = note.step
 
@@ -134,14 +139,16 @@ class MergeExchange:
         row: Callable[[], Row],
         *,
         limit_s: float,
+        records: float = 0.0,
     ) -> Step:
         """Offer this peer's model, and fetch those of the partners that differ from it. `row()` are
         the partners by the current member table; after `limit_s` the missing ones are left
-        out."""
+        out. `records` as in `MergeStep`."""
         self._blob = Blob(step, self._layout, 0, outgoing.message)
         self._lies = {p: Blob(step, self._layout, 0, lie) for p, lie in outgoing.lies.items()}
-        self._mine = MergeStep(self._run, step, sketch)
+        self._mine = MergeStep(self._run, step, sketch, records)
         for peer in self._local.overlay.links:
+            self._partners[peer].offered = self._local.view.merging(peer)
             self._tell(peer, self._mine)
         began, asked = trio.current_time(), set[str]()
         with trio.move_on_after(limit_s):
@@ -162,6 +169,13 @@ class MergeExchange:
             {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)},
             agrees=any(map(self._is_equal, there)),
             differs=not all(map(self._is_equal, there)),
+            records={
+                peer: offered.records
+                for peer in row()
+                if (offered := self._partners[peer].offered) is not None
+                and offered.step == step
+                and (self._is_exchanged(peer) or self._has_my_sketch(offered))
+            },
         )
 
     def _take(self, peer: str) -> Buffer:
@@ -198,7 +212,10 @@ class MergeExchange:
 
     def _is_equal(self, peer: str) -> bool:
         """Whether a neighbour's model is equal to this peer's, as far as the sketches tell."""
-        offered, mine = self._local.view.merging(peer), self._mine
+        return self._has_my_sketch(self._local.view.merging(peer))
+
+    def _has_my_sketch(self, offered: MergeStep | None) -> bool:
+        mine = self._mine
         if offered is None or mine is None or len(offered.sketch) != len(mine.sketch):
             return False
         if (offered.step - mine.step) % self._fragments:

@@ -3,7 +3,8 @@
 Theory of operation. In each step, a peer averages with one partner of a graph whose period gives
 all peers their exact average. Then models are equal, and the next period only compares sketches. A
 lost exchange or a peer that has left shows there as a difference, and the graph is repeated. A peer
-that comes too late takes the model of the peers that have finished.
+that comes too late takes the model of the peers that have finished. If records are weighted, each
+model goes with a mass, and the result is the weighted average (`learner.job.sizes`).
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
-from learner.protocol.channel import Buffer
+from learner.job.sizes import weighs_records, weights_by_masses
 from learner.protocol.messages import (
     Configured,
     Evaluate,
@@ -59,6 +60,7 @@ class MergeAtEnd:
         self._local, self._learner, self._job, self._lies = local, learner, job, lies
         self._is_exact, self._left_out = not job.robust.active, frozenset[str]()
         self._fragments = job.gossip.fragments
+        self._masses: list[float] = []  # by fragment, if records are weighted
         self.exchange = MergeExchange(
             local,
             run=run,
@@ -74,6 +76,7 @@ class MergeAtEnd:
         LearnerDied."""
         local, began, traffic = self._local, trio.current_time(), self._local.overlay.traffic()
         await self._links()
+        self._masses = [float(local.sizes.own)] * self._fragments
         first = step = self._begun(max(1, self.exchange.others_step)) * self._fragments
         models, distance, quiet, agrees = 0, None, 0, False
         merged = local.progress.merged = {"models": 0, "equal": False}
@@ -81,7 +84,7 @@ class MergeAtEnd:
             await self._until_merging()
             step += 1
             done = await self._step(step)
-            apart = await self._average(step, done.models)
+            apart = await self._average(step, done)
             if done.models:
                 distance = apart
                 models, quiet, agrees = models + 1, 0, False
@@ -159,22 +162,44 @@ class MergeAtEnd:
             offered.sketch,
             lambda: self._row(step),
             limit_s=limit_s,
+            records=self._records(step),
         )
+
+    def _records(self, step: int) -> float:
+        """See `MergeStep.records`."""
+        if not weighs_records(self._job):
+            return 0.0
+        if self._is_exact:
+            return self._masses[step % self._fragments]
+        return self._local.sizes.around(self._row(step), self._row(step))
 
     def _row(self, step: int) -> Row:
         return self._graph.row(self._local.overlay.my_id, self._begun(step))
 
-    async def _average(self, step: int, models: dict[str, Buffer]) -> float | None:
-        """Average with these models, if there are any. Returns how far they were apart."""
-        row = self._row(step)
-        degrees = {peer: len(self._graph.row(peer, self._begun(step))) for peer in models}
-        own_weight, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
+    async def _average(self, step: int, done: Step) -> float | None:
+        """Average with a step's models, if there are any. Returns how far they were apart."""
+        models, weights = done.models, self._weights(step, done)
+        own_weight = max(0.0, 1.0 - sum(weights[peer] for peer in models))
         payload: list[Payload] = list(models.values())
         command = Merge(step, own_weight, tuple(weights[peer] for peer in models), tuple(models))
         merged, _ = await self._learner.call(command, Merged, payload)
         for index in merged.rejected:
             self._local.trust.refuse(command.senders[index], NOT_FINITE, "in the merge")
         return merged.distance
+
+    def _weights(self, step: int, done: Step) -> dict[str, float]:
+        """The weights of a step's models. Masses are averaged here, also between equal models."""
+        row, weighs = self._row(step), weighs_records(self._job)
+        partners = {*done.models, *done.records} if weighs else done.models.keys()
+        records = {peer: max(1.0, done.records.get(peer, 0.0)) for peer in sorted(partners)}
+        if weighs and not self._is_exact:
+            return self._local.sizes.weights(row.keys() | partners, row, records)[1]
+        degrees = {peer: len(self._graph.row(peer, self._begun(step))) for peer in records}
+        _, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
+        if weighs:
+            part = step % self._fragments
+            weights, self._masses[part] = weights_by_masses(self._masses[part], records, weights)
+        return weights
 
     async def _take_result(self, start_from: StartFrom) -> bool:
         """Take the model of the peers that have finished, unless this peer has the same. Returns

@@ -35,7 +35,8 @@ FIGURES, REASON, SLOW, ORDER, MERGE = "figures", "reason", "slow", "order", "mer
 DEPUTIES, DEPUTY, RESULTS, END = "deputies", "deputy", "results", "end"
 JOBS = "jobs"  # which added jobs a member trains (`daemon.job.posting.participation`)
 PROGRAM = "program"  # the version of gossipd that a member runs (`member_versions`)
-KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS)  # topics that are stored
+RECORDS = "records"  # how many training records a member has (`sizes`)
+KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS, RECORDS)  # topics that are stored
 STORED = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.

@@ -19,6 +19,7 @@ from daemon.job.privacy.leak_meter import LeakMeter
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.round.counter import RoundCounter
+from daemon.job.round.known_sizes import KnownSizes
 from daemon.job.round.spectral_gap import SpectralGap
 from daemon.job.round.twins import TWINS, Twins
 from daemon.job.round.work import Work
@@ -54,16 +55,19 @@ class Rounds:
         self._evaluator = Evaluator(local, learner, job.training, ready)
         self._spectral_gap = SpectralGap(setup.nursery)
         self._twins = Twins()
+        self._sizes = KnownSizes(local, job)
 
     async def run(self, number: int) -> RoundResult:
         """Run round `number`. It is complete only if it counts (`RoundCounter`). Raises
         LearnerFailed or LearnerDied."""
         local, work, counter = self._local, self._work, self._counter
+        await self._sizes.before_round(work)
         started, traffic = trio.current_time(), local.overlay.traffic()
         restart = await self._exchange.before_training(number)
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         rests = await self._ledger.rests(number, has_ended=bool(work.ended))
-        done, vectors = await work.train(RunLocal(number, restart, self._lie_to, rests))
+        sites = local.sizes.total, len(local.sizes.counted)
+        done, vectors = await work.train(RunLocal(number, restart, self._lie_to, rests, *sites))
         if done.steps:
             await self._ledger.on_steps()
         self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)

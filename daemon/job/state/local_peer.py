@@ -23,12 +23,14 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
+from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.trust import Trust
 from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
 from gossipd.tasks.withholding import LEAST_RECORDS, why_withheld
+from learner.job.sizes import about
 from learner.protocol.messages import Judged
 from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob
@@ -36,12 +38,7 @@ from overlay.wire.records import State
 
 SHARE_S = 2.0  # between two messages with metrics
 # The topics of notices with figures of a peer's model or data (`daemon.job.posting.notices`).
-TELLING_TOPICS = ("figures", "results", "end")
-
-
-def about(samples: int) -> int:
-    """The nearest power of two: others need not know how many records there are."""
-    return 2 ** round(math.log2(samples)) if samples else 0
+TELLING_TOPICS = ("figures", "results", "end", "records")
 
 
 class PlannedSteps(dict[str, PrivateSteps]):
@@ -82,6 +79,7 @@ class LocalPeer:
         # left after that (`daemon.job.posting.left_out`). No peer waits for them.
         self.others_ended, self.ended_and_left = False, 0
         self.left_out = frozenset[str]()  # members that report that their models are not mixed
+        self.sizes = SiteSizes()
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
         self.shares_metrics = False  # with neighbours
         self.least_records = LEAST_RECORDS  # behind a figure that others get
@@ -252,7 +250,7 @@ class LocalPeer:
             progress.round,
             progress.layout,
             progress.layout_text,
-            about(progress.samples),
+            0 if progress.is_private else about(progress.samples),
             progress.round + progress.earlier,
             progress.company,
             progress.facts,

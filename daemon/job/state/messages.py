@@ -22,7 +22,7 @@ MAX_NOTICE = 32_768
 LENIENT = "~"
 MERGES_SINCE = 15  # the protocol version
 JOBS_SINCE = 17
-PREPARATION_SINCE = 18
+PREPARATION_SINCE = SIZES_SINCE = 18
 STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
@@ -154,6 +154,8 @@ class Announce(Packed, frozen=True, tag="round"):
     `pair` is MIX if the receiver is to mix it; SLOW if their connection is too slow for a round, so
     that they do not wait for each other; NOTHING if the receiver is no partner in this round.
     `degree` is the sender's number of partners, and `epoch` a digest of the participating peers.
+    `around`: in a job that weighs records, those of the sender and its partners
+    (`learner.job.sizes`).
     """
 
     run: str
@@ -161,6 +163,7 @@ class Announce(Packed, frozen=True, tag="round"):
     pair: str
     degree: int
     epoch: int = 0
+    around: Annotated[float, since(SIZES_SINCE)] = 0.0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
@@ -168,6 +171,7 @@ class Announce(Packed, frozen=True, tag="round"):
             raise ValueError("unknown kind of pair")
         if not 0 <= self.degree < 2**32 or not 0 <= self.epoch < 2**53:
             raise ValueError("out of range")
+        _check_records(self.around)
 
 
 class Passed(Packed, frozen=True, tag="passed"):
@@ -216,14 +220,18 @@ class Paired(Packed, frozen=True, tag="paired"):
 
 class MergeStep(Packed, frozen=True, tag="merge"):
     """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be
-    fetched; `sketch` lets the receiver check whether its own model differs. Since MERGES_SINCE."""
+    fetched; `sketch` lets the receiver check whether its own model differs. Since MERGES_SINCE.
+    `records`: in a job that weighs them, the sender's mass in this step, or with a robust rule as
+    `Announce.around`."""
 
     run: str
     step: int
     sketch: Annotated[tuple[float, ...], msgspec.Meta(max_length=8)]
+    records: Annotated[float, since(SIZES_SINCE)] = 0.0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.step)
+        _check_records(self.records)
         if not all(map(math.isfinite, self.sketch)):
             raise ValueError("not a finite number")
 
@@ -296,6 +304,11 @@ def _only_preparation(protocol_version: int) -> int:
 
 def _check_round(run: str, number: int) -> None:
     if not 0 <= number < 2**53 or len(run) > 128:
+        raise ValueError("out of range")
+
+
+def _check_records(records: float) -> None:
+    if not 0 <= records < 2**64:  # also refuses NaN
         raise ValueError("out of range")
 
 

@@ -243,11 +243,6 @@ class View:
             and number not in neighbour.passed
         )
 
-    def degree(self, peer: str, number: int) -> int | None:
-        """A neighbour's number of partners in a round, None if it has not announced the round."""
-        note = self.announced(peer, number)
-        return note.degree if note is not None else None
-
     def epoch(self, peer: str, number: int) -> int | None:
         """A neighbour's epoch in a round, None if it has not announced the round."""
         note = self.announced(peer, number)

@@ -42,6 +42,7 @@ class Progress:
     was_joint: bool = False  # whether this peer has trained this run with others
     part: int | None = None
     samples: int = 0
+    is_private: bool = False  # the job is: no peer gets the number of samples, not even roughly
     layout: str = ""
     layout_text: str = ""
     model_bytes: int = 0  # of a whole model, 0 if it is not known yet

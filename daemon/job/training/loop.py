@@ -237,7 +237,9 @@ class Loop:
         except LearnerFailed as error:
             if error.kind != "script":
                 raise
-            await self._learner.call(AwaitScript(), ScriptAttached, between=self._await_script)
+            wait = self._await_script
+            attached, _ = await self._learner.call(AwaitScript(), ScriptAttached, between=wait)
+            self._local.progress.samples = attached.samples
             self._ledger.replan()  # another script may be private in another way
             return None
         return result

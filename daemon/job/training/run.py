@@ -35,12 +35,13 @@ from daemon.job.processes.learner_process import (
 )
 from daemon.job.processes.reach import readable, written_for
 from daemon.job.round.checkpoints import Checkpoints
-from daemon.job.state.local_peer import LocalPeer, about
+from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.bootstrap import (
     TENSORS,
     model_parts,
 )
 from daemon.job.training.loop import Loop, Start
+from learner.job.sizes import about
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import (
     Command,
@@ -73,7 +74,7 @@ class Run:
         self._ready, self._folder, self._tensors = ready, start.folder, start.tensors
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
         self.run = run
-        public = replace(ready, samples=about(ready.samples))
+        public = replace(ready, samples=0 if job.privacy.active else about(ready.samples))
         setup = Setup(local, learner, nursery, run, job, public, self._take_model)
         self.exchange = exchange_of(job)(setup)
         merging = MergeAtEnd(local, learner, run=run, job=job, ready=ready, lies=start.lies)
@@ -97,11 +98,12 @@ class Run:
         """Report the model and round from which this run starts."""
         local, ready, progress = self._local, self._ready, self._local.progress
         progress.round, progress.rounds = ready.round, self._job.training.rounds
-        progress.samples = ready.samples
+        progress.samples, progress.is_private = ready.samples, self._job.privacy.active
         progress.layout, progress.layout_text = ready.layout, ready.layout_text
         progress.model_bytes = BYTES_PER_VALUE * ready.dimension
         progress.earlier = ready.trained - ready.round
         progress.is_ready, progress.last = True, None
+        local.touch()
         if ready.round:
             self._restart_sums()
         if ready.continues:

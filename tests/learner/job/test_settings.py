@@ -319,7 +319,7 @@ def test_liars_need_an_algorithm_with_the_trait_robust(name):
 def test_liars_exclude_weighting_by_quality():
     text = '[algorithm]\nname = "dpsgd"\nweighting = "quality"\n[robust]\n'
     (problem,) = problems(text + "liars = 1")
-    assert "goes with equal weighting only" in problem
+    assert "does not go with weighting by quality" in problem
     assert 'set algorithm.weighting = "equal"' in problem
     job_from_toml(text + "liars = 0", source="x")
 

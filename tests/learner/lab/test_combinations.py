@@ -15,11 +15,15 @@ from learner.schema import SchemaError
 IN_LOCKSTEP = {k: v for k, v in FEATURES.items() if k not in ("`async`", "own scripts")}
 
 
+def with_algorithm(name, settings):
+    return {**settings, "algorithm": {"name": name, **settings.get("algorithm", {})}}
+
+
 def allowed():
     for name in ALGORITHMS:
         for feature, settings in IN_LOCKSTEP.items():
             try:
-                job_from_table({"algorithm": name, **settings}, source="")
+                job_from_table(with_algorithm(name, settings), source="")
             except SchemaError:
                 continue
             if TRAITS[name].sync:
@@ -31,7 +35,7 @@ def allowed():
 def test_an_allowed_combination_trains(make_job, name, feature):
     settings = IN_LOCKSTEP[feature]
     gossip = {"topology": "complete", **settings.get("gossip", {})}
-    job = make_job(algorithm=name, **{**settings, "gossip": gossip})
+    job = make_job(**{**with_algorithm(name, settings), "gossip": gossip})
     liars = Liars("SignFlipping", peers=(0,)) if job.robust.active else Liars()
     last = run(job, liars=liars).rounds[-1]  # which raises if a model diverges
     assert last.distance is not None

@@ -291,7 +291,7 @@ EDGES = {"topology": "static", "edges": ["0 1 0.3", "1 2 0.3", "2 3 0.3", "3 4 0
     [
         (
             {"training": {"mode": "async"}}, Liars("SignFlipping", each=1), {},
-            "liars need a sync job, equal weighting and one of the algorithms consensus,",
+            "job without weighting by quality, and one of the algorithms consensus,",
         ),
         ({"algorithm": "sgp"}, Liars("SignFlipping", peers=(1,)), {}, "leave [liars] out"),
         ({"algorithm": "gossip-learning"}, Liars("SignFlipping", each=1), {}, "leave [liars] out"),
