@@ -11,6 +11,8 @@ from cli.arguments import described
 from cli.peer.data import add_notation, look, own_table
 from gossipd.tasks.withholding import LEAST_RECORDS
 
+MOST_RECORDS = 10**12  # as training.rows
+
 
 def add_command(commands: Any) -> None:
     """Declare the command."""
@@ -39,6 +41,14 @@ def add_command(commands: Any) -> None:
         help="training waits until so many owners are there (default: 2)",
     )  # fmt: skip
     init.add_argument(
+        "--rows",
+        type=_count,
+        default=0,
+        metavar="N",
+        help="about how many rows the tables of all owners have together. A private job needs it;"
+        " in others the owners tell each other",
+    )
+    init.add_argument(
         "--least-records",
         type=_count,
         default=LEAST_RECORDS,
@@ -50,7 +60,7 @@ def add_command(commands: Any) -> None:
 
 
 def _count(text: str) -> int:
-    if not text.isdecimal():
+    if not text.isdecimal() or int(text) > MOST_RECORDS:
         raise argparse.ArgumentTypeError(f"{text} is not a number of records")
     return int(text)
 
@@ -59,6 +69,8 @@ def _init(arguments: argparse.Namespace) -> int:
     job, config = arguments.directory / "job.toml", arguments.directory / "gossipd.toml"
     start = f"to start with them: gossipd start --config {config} --job {job}"
     if arguments.data is None:
+        if arguments.rows:
+            sys.exit("gossipd: --rows needs --data; or set training.rows in job.toml afterwards")
         if arguments.least_records != LEAST_RECORDS:
             sys.exit("gossipd: --least-records needs --data; or set it in gossipd.toml afterwards")
         if not (status := _write(arguments.directory, _explained())):
@@ -82,7 +94,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
 
     own = own_table(arguments)
     source = source_of(arguments.data)
-    wishes = {name: getattr(arguments, name) for name in ("predict", "kind", "owners")}
+    wishes = {name: getattr(arguments, name) for name in ("predict", "kind", "owners", "rows")}
     done = look(do="draft", source=source, own=own, least=arguments.least_records, **wishes)
     if done.returncode:
         return {}

@@ -26,6 +26,7 @@ class Classification(Task):
     main_metric = "accuracy"
     has_classes = True
     gives_probabilities = True
+    drafted_penalty = 40.0  # two logits share a difference, which halves its penalty
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         return len(kinds) == 1 and kinds[0] != "number"

@@ -24,6 +24,7 @@ class Regression(Task):
     loss_name = "mean squared error"
     several_columns = "all are numbers"
     drafted_rate = 0.02
+    drafted_penalty = 160.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         return set(kinds) == {"number"}

@@ -48,6 +48,8 @@ class Task(ABC):
     """Completes "several columns can be predicted if …"; '' if this task cannot do that."""
     drafted_rate: float | None = None
     """The learning rate that `gossipd init` writes; None for the default."""
+    drafted_penalty = 20.0
+    """The `optimizer.penalty` that it writes for one predicted column."""
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         """Whether the task can predict table columns of these kinds (number, yes/no, category, or

@@ -9,7 +9,9 @@ from pathlib import Path
 from gossipd.inputs.preparation import NEWEST
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.errors import LearnerError
+from learner.job.settings import Data, Optimizer, Training
 from learner.job.tables.columns import Own, tasks_for
+from learner.job.tables.length import round_length
 from learner.schema import toml_value
 
 COLUMNS = """\
@@ -20,6 +22,17 @@ START = "# Start the network: gossipd start --config gossipd.toml --job job.toml
 TRAINING = """\
 [training]
 min_peers = {owners}  # training waits until so many owners are there
+"""
+# One rule for all tables, found on real ones of 150 to 75,000 rows (docs/measurements.md).
+PASSES = 30
+FOR_TABLES = """\
+[model]
+name = "table"  # a linear path beside a hidden layer, with bends of the numbers; or linear, mlp
+
+[optimizer]
+lr = {rate:g}
+schedule = "cosine"  # the rate falls to 0 in the last round
+penalty = {penalty:.3g}  # L2, divided by all owners' rows; raise it if the model overfits
 """
 PREPARATION = f"preparation = {NEWEST}  # the version of the rules by which files become inputs\n"
 FEWEST_PIXELS, MOST_PIXELS = 16, 64  # of a side, in a first model
@@ -34,17 +47,34 @@ def draft_job(
     owners: int,
     *,
     least: int = LEAST_RECORDS,
+    rows: int = 0,
 ) -> str:
-    """The job's TOML text, in which no figure rests on fewer than `least` records. Raises
-    LearnerError."""
+    """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: of all
+    owners' tables, 0 if they are to tell each other. Raises LearnerError."""
     form, _, path = source.partition(":")
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
-    head = f"{START}name = {name}\n\n{TRAINING.format(owners=owners)}\n"
+    head = f"{START}name = {name}\n\n{TRAINING.format(owners=owners)}"
     if form == "csv":
-        return head + _of_table(path, predict, kind, own, least)
+        return f"{head}{_length(rows, owners)}\n{_of_table(path, predict, kind, own, least)}"
+    if rows:
+        raise LearnerError("data", f"{source}: --rows is for tables; leave it out")
     if form == "folder":
-        return head + _of_images(Path(path).expanduser())
+        return f"{head}\n{_of_images(Path(path).expanduser())}"
     raise LearnerError("data", f"{source}: a job can be drafted from a table or a folder of images")
+
+
+def _length(rows: int, owners: int) -> str:
+    """The lines of [training] that say how long a table is trained."""
+    lines = f"passes = {PASSES}  # over all owners' rows: with more rows, a round has more steps\n"
+    if not rows:
+        return lines
+    trained = max(1, round(rows * (1 - Data().holdout)))
+    length = round_length(Training(passes=PASSES), trained, max(1, owners))
+    return (
+        f"{lines}rows = {trained}  # that all owners train on; the rest of {rows} is held out\n"
+        f"local_steps = {length.steps}  # of a round; private jobs ignore passes\n"
+        f"batch_size = {length.batch}  # rows of a step\n"
+    )
 
 
 def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int) -> str:
@@ -63,8 +93,12 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int
         task = tasks_for({name: one.column for name, one in drafted.items()})[0]
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
-    optimizer = f"[optimizer]\nlr = {task.drafted_rate}\n\n" if task.drafted_rate else ""
-    return f'[model]\nname = "mlp"\n\n{optimizer}[data]\n{PREPARATION}\n{COLUMNS}{as_toml(drafted)}'
+    # The loss of several columns is their mean, so each weighs less against the penalty.
+    shared_by = 1 if task.has_events else sum(one.column.predict for one in drafted.values())
+    settings = FOR_TABLES.format(
+        rate=task.drafted_rate or Optimizer().lr, penalty=task.drafted_penalty / shared_by
+    )
+    return f"{settings}\n[data]\n{PREPARATION}\n{COLUMNS}{as_toml(drafted)}"
 
 
 def _of_images(path: Path) -> str:

@@ -25,6 +25,7 @@ LOWER, FAR = 0.01, 0.1
 DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35
+PENALTY_STEP = 4  # by which a change of optimizer.penalty shows
 FEW_EVENTS = 15  # the same for a C-index of 0.75
 
 
@@ -101,8 +102,11 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
         )
     if job.privacy.active:
         return "it learns too little under the noise of privacy: raise privacy.epsilon"
+    other = "try ten times the rate"
+    if job.optimizer.penalty and not job.trains_script:
+        other = f"set optimizer.penalty = {job.optimizer.penalty / PENALTY_STEP:g}"
     return (
-        f"it has learnt hardly anything: {rate}, or try ten times the rate. If neither helps, the"
+        f"it has learnt hardly anything: {rate}, or {other}. If neither helps, the"
         " inputs may say nothing about the target"
     )
 
@@ -115,10 +119,12 @@ def _lines(job: Job) -> tuple[str, str, str]:
             "give the script's optimizer more weight decay",
             "let the script's evaluate use more records",
         )
-    decay = max(0.01, 10 * job.optimizer.weight_decay)
+    decay = f"weight_decay = {max(0.01, 10 * job.optimizer.weight_decay):.3g}"
+    if job.optimizer.penalty:
+        decay = f"penalty = {PENALTY_STEP * job.optimizer.penalty:g}"
     return (
         f"set optimizer.lr = {job.optimizer.lr / 10:.3g} and submit the job with --fresh",
-        f"set optimizer.weight_decay = {decay:.3g}",
+        f"set optimizer.{decay}",
         "add records, or raise data.holdout",
     )
 
