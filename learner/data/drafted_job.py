@@ -20,6 +20,9 @@ COLUMNS = """\
 """
 START = "# Start the network: gossipd start --config gossipd.toml --job job.toml\n"
 TRAINING = """\
+[algorithm]
+weighting = "samples"  # each record counts the same; "equal": each owner, as private jobs need
+
 [training]
 min_peers = {owners}  # training waits until so many owners are there
 """

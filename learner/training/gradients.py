@@ -257,7 +257,7 @@ class ManyPeers:
             ]
         for rows in torch.split(x, max(1, EVALUATED_AT_ONCE // len(labels))):
             with torch.no_grad(), self._objective.computing(CPU):
-                portions = inputs.split(self._portion(len(rows)) or len(inputs))
+                portions = torch.split(inputs, self._portion(len(rows)) or len(inputs))
                 each = [self._outputs(rows, one.expand(len(rows), *one.shape)) for one in portions]
             outputs = torch.cat(each, 1)
             losses = self._objective.losses(outputs, labels.expand(len(rows), *labels.shape))
