@@ -264,8 +264,8 @@ class Algorithm:
     )  # fmt: skip
     weighting: str = setting(
         "equal",
-        "samples (sgp): minimise the average loss over all samples instead of over peers; quality"
-        " (dpsgd): scale a neighbour's weight by exp(−its training loss)",
+        "equal: each peer counts the same; samples: each training record does, and peers tell how"
+        " many they have; quality (dpsgd): scale a neighbour's weight by exp(−its training loss)",
         choices=("equal", "samples", "quality"),
     )
     outer_lr: float = setting(
@@ -618,8 +618,8 @@ class Job:
     @property
     def only_averages(self) -> bool:
         """Whether a round averages the models by W and tolerates small changes of them."""
-        equal = self.algorithm.weighting == "equal"
-        return self.traits.over_rounds and equal and not self.robust.active
+        by_graph = self.algorithm.weighting != "quality"
+        return self.traits.over_rounds and by_graph and not self.robust.active
 
     @property
     def accelerates(self) -> bool:
@@ -632,7 +632,7 @@ class Job:
     @property
     def sends_trained_part(self) -> bool:
         """Whether messages leave out the weights that `model.trained` freezes."""
-        by_parts = self.algorithm.name in SEND_TRAINED and self.algorithm.weighting == "equal"
+        by_parts = self.algorithm.name in SEND_TRAINED and self.algorithm.weighting != "quality"
         return by_parts and self.model.trained != "all"
 
     @property
@@ -642,7 +642,10 @@ class Job:
         fragments of different rounds are different parts of the model. A script that computes its
         momentum from the change of its weights would take such an exchange for a part of it."""
         has_script_momentum = self.trains_script and self.traits.own_steps
-        is_plain = self.only_averages and not self.accelerates
+        # A class from outside may have its own `meet`, which gives both peers the same share.
+        is_own = is_code_reference(self.algorithm.name)
+        needs_shares = is_own and self.algorithm.weighting == "samples"
+        is_plain = self.only_averages and not self.accelerates and not needs_shares
         return is_plain and self.gossip.fragments == 1 and not has_script_momentum
 
     def to_json(self) -> str:

@@ -34,7 +34,8 @@ def weighs_records(job: Job) -> bool:
 
 def are_told(job: Job) -> bool:
     """Whether each site tells all members how many training records it has."""
-    return weighs_records(job) and not job.privacy.active
+    follows_total = bool(job.optimizer.penalty or job.training.passes) and not job.trains_script
+    return (weighs_records(job) or follows_total) and not job.privacy.active
 
 
 def about(records: int) -> int:
