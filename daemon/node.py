@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import trio
@@ -17,6 +18,7 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.job.training.supervisor import StartLearner
 from daemon.port_mapping.keeper import PortMapping
+from daemon.previews import preview
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
 from learner.schema import SchemaError
@@ -71,7 +73,8 @@ class Node:
             start_learner=start_learner,
             clock=clock,
         )
-        registrar = Registrar(credentials, store, overlay, self.exclude, self.report)
+        shown = partial(preview, self.catalogue)
+        registrar = Registrar(credentials, store, overlay, self.exclude, self.report, shown)
         self.registrar = registrar if signer else None
         self.router = PortMapping(overlay, lambda: self.config.overlay.map_port)
         self.started_at = time.monotonic()

@@ -22,8 +22,9 @@ A model can reveal something about its records; you read what this job does abou
        python3 -m venv ~/gossipd-env
        . ~/gossipd-env/bin/activate
        pip install gossipd-{version}-py3-none-any.whl
-2. See what the model will see of your data. {data}
-       gossipd data check {place}
+2. Check that your data fit the job. This sends nothing about them, and the ticket stays valid.
+   {data}
+       gossipd data check {place} --join {ticket}
 3. Join, and approve the job after you have read it. Add --name to choose what others call you:
        gossipd start --data {place} --join {ticket}
 

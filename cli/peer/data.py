@@ -22,10 +22,19 @@ def add_command(commands: Any) -> None:
     check = group.add_parser("check", **described(
         "show what the model will see of a table or a folder of images",
         "gossipd data check ward.csv", "gossipd data check ward.xlsx --job job.toml",
+        "gossipd data check ward.csv --join TICKET",
     ))  # fmt: skip
     check.set_defaults(run=_check)
     check.add_argument("source", help="a file, a folder, or a data source such as npz:scans.npz")
-    check.add_argument("--job", type=Path, help="also compare them with this job")
+    check.add_argument(
+        "--job", help="also compare them with the job in this file; with --join, a job's name"
+    )
+    check.add_argument(
+        "--join",
+        metavar="TICKET",
+        help="compare them with the job of the network that invites you, without joining it or"
+        " using the ticket up; - reads the ticket from stdin",
+    )
     check.add_argument(
         "--config",
         type=Path,
@@ -76,13 +85,41 @@ def look(**asked: Any) -> subprocess.CompletedProcess[str]:
 def _check(arguments: argparse.Namespace) -> int:
     from learner.job.data_sources import check_source, source_of
 
-    job = job_of(arguments.job).to_json() if arguments.job is not None else ""
+    is_invited = arguments.join is not None
+    is_file = arguments.job is not None and not is_invited
+    job = job_of(Path(arguments.job)).to_json() if is_file else ""
     source = source_of(arguments.source)
     if wrong := check_source(source):
         is_there = Path(arguments.source).expanduser().exists()
         hint = "; write csv:PATH, npz:PATH or folder:PATH" if is_there else "; check the path"
         print(f"gossipd: {wrong}{hint}", file=sys.stderr)
         return 2
-    done = look(do="check", source=source, job=job, own=own_table(arguments))
+    own = own_table(arguments)
+    if is_invited:
+        return _check_invited(arguments, source, own)
+    done = look(do="check", source=source, job=job, own=own)
+    print(done.stdout, end="")
+    return done.returncode
+
+
+def _check_invited(arguments: argparse.Namespace, source: str, own: dict[str, Any]) -> int:
+    """Compare the data with the job that the inviting member shows."""
+    from cli.peer.invited_job import invited_job  # only --join needs the network
+    from gossipd.client import ControlError
+    from gossipd.printable import printable
+
+    try:
+        job, others = invited_job(arguments.join, arguments.job or "")
+    except ControlError as error:
+        print(f"gossipd: {printable(str(error))}", file=sys.stderr)
+        return error.exit_code
+    print(f"job {printable(job.name)}: the ticket stays valid, and nothing about your data is sent")
+    if others:
+        print(f"other jobs, for --job: {printable(', '.join(others))}")
+    if job.trains_script:
+        print("gossipd: no check: in this job, your script reads the data", file=sys.stderr)
+        return 1
+    sys.stdout.flush()
+    done = look(do="check", source=source, job=job.to_json(), own=own)
     print(done.stdout, end="")
     return done.returncode

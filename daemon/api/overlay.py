@@ -21,7 +21,7 @@ from daemon.node import Node
 from learner.job.liars.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
-from overlay.enrolment.protocol import Denied, Unreachable
+from overlay.enrolment.messages import Denied, Unreachable
 from overlay.enrolment.tickets import is_ticket, read_ticket
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import short

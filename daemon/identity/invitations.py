@@ -4,15 +4,18 @@ Rules kept here:
 - a secret is kept as its hash: whoever reads the database cannot redeem a ticket;
 - a use is written down before the certificate is given; the same key may ask again, should the
   answer have been lost on the way, and uses nothing up;
-- tickets that were used up or have expired are remembered, to say so.
+- tickets that were used up or have expired are remembered, to say so;
+- the holder of a ticket with which it could join may see the jobs first, which uses nothing up.
 """
 
 from __future__ import annotations
 
 import hashlib
+import math
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from typing import Any
 
 import trio
@@ -21,7 +24,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from daemon.identity.credentials import Credentials
 from daemon.identity.renewal import issuers
 from daemon.storage.store import Invitation, Store
-from overlay.enrolment.protocol import Apply, Denied, Unreachable, pass_on
+from overlay.enrolment.dialling import PASS_ON_S
+from overlay.enrolment.messages import Apply, Ask, Denied, Unreachable
+from overlay.enrolment.preview import Accept, Preview, pass_question_on
+from overlay.enrolment.protocol import pass_on
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, is_ticket, read_ticket, write_ticket
 from overlay.identity.certificates import Chain, Role, check_chain
 from overlay.identity.keys import key_id
@@ -35,7 +41,11 @@ UNKNOWN = (
     "no member that answers knows the ticket: it was altered, or made long ago, or its maker is"
     " away; ask for a new one"
 )
+USED = "the ticket was used already: ask for a new one"
 SHOWN = 8  # digits of a ticket's id
+MOST_PREVIEWS = 4  # jobs that are put together at once; overflow rule: the holder is told to repeat
+# The holder of a ticket gets its answer before its handshake times out.
+ASKING_S = 1.75 * PASS_ON_S
 
 
 class InvitationRefused(Exception):
@@ -52,13 +62,16 @@ class Registrar:
         overlay: Overlay,
         exclude: Callable[[Revocation], Awaitable[bool]],
         report: Callable[[str, dict[str, Any]], None],
+        preview: Callable[[str, str], Awaitable[Preview]],
     ) -> None:
         """`exclude` stores and spreads a revocation; it returns False for one that does not
-        count."""
+        count. `preview` gives the job with a name to the holder of the ticket with an id, or raises
+        Denied."""
         self._credentials = credentials
         self._store = store
         self._overlay, self._exclude = overlay, exclude
-        self._report = report
+        self._report, self._preview = report, preview
+        self._previews = trio.CapacityLimiter(MOST_PREVIEWS)
         self._asking = trio.Lock()  # strangers can cause it
 
     @property
@@ -104,21 +117,68 @@ class Registrar:
         newcomer = key_id(key)
         if newcomer in self._overlay.members.revocations:
             raise Denied("revoked", "this peer's key was revoked: start with a new data directory")
+        invitation = self._valid(secret)
+        if not await self._store.in_thread(self._store.redeem, invitation.hash, newcomer):
+            raise Denied("used", USED)
+        chain = self._certify(key, invitation.role)
+        self._report("member.enrolled", {"peer": newcomer, "role": invitation.role})
+        return chain
+
+    def _valid(self, secret: bytes) -> Invitation:
+        """The ticket with this secret, which may have been used up. Raises Denied."""
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer (any more): ask for another ticket")
-        hashed = _hash(secret)
-        invitation = self._store.invitation(hashed)
+        invitation = self._store.invitation(_hash(secret))
         if invitation is None:
             raise Denied("unknown", UNKNOWN)
         if not invitation.expires_at:
             raise Denied("expired", "the ticket was cancelled: ask for a new one")
         if time.time() >= invitation.expires_at:
             raise Denied("expired", "the ticket has expired: ask for a new one")
-        if not await self._store.in_thread(self._store.redeem, hashed, newcomer):
-            raise Denied("used", "the ticket was used already: ask for a new one")
-        chain = self._certify(key, invitation.role)
-        self._report("member.enrolled", {"peer": newcomer, "role": invitation.role})
-        return chain
+        return invitation
+
+    async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
+        """The job for a ticket's holder; with `passes_on` also from the ticket's maker.
+        Raises Denied."""
+        try:
+            invitation = self._valid(asked.secret)
+        except Denied as error:
+            if not passes_on or error.kind not in ("unknown", "role"):
+                raise
+            return await self._job_of_issuers(asked, accept)
+        if all(usable.hash != invitation.hash for usable, _ in await self.tickets()):
+            raise Denied("used", USED)
+        if not self._previews.available_tokens:
+            raise Denied("busy", "the member is showing its job to others: try again in a minute")
+        async with self._previews:
+            await accept()
+            return await self._preview(asked.job, invitation.hash[:SHOWN])
+
+    async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
+        denied = Denied("unknown", UNKNOWN)
+        with trio.move_on_after(ASKING_S) as limit:
+            async with AsyncExitStack() as asking:
+
+                async def accepted() -> None:
+                    limit.deadline = math.inf
+                    await asking.aclose()  # peers that join do not wait for a large job
+                    await accept()
+
+                await asking.enter_async_context(self._asking)
+                for address in issuers(self._overlay, "member")[:MOST_ASKED]:
+                    try:
+                        network = self._overlay.network
+                        return await pass_question_on(network, address, asked, accepted)
+                    except Unreachable:
+                        if limit.deadline == math.inf:
+                            reason = "the connection to the ticket's maker was lost: try again"
+                            raise Denied("busy", reason) from None
+                    except Denied as error:
+                        if error.kind == "older":
+                            denied = error
+                        elif error.kind != "unknown" or limit.deadline == math.inf:
+                            raise
+        raise denied
 
     async def ask_issuers(self, application: Apply) -> Chain:
         """What the maker of a ticket answers, if it is another member. Raises Denied."""

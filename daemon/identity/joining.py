@@ -21,7 +21,8 @@ from daemon.config.settings import Config
 from daemon.identity.credentials import Credentials
 from daemon.storage.members import stored_revocations
 from daemon.storage.store import Store
-from overlay.enrolment.protocol import Denied, Enrolled, Unreachable, enrol
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.protocol import Enrolled, enrol
 from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 from overlay.identity.ids import new_id, short
 from overlay.identity.keys import new_key

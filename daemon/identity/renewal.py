@@ -23,7 +23,7 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.joining import NEW_TICKET
 from daemon.storage.members import MemberKeeper
 from overlay.enrolment import protocol as enrolment
-from overlay.enrolment.protocol import Denied, Unreachable
+from overlay.enrolment.messages import Denied, Unreachable
 from overlay.identity.certificates import (
     BACKDATED,
     ROLES,

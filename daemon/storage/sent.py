@@ -24,6 +24,7 @@ from daemon.storage.store import Sent, Store, StoreFailed
 
 WRITE_S = 1.0
 HOUR_S = 3600
+TICKET = "ticket "  # and its id, in place of a peer: the holder was shown a job before joining
 
 
 class SentLog:

@@ -15,6 +15,7 @@ from learner.job.settings import Job
 from learner.job.tables.columns import Own, read
 
 SHOWN_FILES = 20
+DAMAGED = "  NOT READABLE: "
 
 
 def check(source: str, job: Job | None, own: Own) -> tuple[bool, list[str]]:
@@ -30,6 +31,8 @@ def check(source: str, job: Job | None, own: Own) -> tuple[bool, list[str]]:
         return report.compare(table, name, read(job.data.columns), own)
     if kind == "folder" and job is None:
         return _folder(Path(path).expanduser())
+    if kind == "folder" and job is not None:
+        return _folder_for(job, source, own)
     if kind == "npz":
         array_headers.checked(Path(path).expanduser())  # refuses before PyTorch is imported
     return True, _loaded(source, job or Job(), own)
@@ -56,6 +59,15 @@ def _loaded(source: str, job: Job, own: Own) -> list[str]:
     return lines + [f"  {note}" for note in (*found.notes, *privacy_notes(job, found))]
 
 
+def _folder_for(job: Job, source: str, own: Own) -> tuple[bool, list[str]]:
+    """Whether the classes of a folder are the job's, and all its images can be read."""
+    lines = _loaded(source, job, own)
+    is_readable, described = _folder(Path(source.partition(":")[2]).expanduser())
+    if not is_readable:
+        return False, lines + [line for line in described if line.startswith(DAMAGED)]
+    return True, [*lines, "  fits the job"] if job.data.classes else lines
+
+
 def _folder(path: Path) -> tuple[bool, list[str]]:
     """The images of a folder: forms, classes and damaged files."""
     from PIL import Image
@@ -77,7 +89,7 @@ def _folder(path: Path) -> tuple[bool, list[str]]:
                         top: Any = image.getextrema()
                         brightest[image.mode] = max(brightest.get(image.mode, 0.0), float(top[1]))
             except (PictureDamaged, OSError) as error:
-                damaged.append(f"  NOT READABLE: {file.relative_to(path)}: {error}")
+                damaged.append(f"{DAMAGED}{file.relative_to(path)}: {error}")
                 continue
             forms[form] += 1
             classes[f"{name} (held out)" if held_out else name] += 1

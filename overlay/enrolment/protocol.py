@@ -1,32 +1,49 @@
 """The enrolment protocol: exchanges a ticket for a certificate, and renews certificates.
 
-It uses a websocket with its own request path. The member first sends the certificate of the
-network's authority. The new peer compares it with the fingerprint in its ticket and closes the
-connection. It then opens a second connection, verifies the member with this authority, and sends
-the ticket's secret with a certificate signing request. The answer is its certificate.
+It uses a websocket with its own request path. The new peer verifies the member (`dialling`), and
+sends the ticket's secret with a certificate signing request. The answer is its certificate.
 
 Rules kept here:
 - the new peer sends the secret only to a verified member of the ticket's network;
-- a peer without a certificate can apply; a member can renew, for its own key or a new one;
+- a peer without a certificate can apply, or ask for the job (`preview`); a member can renew, for
+  its own key or a new one;
 - a refusal tells the user the reason;
 - the new peer rejects a certificate that is not valid now: one of the two clocks is wrong.
 """
 
 from __future__ import annotations
 
-import math
-import ssl
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Protocol
 
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from overlay.addresses import host_of, is_private, split_address
-from overlay.enrolment.tickets import SECRET_BYTES, Ticket
+from overlay.enrolment.dialling import (
+    FAILURES,
+    LIMIT_S,
+    PASS_ON_S,
+    description,
+    open_enrolment,
+    with_member,
+)
+from overlay.enrolment.messages import (
+    ENROL,
+    Apply,
+    Ask,
+    Authority,
+    Denied,
+    Granted,
+    Refused,
+    Renew,
+    Unreachable,
+    refusal,
+)
+from overlay.enrolment.preview import TRANSFER_S, Accept, Preview, serve_preview
+from overlay.enrolment.tickets import Ticket
 from overlay.identity.certificates import (
     BadCertificate,
     Chain,
@@ -35,45 +52,18 @@ from overlay.identity.certificates import (
     read_request,
     request,
 )
-from overlay.identity.ids import MAX_CHAIN, id_of_key
+from overlay.identity.ids import id_of_key
 from overlay.identity.keys import key_id
-from overlay.transport import tls
 from overlay.transport.websocket import (
     ConnectionLost,
     Dialling,
-    DialRefused,
     HandshakeFailed,
     PeerStream,
     Tcp,
     WebSocket,
-    open_client,
-    open_unwrapping_nursery,
 )
-from overlay.wire.codec import Codec, Packed, Text, WireError
-from overlay.wire.messages import ENROL_PATH
+from overlay.wire.codec import WireError
 from overlay.wire.revocation import Revocation
-
-# Enough for a certificate chain or the authority's certificate.
-MAX_ENROL_BYTES = 16 * 1024
-LIMIT_S = 10.0
-PASS_ON_S = 2.0  # the new peer waits meanwhile
-HOME_ADVICE = (
-    "This ticket names only addresses in the network of whoever made it; elsewhere, you need one of"
-    " a peer that others can reach"
-)
-
-
-class Denied(Exception):
-    """The member refused a certificate. `kind` is stable: unknown (secret), used, expired, revoked,
-    role, malformed, authority."""
-
-    def __init__(self, kind: str, reason: str) -> None:
-        super().__init__(reason)
-        self.kind = kind
-
-
-class Unreachable(Exception):
-    """No member that can issue a certificate answers now; a later attempt may succeed."""
 
 
 class Registrar(Protocol):
@@ -89,6 +79,10 @@ class Registrar(Protocol):
     async def ask_issuers(self, application: Apply) -> Chain:
         """The answer of the member that made the ticket, if this one did not. Raises Denied."""
 
+    async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
+        """The job for a ticket's holder. With `passes_on`, the issuers are asked about a ticket
+        that was not made here. Raises Denied."""
+
     async def renew(
         self, chain: Chain, key: Ed25519PublicKey, revocation: Revocation | None
     ) -> Chain:
@@ -96,79 +90,34 @@ class Registrar(Protocol):
         revokes the member's old id. Raises Denied or BadCertificate."""
 
 
-# Messages.
-
-
-class Authority(Packed, frozen=True, tag="authority"):
-    """The certificate of the network's authority (DER): the member's first message."""
-
-    certificate: bytes
-
-
-class Apply(Packed, frozen=True, tag="apply"):
-    """A ticket's secret, and a certificate signing request (DER)."""
-
-    secret: bytes
-    request: bytes
-
-    def __post_init__(self) -> None:
-        if len(self.secret) != SECRET_BYTES:
-            raise ValueError(f"a secret has {SECRET_BYTES} bytes")
-
-    def __repr__(self) -> str:
-        return "Apply(…)"
-
-
-class Renew(Packed, frozen=True, tag="renew"):
-    """The certificate signing request of a member with this chain; with a new key, `revocation`
-    revokes the old id."""
-
-    chain: tuple[bytes, ...]
-    request: bytes
-    revocation: Revocation | None
-
-    def __post_init__(self) -> None:
-        if not 1 <= len(self.chain) <= MAX_CHAIN:
-            raise ValueError("a chain has one or two certificates")
-
-
-class Granted(Packed, frozen=True, tag="granted"):
-    """The new certificate's chain (DER)."""
-
-    chain: tuple[bytes, ...]
-
-    def __post_init__(self) -> None:
-        if not 1 <= len(self.chain) <= MAX_CHAIN:
-            raise ValueError("a chain has one or two certificates")
-
-
-class Refused(Packed, frozen=True, tag="refused"):
-    """`Denied`, as a message."""
-
-    kind: Text
-    reason: Text
-
-
-ENROL = Codec(Authority | Apply | Renew | Granted | Refused, max_bytes=MAX_ENROL_BYTES)
-
-
 # The member's side.
 
 
-async def serve_enrolment(socket: WebSocket, registrar: Registrar, client: PeerStream) -> None:
-    """Answer one request. Raises ConnectionLost or WireError for a fault of the client."""
+async def serve_enrolment(
+    socket: WebSocket,
+    registrar: Registrar,
+    client: PeerStream,
+    handshake_done: Callable[[], None] = lambda: None,
+) -> None:
+    """Answer one request. `handshake_done` lifts the caller's limits, for a job that takes longer.
+    Raises ConnectionLost or WireError for a fault of the client."""
     await socket.send(ENROL.encode(Authority(registrar.authority)))
-    try:
-        answer = Granted(await _grant(ENROL.decode(await socket.receive()), registrar, client))
-    except ConnectionLost as error:
-        if error.orderly:  # the client only wanted to see the authority
-            return
-        raise
-    except Denied as error:
-        await socket.send(ENROL.encode(Refused(error.kind, str(error)[:500])))
-    else:
-        await socket.send(ENROL.encode(answer))
-    await socket.close("done")
+    with trio.move_on_after(TRANSFER_S):
+        try:
+            message = ENROL.decode(await socket.receive())
+            if isinstance(message, Ask):
+                # A member asks for somebody else already: it goes no further.
+                show = partial(registrar.show_job, message, passes_on=not client.certificate)
+                await serve_preview(socket, show, handshake_done)
+            else:
+                await socket.send(ENROL.encode(Granted(await _grant(message, registrar, client))))
+        except ConnectionLost as error:
+            if error.orderly:  # the client only wanted to see the authority
+                return
+            raise
+        except Denied as error:
+            await socket.send(refusal(error))
+        await socket.close("done")
 
 
 async def _grant(message: object, registrar: Registrar, client: PeerStream) -> Chain:
@@ -209,53 +158,12 @@ class Enrolled:
 async def enrol(tcp: Tcp, ticket: Ticket, key: Ed25519PrivateKey) -> Enrolled:
     """Exchange a ticket for a certificate for `key`, at the address that answers first. Raises
     Denied or Unreachable."""
-    reasons: list[str] = []
-    denied: Denied | None = None
-    send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
-    async with open_unwrapping_nursery() as nursery:
-        for address in ticket.addresses:
-            nursery.start_soon(_look_at, tcp, address, ticket.network, send)
-        for _ in ticket.addresses:
-            address, answer = await answers.receive()
-            if isinstance(answer, bytes):
-                try:
-                    with trio.fail_after(LIMIT_S):
-                        enrolled = await _apply(tcp, address, ticket, key, answer)
-                    nursery.cancel_scope.cancel()
-                    return enrolled
-                except _FAILURES as error:
-                    answer = error
-            elif isinstance(answer, Denied):  # a stranger may use the same address at home
-                denied = answer
-            reasons.append(f"{address}: {_description(answer)}")
-    if denied is not None:
-        raise denied
-    is_at_home = all(is_private(split_address(address)[0]) for address in ticket.addresses)
-    advice = ". " + HOME_ADVICE if is_at_home else ""
-    raise Unreachable(f"no member that can enrol this peer answers: {'; '.join(reasons)}{advice}")
 
+    async def apply(socket: WebSocket, authority: bytes, _: trio.CancelScope) -> Enrolled:
+        await socket.send(ENROL.encode(Apply(ticket.secret, request(key))))
+        return Enrolled(authority, _granted(await socket.receive(), authority, key))
 
-async def _look_at(
-    tcp: Tcp,
-    address: str,
-    network: str,
-    send: trio.MemorySendChannel[tuple[str, bytes | Exception]],
-) -> None:
-    """Send the authority's certificate if a member of the network answers, or what is wrong."""
-    try:
-        with trio.fail_after(LIMIT_S):
-            opened = _dial(tcp, address, tls.anonymous_context(None))
-            async with opened as (socket, authority):
-                await socket.close("compared")
-        try:
-            found = id_of_key(authority_key(authority))
-        except BadCertificate:
-            found = ""
-        if found != network:
-            raise Denied("authority", f"the peer at {address} is not in the ticket's network")
-        send.send_nowait((address, authority))
-    except (*_FAILURES, Denied) as error:
-        send.send_nowait((address, error))
+    return await with_member(tcp, ticket, apply)
 
 
 async def renew(
@@ -273,11 +181,11 @@ async def renew(
     try:
         with trio.fail_after(LIMIT_S):
             connected = await network.connect(address)
-            async with _open(connected, address) as (socket, _):
+            async with open_enrolment(connected, address) as (socket, _):
                 await socket.send(ENROL.encode(Renew(chain, request(key), revocation)))
                 return _granted(await socket.receive(), authority, key)
-    except _FAILURES as error:
-        raise Unreachable(f"{address}: {_description(error)}") from None
+    except FAILURES as error:
+        raise Unreachable(f"{address}: {description(error)}") from None
 
 
 async def pass_on(
@@ -288,43 +196,13 @@ async def pass_on(
     try:
         with trio.fail_after(PASS_ON_S):
             connected = await network.connect(address)
-            async with _open(connected, address) as (socket, _):
+            async with open_enrolment(connected, address) as (socket, _):
                 await socket.send(ENROL.encode(application))
                 return _granted(
                     await socket.receive(), authority, read_request(application.request)
                 )
-    except _FAILURES as error:
-        raise Unreachable(f"{address}: {_description(error)}") from None
-
-
-async def _apply(
-    tcp: Tcp, address: str, ticket: Ticket, key: Ed25519PrivateKey, authority: bytes
-) -> Enrolled:
-    async with _dial(tcp, address, tls.anonymous_context(authority)) as (socket, _):
-        await socket.send(ENROL.encode(Apply(ticket.secret, request(key))))
-        return Enrolled(authority, _granted(await socket.receive(), authority, key))
-
-
-@asynccontextmanager
-async def _dial(
-    tcp: Tcp, address: str, context: ssl.SSLContext
-) -> AsyncIterator[tuple[WebSocket, bytes]]:
-    plain = await tcp.connect(address)
-    connected = await tls.tls_handshake(plain.stream, context, server_side=False)
-    async with _open(connected, address) as opened:
-        yield opened
-
-
-@asynccontextmanager
-async def _open(server: PeerStream, address: str) -> AsyncIterator[tuple[WebSocket, bytes]]:
-    """The websocket, and the authority's certificate that the member sent (DER)."""
-    async with open_client(
-        server.stream, host=host_of(address), path=ENROL_PATH, max_message_bytes=MAX_ENROL_BYTES
-    ) as socket:
-        first = ENROL.decode(await socket.receive())
-        if not isinstance(first, Authority):
-            raise HandshakeFailed("the first message is not the authority")
-        yield socket, first.certificate
+    except FAILURES as error:
+        raise Unreachable(f"{address}: {description(error)}") from None
 
 
 def _granted(data: bytes, authority: bytes, key: Ed25519PrivateKey | Ed25519PublicKey) -> Chain:
@@ -340,12 +218,3 @@ def _granted(data: bytes, authority: bytes, key: Ed25519PrivateKey | Ed25519Publ
     if made.peer_id != key_id(key):
         raise HandshakeFailed("sent a certificate for another key")
     return answer.chain
-
-
-def _description(error: BaseException) -> str:
-    return "no answer in time" if isinstance(error, trio.TooSlowError) else str(error)
-
-
-_FAILURES = (
-    OSError, ValueError, DialRefused, HandshakeFailed, ConnectionLost, trio.TooSlowError,
-)  # fmt: skip

@@ -99,7 +99,7 @@ class Acceptor:
         ) as socket:
             if socket.path == ENROL_PATH:
                 assert self._registrar is not None
-                await serve_enrolment(socket, self._registrar, connected)
+                await serve_enrolment(socket, self._registrar, connected, handshake_done)
                 return
             first = await socket.receive()
             if socket.path == RELAY_PATH:

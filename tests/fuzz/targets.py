@@ -15,7 +15,9 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from daemon.job.state.messages import NOTES
-from overlay.enrolment.protocol import ENROL, Apply, Authority, Denied, serve_enrolment
+from overlay.enrolment.messages import ENROL, Apply, Ask, Authority, Denied, Part, Shown
+from overlay.enrolment.preview import Preview, receive_preview
+from overlay.enrolment.protocol import serve_enrolment
 from overlay.identity.certificates import Chain, check_chain
 from overlay.membership.signatures import Forged
 from overlay.membership.verification import believed
@@ -58,6 +60,7 @@ def targets(seed: int = 1) -> tuple[Target, ...]:
         Target("enrol", _decoding(ENROL), enrol, "msgpack"),
         Target("notes", _decoding(NOTES), notes, "msgpack"),
         Target("enrolment", partial(enrolling, world), enrol, "msgpack"),
+        Target("preview", previewing, enrol, "msgpack"),
         Target("credence", partial(believing, world), words, "msgpack"),
         Target("rpc", answering, tuple(json.dumps(r).encode() for r in REQUESTS), "json"),
         Target("http", serving(), tuple(json.dumps(s).encode() for s in SCOPES), "json"),
@@ -123,25 +126,38 @@ async def enrolling(world: World, data: bytes) -> None:
         except (WireError, ConnectionLost):
             continue
         answers = [ENROL.decode(sent) for sent in socket.sent]
-        if not isinstance(answers[0], Authority) or len(answers) != 2:
+        asked = ENROL.decode(data)
+        is_holder = isinstance(asked, Ask) and asked.secret == bytes(16)
+        if not isinstance(answers[0], Authority) or len(answers) != (4 if is_holder else 2):
             raise Broken(f"answered out of turn: {answers!r}")
 
 
-class _Pipe:
-    """The member's end of a websocket on which the other side sent one message."""
+async def previewing(data: bytes) -> None:
+    """A member sends one message to a ticket's holder, before or after a true one."""
+    shown, part = ENROL.encode(Shown(2, ())), ENROL.encode(Part(b"{}"))
+    for messages in ((data, part), (shown, data)):
+        try:
+            preview = await receive_preview(cast("WebSocket", _Pipe(*messages)))
+        except (WireError, ConnectionLost, Denied):
+            continue
+        if len(preview.job) != 2:
+            raise Broken(f"took a job of another size than announced: {preview!r}")
 
-    def __init__(self, data: bytes) -> None:
-        self._data: bytes | None = data
+
+class _Pipe:
+    """One end of a websocket on which the other side has sent these messages."""
+
+    def __init__(self, *messages: bytes) -> None:
+        self._messages = list(messages)
         self.sent: list[bytes] = []
 
     async def send(self, data: bytes) -> None:
         self.sent.append(data)
 
     async def receive(self) -> bytes:
-        if self._data is None:
+        if not self._messages:
             raise ConnectionLost("closed", orderly=True)
-        data, self._data = self._data, None
-        return data
+        return self._messages.pop(0)
 
     async def close(self, reason: str) -> None:
         """Nothing more comes."""
@@ -158,6 +174,12 @@ class _FakeOffice:
         if secret != bytes(16):
             raise Denied("unknown", "the ticket is not known")
         return self._world.newcomer.record.chain
+
+    async def show_job(self, asked: Ask, accept: Any, *, passes_on: bool) -> Preview:
+        if asked.secret != bytes(16):
+            raise Denied("unknown", "the ticket is not known")
+        await accept()
+        return Preview(b"{}")
 
     async def ask_issuers(self, application: Apply) -> Chain:
         raise Denied("unknown", "no issuer knows the ticket")

@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given
 
-from overlay.enrolment.protocol import ENROL, Apply, Granted
+from overlay.enrolment.messages import ENROL, Apply, Granted
 from tests.fuzz.inputs import TARGETS, check, inputs, quick
 
 
@@ -14,8 +14,16 @@ def test_whatever_an_applicant_says(data):
     check("enrolment", data)
 
 
+@pytest.mark.long
+@quick
+@given(inputs("preview"))
+def test_whatever_a_member_shows_to_a_tickets_holder(data):
+    check("preview", data)
+
+
 def test_a_true_application_gets_through():
     kinds = {type(ENROL.decode(data)) for data in TARGETS["enrolment"].corpus}
     assert {Apply, Granted} <= kinds
     for data in TARGETS["enrolment"].corpus:
         check("enrolment", data)
+        check("preview", data)

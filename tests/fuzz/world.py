@@ -27,7 +27,17 @@ from daemon.job.state.messages import (
     TrainState,
 )
 from learner.job.settings import Job
-from overlay.enrolment.protocol import Apply, Authority, Granted, Refused, Renew
+from overlay.enrolment.messages import (
+    Accepted,
+    Apply,
+    Ask,
+    Authority,
+    Granted,
+    Part,
+    Refused,
+    Renew,
+    Shown,
+)
 from overlay.identity.certificates import Chain, certify, found_authority, request
 from overlay.identity.ids import id_of_key
 from overlay.identity.keys import key_id, public_bytes
@@ -150,6 +160,7 @@ class World:
             Authority(self.authority), Apply(bytes(16), signing_request),
             Renew(self.people[2].record.chain, signing_request, None),
             Granted(self.newcomer.record.chain), Refused("used", "the ticket was used"),
+            Ask(bytes(16), "heart"), Accepted(), Shown(2, ("lungs",)), Part(b"{}"),
         ]  # fmt: skip
 
     def notes(self) -> list[Any]:

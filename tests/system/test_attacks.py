@@ -19,7 +19,8 @@ from cli.local.daemons import local_peer
 from daemon.job.posting.authors import PURPOSE
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, Proof
 from learner.job.settings import Job
-from overlay.enrolment.protocol import ENROL, Authority, Denied, Renew, enrol
+from overlay.enrolment.messages import ENROL, Authority, Denied, Renew
+from overlay.enrolment.protocol import enrol
 from overlay.enrolment.tickets import read_ticket, write_ticket
 from overlay.identity.certificates import request
 from overlay.identity.keys import new_key

@@ -15,7 +15,7 @@ from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
 from daemon.node import Node
 from daemon.storage.backup import RESTORED
-from daemon.storage.sent import HOUR_S
+from daemon.storage.sent import HOUR_S, TICKET
 
 MAX_ENTRIES = 10_000
 
@@ -72,7 +72,8 @@ async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str
     rows = []
     for entry in entries:
         record = members.get(entry.peer)
-        rows.append({**asdict(entry), "name": record.name if record is not None else ""})
+        stranger = entry.peer if entry.peer.startswith(TICKET) else ""
+        rows.append({**asdict(entry), "name": record.name if record is not None else stranger})
     return {"sent": rows}
 
 

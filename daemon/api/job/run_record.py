@@ -14,6 +14,7 @@ from daemon.job.privacy.ledger import declared, uncounted
 from daemon.results.comparisons import whole_result
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
+from daemon.storage.sent import TICKET
 
 
 @method("job.record", read_only=True)
@@ -58,5 +59,7 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     for event in answer["events"]:
         del event["mark"]
     for entry in answer["sent"]:
-        entry["name"] = names.get(entry["peer"]) or job.local.name_of(entry["peer"])
+        peer = entry["peer"]
+        is_ticket = peer.startswith(TICKET)
+        entry["name"] = peer if is_ticket else names.get(peer) or job.local.name_of(peer)
     return {**answer, "peer": me.peer_id, "name": me.name}

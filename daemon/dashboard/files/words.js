@@ -38,6 +38,7 @@ const SENTENCES = {
   "share.withheld": (data) => data.reason,
   "job.submitted": () => "a new job was submitted",
   "invitation.made": () => "a ticket was made",
+  "invitation.previewed": (data) => `the holder of ticket ${data.id} has looked at the job`,
   "certificate.renewed": () => "this peer's certificate was renewed",
   "peer.refused": (data) => `a model was refused: ${data.cause ?? data.reason ?? ""}`,
   "disk.full": () => "the disk is full",

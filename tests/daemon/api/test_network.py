@@ -18,7 +18,8 @@ from daemon.identity.renewal import NotRenewed
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.node import Node
 from daemon.storage.store import Store, StoreFull
-from overlay.enrolment.protocol import Denied, Enrolled, Unreachable
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, read_ticket, write_ticket
 from overlay.identity.ids import spelled
 from overlay.membership.revocations import Revocations
@@ -98,7 +99,7 @@ class World:
         node.keeper = SimpleNamespace(remember_revocations=remember)
         node.exclude = functools.partial(Node.exclude, node)
         node.signer = None if plain else mine.signer()
-        registrar = Registrar(mine, store, node.overlay, node.exclude, lambda kind, data: None)
+        registrar = Registrar(mine, store, node.overlay, node.exclude, lambda *_: None, None)
         node.catalogue = SimpleNamespace(
             first=SimpleNamespace(posted=None),
             may_change_network=lambda: True,

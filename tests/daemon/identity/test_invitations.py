@@ -8,9 +8,17 @@ import trio
 
 from daemon.identity import invitations as office_module
 from daemon.identity.credentials import Credentials
-from daemon.identity.invitations import MAX_TTL_S, MAX_USES, InvitationRefused, Registrar
+from daemon.identity.invitations import (
+    MAX_TTL_S,
+    MAX_USES,
+    MOST_PREVIEWS,
+    InvitationRefused,
+    Registrar,
+)
 from daemon.storage.store import Store
-from overlay.enrolment.protocol import Denied, Enrolled
+from overlay.enrolment.messages import Ask, Denied
+from overlay.enrolment.preview import Preview
+from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import read_ticket, write_ticket
 from overlay.identity.certificates import BadCertificate, check_chain, read_chain
 from overlay.identity.ids import SIGNATURE_BYTES
@@ -78,7 +86,15 @@ class Desk:
             SimpleNamespace(members=self.roll),
             self.roll.exclude,
             lambda kind, data: self.reports.append((kind, data)),
+            self._preview,
         )
+
+    async def _preview(self, name, ticket):
+        await trio.lowlevel.checkpoint()
+        return Preview(f"{name} for {ticket}".encode())
+
+    async def show(self, secret, accept=trio.lowlevel.checkpoint):
+        return await self.registrar.show_job(Ask(secret, "heart"), accept, passes_on=False)
 
     async def invite(self, ttl_s=60.0, uses=1, role="member"):
         text, ticket = await self.registrar.invite(ADDRESSES, ttl_s=ttl_s, uses=uses, role=role)
@@ -408,3 +424,47 @@ async def test_a_plain_member_renews_nobody(enrolled, founder):
     desk = enrolled("member")
     words = await not_renewed(desk, founder.person(), new_key(), kind="role")
     assert words == "that member is no issuer"
+
+
+async def test_a_look_at_the_job_uses_nothing_up(founder):
+    ticket = await founder.invite()
+    ((made, _),) = await founder.registrar.tickets()
+    for _ in range(2):
+        assert (await founder.show(ticket.secret)).job == f"heart for {made.hash[:8]}".encode()
+    assert await founder.registrar.tickets() == [(made, [])]
+    assert await founder.registrar.admit(ticket.secret, new_key().public_key())
+
+
+@pytest.mark.parametrize("fate", ["used", "cancelled", "expired", "knows"])
+async def test_the_job_is_refused_in_the_same_words_as_joining(founder, at, fate):
+    ticket = await founder.invite()
+    secret = bytes(len(ticket.secret)) if fate == "knows" else ticket.secret
+    if fate == "used":
+        await founder.registrar.admit(secret, new_key().public_key())
+    elif fate == "cancelled":
+        await founder.registrar.cancel(write_ticket(ticket))
+    elif fate == "expired":
+        at(ticket.expires_at)
+    with pytest.raises(Denied, match=fate) as joining:
+        await founder.registrar.admit(secret, new_key().public_key())
+    with pytest.raises(Denied) as looking:
+        await founder.show(secret, accept=None)  # which must not be called
+    assert (looking.value.kind, str(looking.value)) == (joining.value.kind, str(joining.value))
+
+
+async def test_only_a_few_jobs_are_put_together_at_once(founder):
+    ticket, go = await founder.invite(), trio.Event()
+    async with trio.open_nursery() as nursery:
+        for _ in range(MOST_PREVIEWS):
+            accepted = trio.Event()
+
+            async def accept(accepted=accepted):
+                accepted.set()
+                await go.wait()
+
+            nursery.start_soon(founder.show, ticket.secret, accept)
+            await accepted.wait()
+        with pytest.raises(Denied, match="try again"):
+            await founder.show(ticket.secret)
+        go.set()
+    assert await founder.show(ticket.secret)

@@ -13,7 +13,8 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.joining import ISSUER_TIMEOUT_S, CannotJoin, join_network, seeds, take_ticket
 from daemon.storage.members import stored_revocations
 from daemon.storage.store import Store
-from overlay.enrolment.protocol import Denied, Enrolled, Unreachable
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, write_ticket
 from overlay.identity.ids import is_id, short
 from overlay.identity.keys import key_id, new_key

@@ -13,7 +13,8 @@ from daemon.identity import renewal
 from daemon.identity.credentials import Credentials
 from daemon.identity.renewal import NotRenewed, due_at, issuers, keep_certificate, renew, rotate
 from daemon.storage.store import StoreFull
-from overlay.enrolment.protocol import Denied, Enrolled, Unreachable
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.protocol import renew as renew_at
 from overlay.identity import certificates
 from overlay.identity.certificates import BACKDATED, Certified, read_chain

@@ -11,18 +11,21 @@ import trio
 import trio.testing
 
 from overlay.enrolment import protocol as enrolment
-from overlay.enrolment.protocol import (
+from overlay.enrolment.dialling import LIMIT_S
+from overlay.enrolment.messages import (
     ENROL,
-    LIMIT_S,
+    MAX_ENROL_BYTES,
+    MAX_OTHERS,
     Apply,
+    Ask,
     Denied,
     Granted,
     Refused,
     Renew,
     Unreachable,
-    enrol,
-    serve_enrolment,
 )
+from overlay.enrolment.preview import TRANSFER_S, Preview, ask_for_job, pass_question_on
+from overlay.enrolment.protocol import enrol, serve_enrolment
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket
 from overlay.identity.certificates import (
     BadCertificate,
@@ -75,6 +78,7 @@ class RecordingRegistrar:
         self.requests, self.errors = [], []
         self.denial = self.issuers_grant = None
         self.passed_on = []
+        self.preview, self.delay_s = Preview(b"{}"), 0.0
         self.grant = lambda key: authority.certify(key)
 
     async def admit(self, secret, key):
@@ -86,6 +90,14 @@ class RecordingRegistrar:
         if self.issuers_grant is None:
             raise self.denial
         return self.issuers_grant(read_request(application.request))
+
+    async def show_job(self, asked, accept, *, passes_on):
+        self.requests.append((asked.secret, asked.job, passes_on))
+        if self.denial is not None:
+            raise self.denial
+        await accept()
+        await trio.sleep(self.delay_s)
+        return self.preview
 
     async def renew(self, chain, key, revocation):
         self.requests.append((chain, key_id(key), revocation))
@@ -101,7 +113,7 @@ class RecordingRegistrar:
         try:
             connected = await tls_handshake(stream, self.member.contexts.server, server_side=True)
             async with open_server(
-                connected.stream, paths=(ENROL_PATH,), max_message_bytes=enrolment.MAX_ENROL_BYTES
+                connected.stream, paths=(ENROL_PATH,), max_message_bytes=MAX_ENROL_BYTES
             ) as socket:
                 await serve_enrolment(socket, self, connected)
         except (HandshakeFailed, ConnectionLost, WireError) as error:
@@ -151,7 +163,7 @@ async def connect(streams, context):
     plain = await streams.connect(ADDRESS)
     connected = await tls_handshake(plain.stream, context, server_side=False)
     async with open_client(
-        connected.stream, host="x", path=ENROL_PATH, max_message_bytes=enrolment.MAX_ENROL_BYTES
+        connected.stream, host="x", path=ENROL_PATH, max_message_bytes=MAX_ENROL_BYTES
     ) as socket:
         assert isinstance(ENROL.decode(await socket.receive()), enrolment.Authority)
         yield socket
@@ -465,7 +477,7 @@ def test_a_signing_request_with_a_wrong_signature_is_refused(run_with_issuer, au
         ENROL.encode(Granted((b"x",))),
         ENROL.encode(Refused("used", "no")),
         ENROL.encode(enrolment.Authority(b"mine")),
-        bytes(enrolment.MAX_ENROL_BYTES + 1),
+        bytes(MAX_ENROL_BYTES + 1),
     ],
 )
 def test_an_invalid_message_ends_the_connection_without_an_answer(
@@ -491,7 +503,7 @@ def test_an_invalid_answer_fails_the_enrolment(run_with_issuer, authority, regis
                 async with open_server(
                     connected.stream,
                     paths=(ENROL_PATH,),
-                    max_message_bytes=enrolment.MAX_ENROL_BYTES,
+                    max_message_bytes=MAX_ENROL_BYTES,
                 ) as socket:
                     await socket.send(ENROL.encode(enrolment.Authority(authority.certificate)))
                     await socket.receive()
@@ -516,3 +528,83 @@ def test_the_secret_is_not_shown(ticket):
     with pytest.raises(ValueError, match="a secret has 16 bytes") as caught:
         Apply(b"too short, and said to nobody", b"")
     assert "too short" not in str(caught.value)
+
+
+# A look at the job.
+
+
+def test_a_tickets_holder_gets_a_job_of_many_messages(run_with_issuer, registrar, ticket):
+    job = random.Random(0).randbytes(5 * MAX_ENROL_BYTES)
+    registrar.preview = Preview(job, ("🫁" * 500,) * 64)
+    registrar.delay_s = 2 * LIMIT_S  # which holds only until the ticket is accepted
+
+    async def scenario(streams):
+        shown = await ask_for_job(streams, ticket, "heart")
+        assert (shown.job, len(shown.others)) == (job, MAX_OTHERS)
+        assert registrar.requests == [(SECRET, "heart", True)]
+
+    run_with_issuer(scenario)
+
+
+def test_a_job_that_never_comes_is_given_up(run_with_issuer, registrar, ticket):
+    registrar.delay_s = 10 * TRANSFER_S
+
+    async def scenario(streams):
+        with pytest.raises(Unreachable), trio.fail_after(TRANSFER_S + 1):
+            await ask_for_job(streams, ticket)
+
+    run_with_issuer(scenario)
+
+
+@pytest.mark.parametrize("shows_our_authority", [False, True])
+def test_a_stranger_is_not_asked_for_the_job(
+    run_with_issuer, authority, other, ticket, shows_our_authority
+):
+    stranger = RecordingRegistrar(authority if shows_our_authority else other, other.member())
+
+    async def scenario(streams):
+        streams.serving[ADDRESS] = stranger.serve
+        with pytest.raises(Unreachable if shows_our_authority else Denied):
+            await ask_for_job(streams, ticket)
+        assert stranger.requests == []
+
+    run_with_issuer(scenario)
+
+
+def test_a_member_of_an_older_release_is_named_or_passed_over(
+    run_with_issuer, authority, registrar, ticket
+):
+    older = RecordingRegistrar(authority, authority.member("issuer"))
+    older.denial = WireError("not a message")
+
+    async def late(stream):
+        await trio.sleep(1)
+        await registrar.serve(stream)
+
+    async def scenario(streams):
+        streams.serving = {ADDRESS: older.serve, "wss://new:1": late}
+        with pytest.raises(Denied, match=r"gossipd 0\.1\.0") as refused:
+            await ask_for_job(streams, ticket)
+        assert refused.value.kind == "older"
+        both = msgspec.structs.replace(ticket, addresses=tuple(streams.serving))
+        assert await ask_for_job(streams, both) == registrar.preview
+
+    run_with_issuer(scenario)
+
+
+def test_a_question_is_passed_on_only_once(run_with_issuer, authority, registrar):
+    async def scenario(streams):
+        network, accepted = Tls(streams, authority.member().contexts), []
+
+        async def accept():
+            accepted.append(True)
+
+        shown = await pass_question_on(network, ADDRESS, Ask(SECRET, ""), accept)
+        assert (shown, accepted) == (registrar.preview, [True])
+        assert registrar.requests == [(SECRET, "", False)]
+
+    run_with_issuer(scenario)
+
+
+def test_a_question_does_not_show_its_secret():
+    assert repr(Ask(SECRET, "heart")) == "Ask(…)"

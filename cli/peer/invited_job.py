@@ -1,0 +1,63 @@
+"""Asks the inviting member for the job, for `gossipd data check --join`.
+
+The ticket is not used up, and nothing is written. The job is only read: its code does not run.
+"""
+
+from __future__ import annotations
+
+import sys
+
+import trio
+
+from cli.arguments import standard_input
+from gossipd.client import REFUSED, UNREACHABLE, USAGE, ControlError
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.settings import Job
+from learner.schema import SchemaError
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.preview import ask_for_job
+from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
+from overlay.transport.websocket import Tcp
+
+WITHOUT = (
+    "Ask its owner for job.toml, and check with --job job.toml in place of --join. Or join: your"
+    " daemon then checks your data, and trains only when you have approved the job"
+)
+JOINED = "If you have joined with it, your daemon has checked your data: gossipctl status"
+
+
+def invited_job(given: str, name: str) -> tuple[Job, tuple[str, ...]]:
+    """The job with this name ('' for the one that a new member trains), and the names of the other
+    jobs. `given` is a ticket, or - for standard input. Raises ControlError."""
+    try:
+        preview = trio.run(ask_for_job, Tcp(), _ticket(given), name)
+    except Unreachable as error:
+        raise ControlError(UNREACHABLE, str(error)) from None
+    except Denied as error:
+        raise ControlError(REFUSED, _refusal(error)) from None
+    try:
+        text = preview.job.decode(errors="replace")
+        job = job_from_json(text, source="the network's job", limit=MAX_WHOLE_JOB_BYTES)
+    except SchemaError as error:
+        advice = "if the inviting member has a newer gossipd, install that"
+        raise ControlError(REFUSED, f"{error.problems[0]}; {advice}") from None
+    return job, preview.others
+
+
+def _ticket(given: str) -> Ticket:
+    if given == "-":  # a whole mail, or one line of a terminal
+        given = sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
+    if not is_ticket(given):
+        raise ControlError(USAGE, "--join needs the ticket of your invitation: gossipd-ticket-…")
+    try:
+        return read_ticket(given)
+    except ValueError as error:
+        raise ControlError(USAGE, str(error)) from None
+
+
+def _refusal(error: Denied) -> str:
+    if error.kind == "older":
+        return f"{error}. {WITHOUT}"
+    if error.kind in ("job", "busy"):
+        return str(error)
+    return f"the ticket is refused: {error}" + (f". {JOINED}" if error.kind == "used" else "")

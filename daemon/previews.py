@@ -1,0 +1,53 @@
+"""Which job the holder of a ticket is shown before it joins, and the record of that."""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.catalogue import Catalogue
+from daemon.job.local_job import LocalJob
+from daemon.storage.sent import TICKET
+from learner.schema import SchemaError
+from overlay.enrolment.messages import MAX_PREVIEW_BYTES, Denied
+from overlay.enrolment.preview import Preview
+
+ATTACHMENTS_S = 20.0  # to fetch a job's columns, if this peer has never needed them
+
+
+async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
+    """The job with this name and its attachments, for the holder of the ticket with this id. Raises
+    Denied."""
+    chosen = _chosen(catalogue, name)
+    posted = chosen.posted
+    assert posted is not None
+    try:
+        with trio.fail_after(ATTACHMENTS_S):
+            whole = await chosen.attachments.whole(posted.job, lambda reason: None)
+    except trio.TooSlowError:
+        reason = "the inviting member has not yet received all of the job: try again in a minute"
+        raise Denied("job", reason) from None
+    except SchemaError:
+        raise Denied("job", "the network's job is invalid: tell the inviting member") from None
+    text = (await trio.to_thread.run_sync(whole.to_json)).encode()
+    if len(text) > MAX_PREVIEW_BYTES:
+        raise Denied("job", "the job is too large to be shown: ask for its file, and use --job")
+    catalogue.sent.add(TICKET + ticket, posted.run, "job", round=0, size=len(text))
+    catalogue.report("invitation.previewed", {"id": ticket, "name": chosen.name, "run": posted.run})
+    return Preview(text, tuple(job.name for job in catalogue.shown() if job is not chosen))
+
+
+def _chosen(catalogue: Catalogue, name: str) -> LocalJob:
+    """Without a name the first job, which a new member trains; or else the only one."""
+    shown = catalogue.shown()
+    if not shown:
+        raise Denied("job", "the network has no job yet: try again when its founder has posted one")
+    if name:
+        found = [job for job in shown if name in (job.name, job.run)]
+    else:
+        found = [catalogue.first] if catalogue.first in shown else shown
+    if len(found) == 1:
+        return found[0]
+    # Jobs with the same name differ by their runs.
+    names = [job.run for job in found] if name and found else [job.name for job in shown]
+    wrong = "the network has several jobs" if found else "the network has no job of this name"
+    raise Denied("job", f"{wrong}; choose with --job: {', '.join(names)}")

@@ -1,0 +1,144 @@
+"""How a ticket's holder finds a member of the ticket's network, and verifies it.
+
+The member first sends the certificate of the network's authority. The holder compares it with the
+fingerprint in its ticket and closes the connection. It then opens a second connection, and verifies
+the member with this authority. Only on that connection may it send the ticket's secret.
+"""
+
+from __future__ import annotations
+
+import math
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+import trio
+
+from overlay.addresses import host_of, is_private, split_address
+from overlay.enrolment.messages import (
+    ENROL,
+    MAX_ENROL_BYTES,
+    Authority,
+    Denied,
+    Unreachable,
+)
+from overlay.enrolment.tickets import Ticket
+from overlay.identity.certificates import (
+    BadCertificate,
+    authority_key,
+)
+from overlay.identity.ids import id_of_key
+from overlay.transport import tls
+from overlay.transport.websocket import (
+    ConnectionLost,
+    DialRefused,
+    HandshakeFailed,
+    PeerStream,
+    Tcp,
+    WebSocket,
+    open_client,
+    open_unwrapping_nursery,
+)
+from overlay.wire.messages import ENROL_PATH
+
+T = TypeVar("T")
+
+LIMIT_S = 10.0
+PASS_ON_S = 2.0  # the new peer waits meanwhile
+HOME_ADVICE = (
+    "This ticket names only addresses in the network of whoever made it; elsewhere, you need one of"
+    " a peer that others can reach"
+)
+
+
+async def with_member(
+    tcp: Tcp, ticket: Ticket, talk: Callable[[WebSocket, bytes, trio.CancelScope], Awaitable[T]]
+) -> T:
+    """The result of `talk` with the verified member that answers first. It gets the websocket, the
+    authority's certificate (DER) and the scope that limits its time. Raises Denied or
+    Unreachable."""
+    reasons: list[str] = []
+    denied: Denied | None = None
+    send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
+    async with open_unwrapping_nursery() as nursery:
+        for address in ticket.addresses:
+            nursery.start_soon(_look_at, tcp, address, ticket.network, send)
+        for _ in ticket.addresses:
+            address, answer = await answers.receive()
+            if isinstance(answer, bytes):
+                try:
+                    with trio.fail_after(LIMIT_S) as limit:
+                        verified = tls.anonymous_context(answer)
+                        async with _dial(tcp, address, verified) as (socket, _):
+                            result = await talk(socket, answer, limit)
+                    nursery.cancel_scope.cancel()
+                    return result
+                except FAILURES as error:
+                    answer = error
+                except Denied as error:
+                    if error.kind != "older":
+                        raise
+                    answer = denied = error  # another member may have been upgraded
+            elif isinstance(answer, Denied):  # a stranger may use the same address at home
+                denied = denied or answer
+            reasons.append(f"{address}: {description(answer)}")
+    if denied is not None:
+        raise denied
+    is_at_home = all(is_private(split_address(address)[0]) for address in ticket.addresses)
+    advice = ". " + HOME_ADVICE if is_at_home else ""
+    raise Unreachable(f"no member that can enrol this peer answers: {'; '.join(reasons)}{advice}")
+
+
+async def _look_at(
+    tcp: Tcp,
+    address: str,
+    network: str,
+    send: trio.MemorySendChannel[tuple[str, bytes | Exception]],
+) -> None:
+    """Send the authority's certificate if a member of the network answers, or what is wrong."""
+    try:
+        with trio.fail_after(LIMIT_S):
+            opened = _dial(tcp, address, tls.anonymous_context(None))
+            async with opened as (socket, authority):
+                await socket.close("compared")
+        try:
+            found = id_of_key(authority_key(authority))
+        except BadCertificate:
+            found = ""
+        if found != network:
+            raise Denied("authority", f"the peer at {address} is not in the ticket's network")
+        send.send_nowait((address, authority))
+    except (*FAILURES, Denied) as error:
+        send.send_nowait((address, error))
+
+
+@asynccontextmanager
+async def _dial(
+    tcp: Tcp, address: str, context: ssl.SSLContext
+) -> AsyncIterator[tuple[WebSocket, bytes]]:
+    plain = await tcp.connect(address)
+    connected = await tls.tls_handshake(plain.stream, context, server_side=False)
+    async with open_enrolment(connected, address) as opened:
+        yield opened
+
+
+@asynccontextmanager
+async def open_enrolment(
+    server: PeerStream, address: str
+) -> AsyncIterator[tuple[WebSocket, bytes]]:
+    """The websocket, and the authority's certificate that the member sent (DER)."""
+    async with open_client(
+        server.stream, host=host_of(address), path=ENROL_PATH, max_message_bytes=MAX_ENROL_BYTES
+    ) as socket:
+        first = ENROL.decode(await socket.receive())
+        if not isinstance(first, Authority):
+            raise HandshakeFailed("the first message is not the authority")
+        yield socket, first.certificate
+
+
+def description(error: BaseException) -> str:
+    return "no answer in time" if isinstance(error, trio.TooSlowError) else str(error)
+
+
+FAILURES = (OSError, ValueError, DialRefused, HandshakeFailed, ConnectionLost, trio.TooSlowError)

@@ -1,0 +1,130 @@
+"""The messages of the enrolment protocol, and its refusals."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from overlay.enrolment.tickets import SECRET_BYTES
+from overlay.identity.ids import MAX_CHAIN
+from overlay.wire.codec import Codec, Packed, Text
+from overlay.wire.revocation import Revocation
+
+# Enough for a certificate chain or the authority's certificate.
+MAX_ENROL_BYTES = 16 * 1024
+PART_BYTES = MAX_ENROL_BYTES - 64
+# A job with its columns and its code, as large as the learner reads it.
+MAX_PREVIEW_BYTES = 1 << 23
+MAX_OTHERS, MAX_NAME = 20, 128  # names of jobs in one message, and characters of each
+Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
+
+
+class Denied(Exception):
+    """The member refused a certificate, or to show a job. `kind` is stable: unknown (secret), used,
+    expired, revoked, role, malformed, authority; for a job also older, busy, job."""
+
+    def __init__(self, kind: str, reason: str) -> None:
+        super().__init__(reason)
+        self.kind = kind
+
+
+class Unreachable(Exception):
+    """No member that can issue a certificate answers now; a later attempt may succeed."""
+
+
+class Authority(Packed, frozen=True, tag="authority"):
+    """The certificate of the network's authority (DER): the member's first message."""
+
+    certificate: bytes
+
+
+class Apply(Packed, frozen=True, tag="apply"):
+    """A ticket's secret, and a certificate signing request (DER)."""
+
+    secret: bytes
+    request: bytes
+
+    def __post_init__(self) -> None:
+        if len(self.secret) != SECRET_BYTES:
+            raise ValueError(f"a secret has {SECRET_BYTES} bytes")
+
+    def __repr__(self) -> str:
+        return "Apply(…)"
+
+
+class Renew(Packed, frozen=True, tag="renew"):
+    """The certificate signing request of a member with this chain; with a new key, `revocation`
+    revokes the old id."""
+
+    chain: tuple[bytes, ...]
+    request: bytes
+    revocation: Revocation | None
+
+    def __post_init__(self) -> None:
+        if not 1 <= len(self.chain) <= MAX_CHAIN:
+            raise ValueError("a chain has one or two certificates")
+
+
+class Granted(Packed, frozen=True, tag="granted"):
+    """The new certificate's chain (DER)."""
+
+    chain: tuple[bytes, ...]
+
+    def __post_init__(self) -> None:
+        if not 1 <= len(self.chain) <= MAX_CHAIN:
+            raise ValueError("a chain has one or two certificates")
+
+
+class Refused(Packed, frozen=True, tag="refused"):
+    """`Denied`, as a message."""
+
+    kind: Text
+    reason: Text
+
+
+class Ask(Packed, frozen=True, tag="ask"):
+    """A ticket's holder asks for the job with this name, '' for the one that a new member trains.
+    Members before protocol version 18 close the connection."""
+
+    secret: bytes
+    job: Name
+
+    def __post_init__(self) -> None:
+        if len(self.secret) != SECRET_BYTES:
+            raise ValueError(f"a secret has {SECRET_BYTES} bytes")
+
+    def __repr__(self) -> str:
+        return "Ask(…)"
+
+
+class Accepted(Packed, frozen=True, tag="accepted"):
+    """The ticket is valid. `Shown` or `Refused` follows, which may take a while."""
+
+
+class Shown(Packed, frozen=True, tag="shown"):
+    """The job follows in parts, of `size_bytes` together. `others`: names of the other jobs."""
+
+    size_bytes: int
+    others: tuple[Name, ...]
+
+    def __post_init__(self) -> None:
+        if not 0 < self.size_bytes <= MAX_PREVIEW_BYTES or len(self.others) > MAX_OTHERS:
+            raise ValueError("the job's size or the number of other jobs is out of range")
+
+
+class Part(Packed, frozen=True, tag="part"):
+    """The next bytes of the job."""
+
+    data: Annotated[bytes, msgspec.Meta(min_length=1)]
+
+
+ENROL = Codec(
+    Authority | Apply | Renew | Granted | Refused | Ask | Accepted | Shown | Part,
+    max_bytes=MAX_ENROL_BYTES,
+)
+
+
+def refusal(error: Denied) -> bytes:
+    """The message that tells the other side."""
+    return ENROL.encode(Refused(error.kind, str(error)[:500]))

@@ -1,0 +1,137 @@
+"""Shows a job to a ticket's holder, who can then check its data before it joins.
+
+The holder sends `Ask`. The member answers `Accepted` as soon as it knows that the ticket is valid,
+then `Shown` and the job in parts. A member that did not make the ticket asks the issuers, as for a
+peer that joins. The overlay does not read the job.
+
+Rules kept here:
+- the holder sends nothing but the secret and a job's name, and only to a verified member;
+- until the ticket is accepted, a connection has the limits of every handshake;
+- afterwards it has TRANSFER_S, and the job has at most MAX_PREVIEW_BYTES.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+import trio
+
+from overlay.enrolment.dialling import (
+    FAILURES,
+    PASS_ON_S,
+    description,
+    open_enrolment,
+    with_member,
+)
+from overlay.enrolment.messages import (
+    ENROL,
+    MAX_NAME,
+    MAX_OTHERS,
+    PART_BYTES,
+    Accepted,
+    Ask,
+    Denied,
+    Part,
+    Refused,
+    Shown,
+    Unreachable,
+)
+from overlay.enrolment.tickets import Ticket
+from overlay.transport.websocket import (
+    ConnectionLost,
+    Dialling,
+    Tcp,
+    WebSocket,
+)
+from overlay.wire.codec import WireError
+
+M = TypeVar("M")
+
+TRANSFER_S = 180.0  # the largest job over 0.5 Mbit/s takes 134 s
+OLDER = (
+    "the inviting member closed the connection without an answer: it seems to run gossipd 0.1.0,"
+    " which shows its job only to members"
+)
+
+# To be called once, when the ticket is known to be valid.
+Accept = Callable[[], Awaitable[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class Preview:
+    """A job as JSON, and the names of the network's other jobs."""
+
+    job: bytes
+    others: tuple[str, ...] = ()
+
+
+async def serve_preview(
+    socket: WebSocket,
+    show: Callable[[Accept], Awaitable[Preview]],
+    handshake_done: Callable[[], None],
+) -> None:
+    """Answer `Ask` with what `show` returns. Raises Denied as that does, and ConnectionLost."""
+
+    async def accept() -> None:
+        handshake_done()
+        await socket.send(ENROL.encode(Accepted()))
+
+    preview = await show(accept)
+    others = tuple(name[:MAX_NAME] for name in preview.others[:MAX_OTHERS])
+    await socket.send(ENROL.encode(Shown(len(preview.job), others)))
+    for start in range(0, len(preview.job), PART_BYTES):
+        await socket.send(ENROL.encode(Part(preview.job[start : start + PART_BYTES])))
+
+
+async def ask_for_job(tcp: Tcp, ticket: Ticket, name: str = "") -> Preview:
+    """The job with this name, without using the ticket up. Raises Denied or Unreachable."""
+
+    async def talk(socket: WebSocket, _: bytes, limit: trio.CancelScope) -> Preview:
+        await _ask(socket, Ask(ticket.secret, name[:MAX_NAME]), limit)
+        return await receive_preview(socket)
+
+    return await with_member(tcp, ticket, talk)
+
+
+async def pass_question_on(network: Dialling, address: str, asked: Ask, accept: Accept) -> Preview:
+    """The answer of the issuer at `address` to a ticket's holder that has asked this member. Raises
+    Denied or Unreachable."""
+    try:
+        with trio.fail_after(PASS_ON_S) as limit:
+            connected = await network.connect(address)
+            async with open_enrolment(connected, address) as (socket, _):
+                await _ask(socket, asked, limit)
+                await accept()
+                return await receive_preview(socket)
+    except FAILURES as error:
+        raise Unreachable(f"{address}: {description(error)}") from None
+
+
+async def _ask(socket: WebSocket, asked: Ask, limit: trio.CancelScope) -> None:
+    await socket.send(ENROL.encode(asked))
+    try:
+        await _next(socket, Accepted)
+    except ConnectionLost:
+        raise Denied("older", OLDER) from None
+    limit.deadline = trio.current_time() + TRANSFER_S
+
+
+async def receive_preview(socket: WebSocket) -> Preview:
+    """What follows `Accepted`. Raises Denied, ConnectionLost or WireError."""
+    shown, job = await _next(socket, Shown), bytearray()
+    while len(job) < shown.size_bytes:
+        job += (await _next(socket, Part)).data
+    if len(job) > shown.size_bytes:
+        raise WireError("the job is longer than announced")
+    return Preview(bytes(job), shown.others)
+
+
+async def _next(socket: WebSocket, kind: type[M]) -> M:
+    message = ENROL.decode(await socket.receive())
+    if isinstance(message, Refused):
+        raise Denied(message.kind, message.reason)
+    if not isinstance(message, kind):
+        raise WireError(f"sent {type(message).__name__} in place of {kind.__name__}")
+    return message
