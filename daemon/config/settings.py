@@ -213,13 +213,22 @@ class DataSettings:
     factors: dict[str, Any] = setting(
         {}, "factors that give this peer's numbers the job's unit, as in {weight = 0.001} for grams"
     )
+    missing: dict[str, Any] = setting(
+        {},
+        'this peer\'s codes for missing values, as in {chol = [0], "*" = [-9]}; * is all columns',
+    )
+    date_numbers: dict[str, Any] = setting(
+        {}, 'how this peer\'s numbers count dates, as in {admitted = "days from 1960"} for SAS'
+    )
+    unmeasured: tuple[str, ...] = setting(
+        (), "input columns of the job that this peer does not have; it trains without them"
+    )
 
     @property
     def own(self) -> dict[str, Any]:
         """What the owner says of the own table, as `learner.job.tables.columns.Own` has it."""
-        return {
-            key: getattr(self, key) for key in ("decimal", "dates", "names", "values", "factors")
-        }
+        keys = ("decimal", "dates", "names", "values", "factors", "missing", "date_numbers")
+        return {"unmeasured": list(self.unmeasured), **{key: getattr(self, key) for key in keys}}
 
 
 @dataclass(frozen=True, slots=True)

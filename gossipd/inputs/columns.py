@@ -19,12 +19,14 @@ from __future__ import annotations
 
 import datetime
 import difflib
+import functools
 import math
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from gossipd.inputs.units import BRACKETS, remark_in
 from gossipd.inputs.words import bucket, buckets_of
 
 UNSEEN = ("group", "left out")  # the kinds of columns that a model does not read
@@ -55,7 +57,10 @@ ISO_DATE = re.compile(r"(\d{4}-\d\d-\d\d)([ T].*)?")
 COMPACT_DATE = re.compile(r"((?:19|20)\d{6})(\.0*)?")  # 20240321
 # Days as spreadsheets count them, perhaps with a time of day; and their 1 January 2000.
 SERIAL, SERIAL_ORIGIN = re.compile(r"([1-7]\d{4})(\.\d*)?"), 36526
-UNIT = re.compile(r"\s*[\[(]([^\])]+)[\])]\s*$")  # in a column's name: "weight (kg)"
+SAS_DATE = re.compile(r"(\d\d?)([a-z]{3})(\d{4})([: ]\d.*)?")  # 12nov2023
+MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+EXACT_DIGITS = 15  # of a float
+UNIT = BRACKETS  # in a column's name: "weight (kg)"
 SIGNS = "%€$£¥"
 LIMITS = "<>≤≥"  # of detection: "<0.1"
 
@@ -80,10 +85,12 @@ def number(text: str, unit: str = "") -> float | None:
 
 
 def days(text: str) -> float | None:
-    """The days from 2000 to a date such as 2024-03-21 or 20240321, or to the number that
-    spreadsheets store for it, 45372. None if it is none."""
+    """The days from 2000 to a date such as 2024-03-21, 20240321 or 21MAR2024, or to the number
+    that spreadsheets store for it, 45372. None if it is none."""
     if found := SERIAL.fullmatch(text):
         return float(found[1]) - SERIAL_ORIGIN
+    if (found := SAS_DATE.fullmatch(text.lower())) and found[2] in MONTHS:
+        text = f"{found[3]}-{MONTHS.index(found[2]) + 1:02}-{found[1]:0>2}"
     found = ISO_DATE.fullmatch(text) or COMPACT_DATE.fullmatch(text)
     try:
         return float((datetime.date.fromisoformat(found[1]) - ORIGIN).days) if found else None
@@ -102,6 +109,8 @@ def yes_or_no(text: str) -> float | None:
 def folded(value: str) -> str:
     """Equal for 'Home' and 'home ', and for 1 and 1.0, but not for '<5' and '>5'."""
     text = unicodedata.normalize("NFKC", value).casefold().strip()
+    if text.isdecimal() and len(text.lstrip("0")) > EXACT_DIGITS:  # a long code
+        return text.lstrip("0")
     return repr(float(text)) if NUMBER.fullmatch(text) else text
 
 
@@ -113,21 +122,36 @@ def plain(name: str) -> str:
 
 def matched(wanted: Iterable[str], found: Iterable[str]) -> dict[str, str]:
     """Which of the names `found` is which of those `wanted`: equal ones first, then those that are
-    equal if `plain`. A name that fits two is left out."""
+    equal but for capitals and separators, then also without their brackets. A name that fits two is
+    left out, and "Death (5 years)" is not "Death (30 days)"."""
     wanted, found = list(wanted), dict.fromkeys(found)
     pairs = {name: name for name in wanted if name in found}
-    rest = _by_plain_name(name for name in found if name not in pairs)
-    asked = _by_plain_name(name for name in wanted if name not in pairs)
-    for word, names in asked.items():
-        if len(names) == len(rest.get(word, ())) == 1:
-            pairs[names[0]] = rest[word][0]
+    for simple in (_letters, plain):
+        used = set(pairs.values())
+        rest = _by_simple_name((name for name in found if name not in used), simple)
+        asked = _by_simple_name((name for name in wanted if name not in pairs), simple)
+        for word, names in asked.items():
+            if len(names) == len(rest.get(word, ())) == 1 and not _differ(names[0], rest[word][0]):
+                pairs[names[0]] = rest[word][0]
     return pairs
 
 
-def _by_plain_name(names: Iterable[str]) -> dict[str, list[str]]:
+def _letters(name: str) -> str:
+    """Like `plain`, with what the brackets hold."""
+    return plain(f"{name}_") if remark_in(name) else plain(name)
+
+
+def _differ(name: str, other: str) -> bool:
+    """Whether both names have brackets, and these say different things that are not both units."""
+    found = [BRACKETS.search(one) for one in (name, other)]
+    said = {re.sub(r"[\s_-]", "", one[1].casefold()) for one in found if one}
+    return len(said) == 2 and bool(remark_in(name) or remark_in(other))
+
+
+def _by_simple_name(names: Iterable[str], simple: Callable[[str], str]) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     for name in names:
-        found.setdefault(plain(name), []).append(name)
+        found.setdefault(simple(name), []).append(name)
     return found
 
 
@@ -219,11 +243,13 @@ def doubts(columns: Columns, row: Mapping[str, Any]) -> Iterator[str]:
         seen = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
             values = column.get("values", ())
-            is_other = not is_missing(text) and folded(text) not in map(folded, values)
+            is_other = not is_missing(text) and folded(text) not in _places(tuple(values))
             if is_other and column.get("buckets", 0) < MANY_BUCKETS:
                 yield f"{name} is none of the job's values: {', '.join(values):.300}"
         elif abs(seen[0]) > UNUSUAL:
             yield f"{name} is far from {usual(column)}"
+        elif len(levels := column.get("levels", ())) == 2 and number(text) not in (*levels, None):
+            yield f"{name} is neither {levels[0]:g} nor {levels[1]:g}, as in the job"
 
 
 def usual(column: Mapping[str, Any]) -> str:
@@ -257,11 +283,11 @@ def _cell_inputs(name: str, column: Mapping[str, Any], text: str) -> list[float]
     if kind == "category":
         values, shares = column.get("values", ()), column.get("shares", {})
         word = folded(text)
-        listed = [folded(value) == word for value in values]
+        listed = _places(tuple(values)).get(word)
         for place, value in enumerate(values):
-            found[place] = float(listed[place]) - shares.get(value, 0.0)
-        has_value = any(listed) or not is_missing(text)
-        if has_value and not any(listed) and column.get("buckets"):
+            found[place] = float(place == listed) - shares.get(value, 0.0)
+        has_value = listed is not None or not is_missing(text)
+        if has_value and listed is None and column.get("buckets"):
             found[len(values) + bucket(word, column["buckets"])] = 1.0
     elif has_value and kind == "text":
         for place in buckets_of(text, column["buckets"]):
@@ -273,12 +299,19 @@ def _cell_inputs(name: str, column: Mapping[str, Any], text: str) -> list[float]
     return found
 
 
+@functools.lru_cache(maxsize=256)
+def _places(values: tuple[str, ...]) -> dict[str, int]:
+    return {folded(value): place for place, value in enumerate(values)}
+
+
 def _one_input(name: str, column: Mapping[str, Any], text: str) -> float:
     kind = column.get("kind", "number")
     if kind == "yes/no":
         value = yes_or_no(text)
-    else:
-        value = days(text) if kind == "date" else number(text, column.get("unit", ""))
+    elif kind == "date":
+        value = days(text)
+    else:  # a column of 0 and 1 may come as False and True
+        value = number({"True": "1", "False": "0"}.get(text, text), column.get("unit", ""))
     if value is None:
         example = {"yes/no": "yes or no", "date": "a date such as 2024-03-21"}.get(kind, "a number")
         raise ValueError(f"{name}: {text!r:.80} is not {example}")

@@ -26,6 +26,7 @@ from gossipd.inputs.limits import check_model_header
 from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchvision
 from gossipd.inputs.pictures import pixels
 from gossipd.inputs.preparation import UNNAMED
+from gossipd.inputs.rows import is_frame, rows_of
 from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
 from gossipd.tasks.scoring import Scoring
@@ -54,21 +55,20 @@ class Model:
 
     def inputs(self, given: Any) -> Tensor:
         """What the network takes for one record, float32 [1, …]: for a table a row such as
-        `{"age": 61, "smoker": "yes"}`, for images a file or an opened Pillow image, otherwise an
-        array like those of the training data. Raises ValueError if it cannot be read, and warns of
-        cells that are unlike those of training."""
+        `{"age": 61, "smoker": "yes"}` or one of pandas, for images a file or an opened Pillow
+        image, otherwise an array like those of the training data. For a DataFrame it is [n, …].
+        Raises ValueError if it cannot be read, and warns of cells that are unlike those of
+        training."""
         if "shape" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: prepare its inputs as the script does")
         shape = tuple(self.facts["shape"])
         if columns := self.facts.get("columns"):
-            if not isinstance(given, Mapping):
-                raise ValueError("the model needs a row: a dictionary of column names and values")
-            row = rules.row_inputs(columns, given)
-            for doubt in rules.doubts(columns, given):
-                warnings.warn(f"{printable(doubt)}; {UNSURE}", stacklevel=2)
-            return torch.tensor([row])
-        if isinstance(given, Mapping):
-            return torch.tensor([rules.row_numbers(self.facts.get("inputs", ()), given)])
+            return self._table_inputs(columns, given)
+        if (rows := self._named_rows(given)) is not None:
+            names = self.facts.get("inputs", ())
+            return torch.tensor([rules.row_numbers(names, row) for row in rows]).reshape(
+                -1, len(names)
+            )
         look = self.facts.get("images")
         if isinstance(given, (str, Path)) or hasattr(given, "convert"):
             if not look:
@@ -87,6 +87,38 @@ class Model:
         if x.shape != shape:
             raise ValueError(f"the model needs an input of shape {shape}, not {tuple(x.shape)}")
         return x[None].float()
+
+    def _table_inputs(self, columns: rules.Columns, given: Any) -> Tensor:
+        if (rows := rows_of(given, rules.read_columns(columns))) is None:
+            raise ValueError(
+                "the model needs a row: a dictionary of column names and values, or pandas' rows"
+            )
+        x, doubts = torch.empty(len(rows), rules.width(columns)), dict[str, None]()
+        for place, row in enumerate(rows):
+            try:
+                x[place] = torch.tensor(rules.row_inputs(columns, row))
+            except ValueError as error:
+                raise ValueError(f"row {place + 1}: " * is_frame(given) + str(error)) from None
+            doubts |= dict.fromkeys(rules.doubts(columns, row))
+        for doubt in doubts:
+            warnings.warn(f"{printable(doubt)}; {UNSURE}", stacklevel=3)
+        return x
+
+    def _named_rows(self, given: Any) -> list[Mapping[str, Any]] | None:
+        """The rows for a model of plain numbers; None for an array, as which a Series without the
+        inputs' names also counts."""
+        if not isinstance(given, Mapping) and not self.facts.get("inputs"):
+            return None
+        try:
+            return rows_of(given, self.facts.get("inputs", ()))
+        except ValueError:
+            if is_frame(given):
+                raise
+            return None
+
+    def _is_table(self, given: Any) -> bool:
+        """Whether these are the records of a DataFrame, which get a list of answers."""
+        return is_frame(given) and bool(self.facts.get("columns") or self.facts.get("inputs"))
 
     @property
     def preparation(self) -> int:
@@ -177,20 +209,24 @@ class Model:
         """The same for the outputs of one record."""
         return self.answers(outputs.reshape(1, -1))[0]
 
-    def predict(self, given: Any) -> dict[str, float]:
-        """The answer for one record, see `inputs` and `answer`."""
+    def predict(self, given: Any) -> Any:
+        """The answer for one record, see `inputs` and `answer`; for a DataFrame, a list of them."""
+        x = self.inputs(given)
         with torch.no_grad():
-            return self.answer(self.network()(self.inputs(given)))
+            if self._is_table(given):
+                return self.answers(self.network()(x)) if len(x) else []
+            return self.answer(self.network()(x))
 
-    def decide(
-        self, given: Any, *, threshold: float | None = None, event: str = ""
-    ) -> str | list[str]:
+    def decide(self, given: Any, *, threshold: float | None = None, event: str = "") -> Any:
         """The class of one record, or its labels. Of two classes it is the `event` (by default the
-        job's) if the probability of that is above the `threshold` (0.5). Raises ValueError."""
+        job's) if the probability of that is above the `threshold` (0.5). For a DataFrame, a list
+        of them. Raises ValueError."""
         scoring = self.scoring(threshold=threshold, event=event)
-        if (found := scoring.task.decision_at(self.predict(given), scoring)) is None:
+        answers = self.predict(given) if self._is_table(given) else [self.predict(given)]
+        found = [scoring.task.decision_at(answer, scoring) for answer in answers]
+        if None in found:
             raise ValueError("the model predicts numbers, and decides nothing: use predict")
-        return found
+        return found if self._is_table(given) else found[0]
 
     def scoring(self, *, threshold: float | None = None, event: str = "") -> Scoring:
         """How the model decides, see `decide`; `event_name` is the class that a threshold is for.

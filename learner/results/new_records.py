@@ -27,12 +27,14 @@ from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
 from learner.data.disk.readers import select
+from learner.data.tables.converting import Problem
 from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.files.cells import Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
-from learner.data.tables.matching import FEWEST, Fit, Problem, fit, inputs
+from learner.data.tables.matching import Fit, fit, inputs
 from learner.data.tables.source import OWN_SETTINGS, opened
+from learner.data.tables.suspicions import FEWEST
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.tables import columns as meaning

@@ -7,6 +7,7 @@ or groups than the owner allows (except the classes to predict, which every owne
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -27,9 +28,11 @@ from gossipd.inputs.columns import (
     yes_or_no,
 )
 from gossipd.inputs.limits import amount
+from gossipd.inputs.units import unit_in
 from gossipd.inputs.words import words
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.held_out.digests import Digests
+from learner.data.tables import suspicions
 from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
 from learner.data.tables.files.notation import MOSTLY, Unclear, named
@@ -37,15 +40,16 @@ from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.forms import for_draft
 from learner.data.tables.groups import RECORD, WHO, are_enough, ids_in, repeating
 from learner.data.tables.matching import Fit
+from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.job.tables import scales
-from learner.job.tables.columns import Column
+from learner.job.tables.columns import Column, Own
 from learner.job.tables.scales import rounded
 from learner.schema import toml_value
 
 # More different values are no classes; a category with more expects others at other owners.
 MOST_VALUES = 20
 MOST_LISTED = 500  # values of a category; the others share its buckets
-FEW_BUCKETS = 16  # for the rare values of a small category
+FEW_BUCKETS = 16  # for a small category with rare values, or with a single one
 WORD_BUCKETS, FEWEST_WORD_BUCKETS = 2048, 128
 # The inputs of one column have at most so many numbers in all rows of the founder: 1 GiB.
 MOST_CELLS = 1 << 28
@@ -72,7 +76,12 @@ class Draft:
 
 
 def draft(
-    table: Table, predict: Sequence[str], kind: str = "", *, fewest: int = LEAST_RECORDS
+    table: Table,
+    predict: Sequence[str],
+    kind: str = "",
+    *,
+    fewest: int = LEAST_RECORDS,
+    own: Own | None = None,
 ) -> dict[str, Draft]:
     """A job's columns, by name. `kind` is that of the predicted columns if the owner has chosen it:
     number or category. A value of a category, or a scale, needs `fewest` rows or groups. Raises
@@ -81,25 +90,48 @@ def draft(
         raise Unclear(
             f"there is no column {named(unknown)}; there are {named([*table.columns], 30)}"
         )
+    own = own or Own()
+    if unknown := unknown_columns(table.columns, own):
+        raise Unclear(f"{unknown[0]} names no column; there are {named([*table.columns], 30)}")
     found: dict[str, Draft] = {}
     short = Counter(UNIT.sub("", name) for name in table.columns)
     ids = _identifiers(table, predict)
     group = ids_in(table.columns[next(iter(ids))]) if ids else None
-    for name, cells in table.columns.items():
+    for name, cells in as_meant(table.columns, own).items():
         if table.unclear.get(name) == NO_NAME:
             continue
-        without_unit = UNIT.sub("", name)
         if question := table.unclear.get(name):
             drafted = Draft(Column("left out"), question)
         elif name in predict:
             drafted = _predicted(name, cells, kind)
         else:
             drafted = ids.get(name) or _input(name, cells := for_draft(cells))
-        drafted = _without_rare(drafted, cells, group, fewest)
+        drafted = _with_codes(name, _without_rare(drafted, cells, group, fewest), cells)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
-        found[without_unit if short[without_unit] == 1 else name] = drafted
+        without_unit = UNIT.sub("", name)
+        has_unit = drafted.column.kind == "number" and unit_in(name) and without_unit
+        found[without_unit if has_unit and short[without_unit] == 1 else name] = drafted
     return dict(sorted(found.items()))
+
+
+def _with_codes(name: str, drafted: Draft, cells: Cells) -> Draft:
+    """A draft whose `why` names the numbers that look like codes for missing values."""
+    column = drafted.column
+    if column.kind != "number" or not column.spread:
+        return drafted
+    values = cells.numbers
+    if values is None:
+        values = cells.converted(lambda text: number(text, column.unit))
+    if not (codes := suspicions.missing_codes(suspicions.known_sample(values))):
+        if [*column.levels] != [0] or numpy.nan_to_num(values).any():
+            return drafted
+        said = "0 in every row; if that means not measured"
+    else:
+        counts = {code: int((values == code).sum()) for code in codes}
+        said = f"{suspicions.about_codes(counts)}; if so"
+    flag = shlex.quote(f"{name}={','.join(map(number_text, codes or [0.0]))}")
+    return Draft(column, "; ".join(filter(None, [drafted.why, f"{said}, give --missing {flag}"])))
 
 
 def _identifiers(table: Table, predict: Sequence[str]) -> dict[str, Draft]:
@@ -166,7 +198,13 @@ def _category(cells: Cells, group: tuple[Digests, Mask] | None, fewest: int, few
     if not listed:
         return Draft(Column("left out"), f"each of its texts is in {few}")
     rare = len(counts) - len(listed)
-    buckets = MANY_BUCKETS if len(counts) > MOST_VALUES else FEW_BUCKETS if rare else 0
+    buckets = (
+        MANY_BUCKETS
+        if len(counts) > MOST_VALUES
+        else FEW_BUCKETS
+        if rare or len(counts) == 1
+        else 0
+    )
     values = tuple(sorted(listed))
     shares = {value: share for value in values if (share := round(counts[value] / len(cells), 1))}
     why = f"{rare} rare values are not listed" if rare else ""
@@ -299,8 +337,8 @@ def _predicted(name: str, cells: Cells, kind: str) -> Draft:
 
 def _unit(name: str, known: Mapping[str, int]) -> str:
     """The unit in a column's name, or beside most of its numbers."""
-    if found := UNIT.search(name):
-        return found[1]
+    if unit := unit_in(name):
+        return unit
     if sum(count for text, count in known.items() if number(text) is not None) * 2 > sum(
         known.values()
     ):  # fmt: skip

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 
 import numpy
 
@@ -14,19 +15,22 @@ from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.matching import fit, samples
+from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.data.tables.source import OWN_SETTINGS
 from learner.job.tables.columns import Column, Own
 
 SHOWN_VALUES = 6
-# Numbers that often stand for a missing value, if they are far from all others.
-CODES = {s * int(str(digit) * count) for digit in (9, 8) for count in (2, 3, 4, 5) for s in (1, -1)}
 # More columns than anybody reads.
 SHOWN_COLUMNS = 60
 
 
-def describe(table: Table, name: str) -> list[str]:
+def describe(table: Table, name: str, own: Own | None = None) -> list[str]:
     """Each column: its name, what it is, and its values."""
     lines = ["; ".join([f"{name}: {len(table)} rows", *table.notes])]
+    # Settings of a daemon may be for another table.
+    own = own or Own()
+    lines += [f"  {key} names no column here" for key in unknown_columns(table.columns, own)]
+    table = replace(table, columns=as_meant(table.columns, own))
     drafts = draft(table, (), fewest=1)
     shown = [name for name in table.columns if table.unclear.get(name) != NO_NAME][:SHOWN_COLUMNS]
     plain = {column: next((n for n in (column, UNIT.sub("", column)) if n in drafts), column)
@@ -80,14 +84,6 @@ def _range(known: numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]], column:
         yield f"median about {number_text(column.log_around)}"
     else:
         yield f"typical {number_text(column.typical)} ± {number_text(column.spread)}"
-    for code in {*ends} & CODES:
-        rest = known[known != code]
-        if len(rest) and abs(code - rest.mean()) > 5 * (rest.std() or 1.0):
-            count = int((known == code).sum())
-            yield (
-                f"{code:g} ({count} times) looks like a code for a missing value: leave these cells"
-                " empty"
-            )
 
 
 def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) -> (
@@ -118,7 +114,7 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) ->
             lines.append(f"  {predicted[0]}: " + ", ".join(f"{c} ({n})" for c, n in pairs))
     for column in sorted(own.values.keys() & columns.keys()):
         words = (f"your {here} is {value}" for value, here in own.values[column].items())
-        lines.append(f"  {column}: {', '.join(words)}")
+        lines.append(f"  {column}: {', '.join(words) or 'your values are taken as they are'}")
     lines += [f"  {note}" for note in found.notes]
     if inputs := [f"{c} ({n})" for c, n in found.missing.items() if not columns[c].predict]:
         lines.append(f"  missing cells, typical values for the model: {named(inputs)}")

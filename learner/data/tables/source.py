@@ -13,9 +13,10 @@ from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.tasks import Task
 from learner.data.tables import plain_numbers
+from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
-from learner.data.tables.matching import Fit, Problem, Samples, fit, samples
+from learner.data.tables.matching import Fit, Samples, fit, samples
 from learner.errors import LearnerError
 from learner.job.reasons import UNREADABLE, joined, reason
 from learner.job.settings import Data

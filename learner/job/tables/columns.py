@@ -9,9 +9,10 @@ stands in `gossipd.inputs.columns`. No torch.
 
 from __future__ import annotations
 
+import datetime
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -22,6 +23,19 @@ from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "text", "group", "left out")
 YES_OR_NO = ("no", "yes")
+ALL_COLUMNS = "*"  # in `data.missing`
+SPREADSHEET, DAY_S = "spreadsheet days", 86_400
+# How programs count dates: the day that is 0, and the count of one day. Stata's days are SAS's.
+DATE_NUMBERS = {
+    SPREADSHEET: (datetime.date(1899, 12, 30), 1),
+    "days from 1960": (datetime.date(1960, 1, 1), 1),
+    "days from 1970": (datetime.date(1970, 1, 1), 1),
+    "seconds from 1582": (datetime.date(1582, 10, 14), DAY_S),  # SPSS
+    "seconds from 1960": (datetime.date(1960, 1, 1), DAY_S),
+    "seconds from 1970": (datetime.date(1970, 1, 1), DAY_S),
+    "milliseconds from 1960": (datetime.date(1960, 1, 1), 1000 * DAY_S),
+    "milliseconds from 1970": (datetime.date(1970, 1, 1), 1000 * DAY_S),
+}
 MAX_BUCKETS = 65_536
 # Of all columns together. Other inputs are bounded by the size of the job's text.
 MAX_ALL_BUCKETS = 1_000_000
@@ -87,19 +101,23 @@ class Column:
 @dataclass(frozen=True, slots=True)
 class Own:
     """What an owner says of the own table: how it is written, if the file does not tell, and the
-    owner's words for the job's column names, for the values of categories, and factors that give
-    numbers the job's unit."""
+    owner's words for the job's column names, for its values, factors that give numbers the job's
+    unit, codes for missing values, how numbers count dates, and the job's columns that the owner
+    never measured."""
 
     decimal: str = ""
     dates: str = ""
     names: Mapping[str, str] = field(default_factory=dict)
-    values: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    values: Mapping[str, Mapping[str, str | float]] = field(default_factory=dict)
     factors: Mapping[str, float] = field(default_factory=dict)
+    missing: Mapping[str, Sequence[str | float]] = field(default_factory=dict)
+    date_numbers: Mapping[str, str] = field(default_factory=dict)
+    unmeasured: Sequence[str] = ()
     file: str = "gossipd.toml"  # where the owner writes these
 
 
 def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
-    """Every mistake in the settings `data.names`, `data.values` and `data.factors` of a peer."""
+    """Every mistake in what a peer's settings say of its table."""
     problems = [
         Problem(source, f"data.names.{name}", "must be this peer's name of the column, in quotes")
         for name, word in own["names"].items()
@@ -110,11 +128,25 @@ def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
         for name, factor in own["factors"].items()
         if type(factor) not in (int, float) or not factor or not math.isfinite(factor)
     ]
+    problems += [
+        Problem(source, f"data.missing.{name}", "must be a list of codes", "as in [0, 999]")
+        for name, codes in own["missing"].items()
+        if not isinstance(codes, list) or not all(map(_is_cell, codes))
+    ]
+    problems += [
+        Problem(source, f"data.date_numbers.{name}", f"must be one of: {', '.join(DATE_NUMBERS)}")
+        for name, count in own["date_numbers"].items()
+        if not isinstance(count, str) or count not in DATE_NUMBERS
+    ]
     return problems + [
         Problem(source, f"data.values.{name}", "must be a table", 'as in {home = "nach Hause"}')
         for name, words in own["values"].items()
-        if not isinstance(words, dict) or not all(isinstance(word, str) for word in words.values())
+        if not isinstance(words, dict) or not all(map(_is_cell, words.values()))
     ]
+
+
+def _is_cell(value: object) -> bool:
+    return type(value) in (str, int, float)
 
 
 def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:

@@ -1,0 +1,363 @@
+"""Convert one column of an owner's table to the job's kind, and say what is wrong with it.
+
+Rules kept here:
+- a column is checked alike whether its cells came as numbers or as texts;
+- every problem names a way on. Which word means which value, only the owner knows: hints leave it
+  open, because a guess would be pasted;
+- an entry in `data.values` or `data.factors` is the owner's answer, and ends the question.
+"""
+
+from __future__ import annotations
+
+import math
+import zlib
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+import numpy
+
+from gossipd.inputs import columns as rules
+from gossipd.inputs.units import BRACKETS, remark_in
+from gossipd.inputs.words import bucket
+from learner.data.tables import suspicions
+from learner.data.tables.encoding import as_rule
+from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
+from learner.data.tables.files.notation import MOSTLY, named
+from learner.data.tables.files.reading import Table
+from learner.data.tables.own_codes import date_text, in_jobs_words
+from learner.job import reasons
+from learner.job.tables.columns import DATE_NUMBERS, SPREADSHEET, YES_OR_NO, Column, Own
+from learner.schema import toml_value
+
+MOST_HINTED = 20  # values in a hint
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Why a table does not fit. `text` is for its owner; others learn the column and the `code` of
+    the reason (`learner.job.reasons`). `is_guess`: only the numbers themselves suggest it."""
+
+    column: str
+    text: str
+    code: str
+    is_guess: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.column}: {self.text}"
+
+
+@dataclass(slots=True)
+class Conversion:
+    """Of the table's column `here`, which is the job's `name`. It adds to `problems` and
+    `notes`."""
+
+    table: Table
+    name: str
+    here: str
+    column: Column
+    own: Own
+    problems: list[Problem] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def values(self, cells: Cells, empty: Mask) -> Numbers:
+        """The values as `matching.Fit` has them; `empty` are the rows that have none."""
+        self._check_brackets()
+        if errors := [text for text in cells.texts if rules.SHEET_ERROR.fullmatch(text)]:
+            places = self.table.places(cells.rows_with(errors))
+            self._note(f"spreadsheet errors are missing values: {named(errors)} ({places})")
+        if self.column.kind == "category":
+            return self._category(cells)
+        if empty.all():
+            return numpy.full(len(empty), numpy.nan)
+        if self.column.kind == "text":
+            return self._text(cells, empty)
+        if self.own.values.get(self.name):
+            cells = self._in_jobs_words(cells)
+        convert = {"date": self._dates, "yes/no": self._answers}.get(self.column.kind)
+        return (convert or self._numbers)(cells, empty)
+
+    def _note(self, text: str) -> None:
+        self.notes.append(f"{self.name}: {text}")
+
+    def _refuse(self, text: str, code: str, *, is_guess: bool = False) -> None:
+        self.problems.append(Problem(self.name, text, code, is_guess))
+
+    def _setting(self, section: str, value: str) -> str:
+        return f"write under [data.{section}]: {toml_value(self.name)} = {value}"
+
+    def _own_words(self, values: Iterable[str]) -> str:
+        """How to give the owner's words for these values of the job."""
+        words = {
+            **dict.fromkeys([*values][:MOST_HINTED], "…"),
+            **self.own.values.get(self.name, {}),
+        }
+        pairs = ", ".join(f"{toml_value(a)} = {toml_value(b)}" for a, b in words.items())
+        return f"write under [data.values], with yours for …: {toml_value(self.name)} = {{{pairs}}}"
+
+    def _check_brackets(self) -> None:
+        """Note names that are equal only without their brackets."""
+        if self.name in self.own.names or self.here == self.name:
+            return
+        remarks = {remark_in(self.name), remark_in(self.here)} - {"", self.column.unit}
+        if self.column.kind != "number":
+            remarks |= {
+                found[1] for one in (self.name, self.here) if (found := BRACKETS.search(one))
+            }
+        letters = {rules.plain(f"{one}_") for one in (self.name, self.here)}
+        if remarks and len(letters) == 2:
+            self._note(
+                f"your {self.here!r} is taken for it; if it means the same,"
+                f" {self._setting('names', toml_value(self.here))}"
+            )
+
+    def _in_jobs_words(self, cells: Cells) -> Cells:
+        words = self.own.values[self.name]
+        said = {rules.folded(str(here)) for here in words.values()}
+        read = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
+        meant = {read(value) for value in words}
+        if self.column.kind != "date" and None in meant:
+            wanted = "yes and no" if self.column.kind == "yes/no" else "the job's numbers"
+            self._refuse(
+                f"data.values needs {wanted} on the left, yours on the right", reasons.UNCLEAR
+            )
+        for text in cells.counts:  # {yes = "2"} alone would leave 1 as yes, too
+            if (
+                rules.number(text) is not None
+                and rules.folded(text) not in said
+                and read(text) in meant
+            ):
+                hint = f"add what your {text} means to data.values"
+                self._refuse(f"two of your numbers would mean the same; {hint}", reasons.UNCLEAR)
+        return in_jobs_words(cells, words)
+
+    def _text(self, cells: Cells, empty: Mask) -> Numbers:
+        if cells.numbers is not None:
+            self._note("has only numbers, and is free text in the job")
+        hashes = cells.converted(lambda text: zlib.crc32(text.encode(errors="replace")))
+        return numpy.where(empty, numpy.nan, hashes)
+
+    def _category(self, cells: Cells) -> Numbers:
+        column, words = self.column, self.own.values.get(self.name, {})
+        places = {rules.folded(value): float(place) for place, value in enumerate(column.values)}
+        if unknown := [value for value in words if rules.folded(value) not in places]:
+            self._note(f"data.values has {named(unknown)} on the left, which the job has not")
+        places |= {
+            rules.folded(str(here)): places[rules.folded(value)]
+            for value, here in words.items()
+            if value not in unknown
+        }
+
+        def place(text: str) -> float:
+            if (known := places.get(word := rules.folded(text))) is not None:
+                return known
+            if rules.is_missing(text):
+                return math.nan
+            return len(column.values) + bucket(word, column.buckets) if column.buckets else -1.0
+
+        found = {text: place(text) for text in cells.as_texts.texts}
+        counts = {text: rows for text, rows in cells.counts.items() if not math.isnan(found[text])}
+        others = {text: rows for text, rows in counts.items() if rules.folded(text) not in places}
+        if others:
+            seen = {found[text] for text in counts}
+            absent = [value for at, value in enumerate(column.values) if at not in seen]
+            self._say_others(counts, others, absent)
+        return cells.converted(found.get)
+
+    def _say_others(
+        self, counts: dict[str, int], others: dict[str, int], absent: list[str]
+    ) -> None:
+        """Of values that the job does not list; `absent` are those that only the job has."""
+        column, rows, known = self.column, sum(others.values()), sum(counts.values())
+        is_answered = self.name in self.own.values and not self.own.values[self.name]
+        if column.buckets >= rules.MANY_BUCKETS:
+            if rows > MOSTLY * known and column.values and not is_answered:
+                self._note(
+                    f"few of yours ({named([*others], 3)}) are among the job's values"
+                    f" ({named(column.values, 3)}); check that they are written alike"
+                )
+            return
+        shown = named([f"{text} ({count} rows)" for text, count in others.items()])
+        shown += f" {'is' if len(others) == 1 else 'are'} not in the job"
+        hint = f"; if only the words differ, {self._own_words(absent)}" if absent else ""
+        are_codes = self.name not in self.own.values and suspicions.is_other_coding(
+            _sorted_numbers(counts), _sorted_numbers(column.values)
+        )
+        if are_codes:
+            hint = f"; if only the codes differ, {self._own_words(column.values)}"
+        # With buckets, the founder had more values than the job lists.
+        are_most = (
+            (rows == known and len(column.values) > 1) if column.buckets else rows > known / 2
+        )
+        if column.buckets and not absent and rows <= (1 - MOSTLY) * known:
+            return
+        if not column.predict and (is_answered or not (are_most or are_codes)):
+            self._note(f"{shown}, and taken as other{'' if is_answered else hint}")
+            return
+        hint = hint or "; correct these cells, or ask the job's author to add such values"
+        if not column.predict:
+            hint = f"; to take them as other values, {self._setting('values', '{}')}{hint}"
+        self._refuse(f"{shown} ({named(column.values)}){hint}", reasons.VALUES)
+
+    def _answers(self, cells: Cells, empty: Mask) -> Numbers:
+        values = cells.converted(rules.yes_or_no)
+        if (odd := numpy.isnan(values) & ~empty).any():
+            own = _sorted_numbers(text for text in cells.counts if not rules.is_missing(text))
+            # However few have the 2: the many with the 1 would all be taken for yes.
+            if own[:2] == [1, 2] and self.name not in self.own.values:
+                text = "has 1 and 2, and the job reads 1 as yes and 0 as no"
+                self._refuse(f"{text}; {self._own_words(YES_OR_NO)}", reasons.UNCLEAR)
+                values[:] = numpy.nan
+            else:
+                self._say_odd(cells, odd, empty, self._own_words(YES_OR_NO))
+        return values
+
+    def _dates(self, cells: Cells, empty: Mask) -> Numbers:
+        values = cells.converted(rules.days)
+        numbers = cells.converted(
+            lambda text: None if rules.COMPACT_DATE.fullmatch(text) else rules.number(text)
+        )
+        odd, known = numpy.isnan(values) & ~empty, suspicions.known_sample(values)
+        median = float(numpy.median(known)) if len(known) else math.nan
+        if (~numpy.isnan(numbers)).sum() > (~empty).sum() / 2 and self.column.spread:
+            counted = suspicions.known_sample(numbers)
+            likely = suspicions.likely_count(counted, self.column) if len(counted) else ""
+            # Birthdays spread so far that 60 years are only a few spreads.
+            is_far = likely != SPREADSHEET and suspicions.are_far(median, self.column, 2.0)
+            if is_far or odd.sum() > (1 - MOSTLY) * (~empty).sum():
+                self._ask_for_count(float(numbers[~numpy.isnan(numbers)][0]), likely)
+                return numpy.full(len(values), numpy.nan)
+        if odd.any():
+            self._say_odd(cells, odd, empty, "write dates as 2024-03-21")
+        if self.column.spread and suspicions.are_far(median, self.column):
+            jobs = date_text(round(self.column.typical))
+            self._note(f"about {date_text(round(median))} here, {jobs} in the job; check the years")
+        return values
+
+    def _ask_for_count(self, example: float, likely: str) -> None:
+        how = (
+            f"they fit the job's dates as {likely}"
+            if likely
+            else f"known: {', '.join(DATE_NUMBERS)}"
+        )
+        self._refuse(
+            f"has numbers such as {number_text(example)} for dates ({how}); to say how they count,"
+            f" {self._setting('date_numbers', toml_value(likely or '…'))}",
+            reasons.UNCLEAR,
+        )
+
+    def _numbers(self, cells: Cells, empty: Mask) -> Numbers:
+        column, factor = self.column, self.own.factors.get(self.name)
+        unit = found[1] if (found := BRACKETS.search(self.here)) else ""
+        if cells.numbers is not None:
+            values = numpy.where(empty, numpy.nan, cells.numbers) if empty.any() else cells.numbers
+        else:
+            values = cells.converted(lambda text: _number(text, column.unit, unit))
+            if (odd := numpy.isnan(values) & ~empty).any():
+                levels = [*map(number_text, column.levels)]
+                hint = self._own_words(levels) if len(levels) > 1 else "correct these cells"
+                self._say_odd(cells, odd, empty, hint)
+        known, before = suspicions.known_sample(values), len(self.problems)
+        codes = suspicions.missing_codes(known, column)
+        on_codes = self._on_codes(codes, values) if codes else ""
+        if factor is not None:
+            self._check_factor(known, factor)
+        elif unit and column.unit and self.here != self.name and _differ(unit, column.unit):
+            self._ask_for_factor(f"in {unit} here, in {column.unit} in the job;", is_guess=False)
+        elif not self._check_coding(known) and (times := suspicions.other_unit(known, column)):
+            self._say_far(known, times, on_codes)
+        if on_codes and len(self.problems) == before:
+            self._note(on_codes)
+        return values if factor is None else values * factor
+
+    def _on_codes(self, codes: Iterable[float], values: Numbers) -> str:
+        counts = {code: int((values == code).sum()) for code in codes}
+        listed = f"[{', '.join(map(number_text, counts))}]"
+        return f"{suspicions.about_codes(counts)}; if so, {self._setting('missing', listed)}"
+
+    def _say_far(self, known: Numbers, times: str, on_codes: str) -> None:
+        median, typical = suspicions.middle(known, self.column)
+        text = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)} in the job"
+        text += f"{times.rstrip()}: "
+        if not on_codes and median == 0:
+            on_codes = self._on_codes([0.0], known)
+        if len(self.column.levels) == 1:
+            text += "the job's author had no other number, and can write its typical and spread. "
+        if on_codes:
+            self._ask_for_factor(f"{text}{on_codes}. Else")
+        else:
+            self._ask_for_factor(
+                text + ("Else" if len(self.column.levels) == 1 else "another unit?")
+            )
+
+    def _ask_for_factor(self, text: str, *, is_guess: bool = True) -> None:
+        hint = "write under [data.factors] what yours are multiplied by, 1 for none"
+        self._refuse(f"{text} {hint}: {toml_value(self.name)} = …", reasons.UNIT, is_guess=is_guess)
+
+    def _check_coding(self, known: Numbers) -> bool:
+        """Whether the numbers seem to be other codes of answers than the job's, which is said."""
+        if self.name in self.own.values or not len(known):
+            return False
+        if not suspicions.are_answers([known.min(), known.max()]):
+            return False
+        own, jobs = numpy.unique(known).tolist(), sorted(self.column.levels)
+        # A code for a missing value beside them is no answer.
+        codes = suspicions.missing_codes(known)
+        own = [one for one in own if one not in codes or one in jobs]
+        text = f"has {named([*map(number_text, own)], 10)} here"
+        levels = [*map(number_text, jobs)]
+        text += (
+            f", {named(levels, 10)} in the job"
+            if jobs
+            else f", unlike {rules.usual(as_rule(self.column))}"
+        )
+        hint = self._own_words(levels or ["the job's code"])
+        if suspicions.is_other_coding(own, jobs):
+            same = f"if they mean what they say, {self._setting('values', '{}')}"
+            self._refuse(
+                f"{text}; {same}; if only the codes differ, {hint}", reasons.UNCLEAR, is_guess=True
+            )
+            return True
+        if len(known) >= suspicions.FEWEST and suspicions.may_be_other_coding(own, self.column):
+            self._note(f"{text}; if only the codes differ, {hint}")
+        return False
+
+    def _check_factor(self, known: Numbers, factor: float) -> None:
+        """Note a factor that does not lead to the job's unit. With 1, the owner says that the
+        numbers are right as they are."""
+        if factor == 1 or not (times := suspicions.other_unit(known * factor, self.column)):
+            return
+        text = (
+            f"multiplied by {factor:g}, the numbers are far from those of the job{times.rstrip()}"
+        )
+        if suspicions.other_unit(known / factor, self.column):
+            self._note(f"{text}; check data.factors")
+        else:
+            hint = f"to divide them, {self._setting('factors', f'{1 / factor:.6g}')}"
+            self._refuse(f"{text}; {hint}", reasons.UNIT, is_guess=True)
+
+    def _say_odd(self, cells: Cells, odd: Mask, empty: Mask, hint: str) -> None:
+        """Cells that are neither missing nor of the column's kind."""
+        texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
+        kind = {"yes/no": "neither yes nor no"}.get(self.column.kind, f"no {self.column.kind}")
+        count = int(odd.sum())
+        said = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
+        said += f" ({self.table.places(odd)})"
+        if count <= (1 - MOSTLY) * int((~empty).sum()) or not self.column.spread:
+            self._note(f"{said}; missing values for the model")
+            return
+        codes = self._setting("missing", toml_value(texts if len(texts) <= 3 else ["…"]))
+        self._refuse(f"{said}; if that means unknown, {codes}; else {hint}", reasons.KIND)
+
+
+def _number(text: str, *units: str) -> float | None:
+    return next((found for unit in units if (found := rules.number(text, unit)) is not None), None)
+
+
+def _differ(unit: str, other: str) -> bool:
+    return rules.folded(unit) != rules.folded(other)
+
+
+def _sorted_numbers(texts: Iterable[str]) -> list[float]:
+    """The different numbers, [] if a text is none."""
+    found = {rules.number(text) for text in texts}
+    return [] if None in found else sorted(one for one in found if one is not None)

@@ -1,0 +1,102 @@
+"""Rewrite a column as its owner says that it is meant: codes for missing values, own words for
+values, and dates that are counted from some day."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+import numpy
+
+from gossipd.inputs.columns import ORIGIN, folded, matched, number
+from learner.data.tables.files.cells import Cells, Mask, Numbers, of_places
+from learner.job.tables.columns import ALL_COLUMNS, DATE_NUMBERS, Own
+
+FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
+
+
+def by_column(setting: Mapping[str, Any], names: Iterable[str], own: Own) -> dict[str, Any]:
+    """A setting by the table's `names`. It may name a column as the job or as the table does."""
+    pairs = matched([own.names.get(key, key) for key in setting], names)
+    chosen = {own.names.get(key, key): value for key, value in setting.items()}
+    return {here: chosen[key] for key, here in pairs.items()}
+
+
+def unknown_columns(names: Iterable[str], own: Own) -> list[str]:
+    """The settings for columns that the table does not have, as 'data.missing.chol'."""
+    found, names = [], list(names)
+    for title, setting in (("missing", own.missing), ("date_numbers", own.date_numbers)):
+        pairs = matched([own.names.get(key, key) for key in setting], names)
+        found += [
+            f"data.{title}.{key}"
+            for key in setting
+            if key != ALL_COLUMNS and own.names.get(key, key) not in pairs
+        ]
+    return found
+
+
+def as_meant(columns: Mapping[str, Cells], own: Own) -> dict[str, Cells]:
+    """The columns without the owner's codes for missing values, and with dates for counted days."""
+    found, codes = dict(columns), by_column(own.missing, columns, own)
+    for name, cells in columns.items() if own.missing else ():
+        chosen = {folded(str(c)) for c in (*own.missing.get(ALL_COLUMNS, ()), *codes.get(name, ()))}
+        if chosen and (rows := _rows_with(cells, chosen)).any():
+            found[name] = _emptied(cells, rows)
+    for name, count in by_column(own.date_numbers, columns, own).items():
+        found[name] = _dated(found[name], count)
+    return found
+
+
+def _rows_with(cells: Cells, codes: set[str]) -> Mask:
+    """Which rows have one of the codes, as a number or as its label."""
+    if cells.numbers is None:
+        rows = cells.rows_with(text for text in cells.texts if folded(text) in codes)
+    else:
+        rows = numpy.isin(cells.numbers, [n for code in codes if (n := number(code)) is not None])
+    other = cells.coded if cells.labelled is None else cells.labelled
+    return rows if other is None else rows | _rows_with(other, codes)
+
+
+def _emptied(cells: Cells, rows: Mask) -> Cells:
+    """The column, in all its forms, without the cells of these rows."""
+    again = cells.read_again
+    forms = replace(
+        cells,
+        labelled=None if cells.labelled is None else _emptied(cells.labelled, rows),
+        coded=None if cells.coded is None else _emptied(cells.coded, rows),
+        read_again=None if again is None else lambda: _emptied(again(), rows),
+    )
+    if cells.numbers is not None:
+        return replace(forms, numbers=numpy.where(rows, numpy.nan, cells.numbers))
+    assert cells.places is not None
+    texts = cells.texts if "" in cells.texts else (*cells.texts, "")
+    return replace(forms, texts=texts, places=numpy.where(rows, texts.index(""), cells.places))
+
+
+def counted_days(numbers: Numbers, count: str) -> Numbers:
+    """The days from 2000 for numbers that count as `count`, a key of DATE_NUMBERS, says."""
+    first, per_day = DATE_NUMBERS[count]
+    return numpy.floor(numbers / per_day) + (first - ORIGIN).days
+
+
+def date_text(days: float) -> str:
+    """'2024-03-21' for the days from 2000; '' if there is no such day."""
+    return str(ORIGIN + datetime.timedelta(days)) if FIRST_DAY <= days <= LAST_DAY else ""
+
+
+def _dated(cells: Cells, count: str) -> Cells:
+    same = cells.as_texts
+    numbers = numpy.array([number(text) for text in same.texts], numpy.float64)
+    days = counted_days(numbers, count).tolist()
+    return of_places(
+        (date_text(day) or text for day, text in zip(days, same.texts, strict=True)), same.places
+    )
+
+
+def in_jobs_words(cells: Cells, words: Mapping[str, Any]) -> Cells:
+    """A column in which the owner's words are replaced by the job's; `words` has the job's as
+    keys."""
+    jobs = {folded(str(here)): value for value, here in words.items()}
+    return cells.as_texts.with_texts(lambda text: jobs.get(folded(text), text))

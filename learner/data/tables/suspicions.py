@@ -1,0 +1,190 @@
+"""What the numbers of a column suggest, although each of them can be read: another unit, another
+coding, days counted from another year, a code for missing values.
+
+Rules kept here:
+- other patients are no mistake: a suspicion needs more than a shifted mean;
+- nothing is converted on a suspicion. The owner is asked, and may say that all is right.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import numpy
+
+from gossipd.inputs.columns import UNUSUAL
+from learner.data.tables.files.cells import Numbers, Places, number_text
+from learner.data.tables.own_codes import FIRST_DAY, LAST_DAY, counted_days
+from learner.job.tables.columns import DATE_NUMBERS, Column
+
+# An owner's numbers have another unit if their median is so many spreads and a factor of 2 from
+# what is typical, or if both their mean and their spread are so many times those of the job. A ward
+# of old patients has neither.
+FAR_SPREADS, FACTOR, FAR_TIMES, SIMILAR_TIMES = 3.0, 2.0, 5.0, 3.0
+# The same for the median of a skewed amount: a factor of 10, less the 1.5 that the rounding of
+# `log_around` may take.
+SKEWED_TIMES = 6.5
+FEWEST = 20  # rows for a comparison of more than the median
+ENOUGH = 100_000  # rows for any comparison
+LARGEST_CODE = 10  # of answers such as 1 = male, 2 = female
+# What forms and statistics programs have for "unknown", "refused" and "does not apply".
+_HIGH = {nines - less for nines in (99, 999, 9999, 99999, 999999) for less in (0, 1, 2)}
+_HIGH |= {int(digit * count) for digit in "78" for count in (2, 3, 4, 5)}
+CODES = frozenset({*_HIGH, *(-code for code in _HIGH), 999.9, -999.9, 9, 0, -1, -7, -8, -9})
+MEASURED = 10  # a column with so many different numbers is a measurement
+NEAR_DAYS = (
+    3652  # dates of one study are rarely further apart; the closest counts differ by so much
+)
+
+
+def known_sample(values: Numbers) -> Numbers:
+    """Enough of the numbers that are not missing."""
+    some = values[:: len(values) // ENOUGH + 1]
+    return some[numpy.isfinite(some)]
+
+
+def middle(known: Numbers, column: Column) -> tuple[float, float]:
+    """The owner's median, and what the job has in its place."""
+    if column.log_around and (known > 0).any():
+        return float(numpy.median(known[known > 0])), column.log_around
+    return float(numpy.median(known)), column.log_around or column.typical
+
+
+def other_unit(known: Numbers, column: Column) -> str:
+    """' (81 times)' if the numbers probably have another unit than the job's, else ''."""
+    if not len(known) or not column.spread:
+        return ""
+    (median, typical), spread = middle(known, column), column.spread
+    ratio = median / typical if typical else math.inf
+    if column.log_around:
+        times = SKEWED_TIMES if (known > 0).sum() >= FEWEST else SKEWED_TIMES**2
+        is_far = median > 0 and not 1 / times < ratio < times
+    else:
+        is_far = abs(median - typical) > FAR_SPREADS * spread and not 1 / FACTOR < ratio < FACTOR
+        mean, own_spread = float(known.mean()), float(known.std())
+        if not is_far and len(known) >= FEWEST and own_spread and mean * typical > 0:
+            times, wider = mean / typical, own_spread / spread
+            both = max(times, wider) < 1 / FAR_TIMES or min(times, wider) > FAR_TIMES
+            is_far = both and 1 / SIMILAR_TIMES < times / wider < SIMILAR_TIMES
+    if not is_far:
+        return ""
+    return f" ({float(f'{ratio:.2g}'):,g} times)" if 0 < ratio < math.inf else " "
+
+
+def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
+    """Whether two sorted lists of different numbers seem to be codes of the same answers: 0 and 1
+    beside 1 and 2, or 0 to 3 beside 1 to 4."""
+    if not 2 <= len(own) == len(jobs) or [*own] == [*jobs] or not are_answers([*own, *jobs]):
+        return False
+    return len(own) == 2 or {a - b for a, b in zip(own, jobs, strict=True)} in ({1}, {-1})
+
+
+def are_answers(numbers: Sequence[float]) -> bool:
+    """Whether numbers are like the codes of answers on a form."""
+    return all(abs(one) <= LARGEST_CODE and one == round(one) for one in numbers)
+
+
+def may_be_other_coding(own: Sequence[float], column: Column) -> bool:
+    """The same with less evidence, as when an owner lacks one of the answers."""
+    if not own or not are_answers(own) or not column.spread:
+        return False
+    if not (jobs := sorted(column.levels)):  # two answers, where the job has others or an amount
+        return len(own) == 2 and not own[0] <= (column.log_around or column.typical) <= own[1]
+    if len(jobs) < 2 or not are_answers(jobs):
+        return False
+    is_lower = own[0] == jobs[0] - 1 and own[-1] < jobs[-1]
+    return is_lower or (own[-1] == jobs[-1] + 1 and own[0] > jobs[0])
+
+
+def likely_count(numbers: Numbers, column: Column) -> str:
+    """The key of DATE_NUMBERS that brings numbers near to the job's dates, or ''."""
+    median = numpy.median(numbers, keepdims=True)
+    days = {count: float(counted_days(median, count)[0]) for count in DATE_NUMBERS}
+    best = min(days, key=lambda count: abs(days[count] - column.typical))
+    is_day = FIRST_DAY <= days[best] <= LAST_DAY
+    return best if is_day and not are_far(days[best], column) else ""
+
+
+def are_far(days: float, column: Column, spreads: float = UNUSUAL) -> bool:
+    """Whether dates with this median are of another time than the job's."""
+    return abs(days - column.typical) > max(NEAR_DAYS, spreads * column.spread)
+
+
+def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, int]:
+    """The numbers that seem to stand for a missing value, and how many rows have each. They
+    are usual codes, at an end of the column, and apart from its other numbers or the job's."""
+    if not len(known) or not {float(known.min()), float(known.max())} & CODES:
+        return {}
+    different, counts = numpy.unique(known, return_counts=True)
+    if len(different) == 1:
+        code = float(different[0])
+        return {code: len(known)} if column and _is_no_value(code, len(known), column) else {}
+    found: dict[float, int] = {}
+    low, high = 0, len(different)
+    # From the inside, so that -9 is found beside -8, and 99 beside 999.
+    while high - low > 1 and different[high - 1] in CODES and different[high - 1] >= 9:
+        high -= 1
+    while high - low > 1 and different[low] in CODES and different[low] < 0:
+        low += 1
+    for end in range(high, len(different)):
+        if _is_above(float(different[end]), int(counts[end]), different[low:end], counts[low:end]):
+            found |= dict(zip(different[end:].tolist(), counts[end:].tolist(), strict=True))
+            high = end
+            break
+    else:
+        high = len(different)
+    for end in range(low, 0, -1):
+        rest = slice(end, high)
+        if _is_below(
+            float(different[end - 1]), int(counts[end - 1]), different[rest], counts[rest]
+        ):
+            found |= dict(zip(different[:end].tolist(), counts[:end].tolist(), strict=True))
+            break
+    if different[low] == 0 and _is_no_zero(different[low + 1 : high], counts[low + 1 : high]):
+        found[0.0] = int(counts[low])
+    return dict(sorted(found.items()))
+
+
+def _is_no_value(code: float, rows: int, column: Column) -> bool:
+    """Whether a number in every row is rather a code, for a column that varies in the job."""
+    if rows < FEWEST or column.levels or not column.spread:
+        return code not in column.levels and abs(code) > LARGEST_CODE - 2
+    return code != 0 or (not column.log_around and column.typical > column.spread)
+
+
+def _is_above(code: float, count: int, rest: Numbers, counts: Places) -> bool:
+    """Whether a code is further above the other numbers than a long tail explains."""
+    gap, span = code - rest[-1], rest[-1] - rest[0]
+    if code < min(_HIGH):
+        return bool(count >= 3 and gap > max(span, 3) and are_answers(rest.tolist()))
+    if len(rest) < MEASURED:  # a few doses or shares may be far apart
+        return bool(gap > 3 * span and gap > code / 2)
+    return bool(gap > span or (count >= 3 and gap > span / 10 and count > counts[-3:].sum()))
+
+
+def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
+    gap, span = rest[0] - code, rest[-1] - rest[0]
+    if rest[0] < 0:
+        return bool(code < -LARGEST_CODE and gap > span)
+    if code == -1:  # also a step of scales and differences
+        return bool(len(rest) >= MEASURED and (gap > 2 or count > 3 * counts[0]))
+    return bool(gap > 1)
+
+
+def _is_no_zero(rest: Numbers, counts: Places) -> bool:
+    """Whether these measurements stay far from 0, as a blood pressure does."""
+    if len(rest) < MEASURED:
+        return False
+    lowest, median = rest[
+        numpy.searchsorted(counts.cumsum(), [counts.sum() / 100, counts.sum() / 2])
+    ]
+    return bool(lowest > median / 3 and rest[0] > 3 * numpy.median(numpy.diff(rest)))
+
+
+def about_codes(codes: dict[float, int]) -> str:
+    """'0 (49 rows) may stand for a missing value'."""
+    shown = (
+        f"{number_text(code)} ({count} row{'s' * (count > 1)})" for code, count in codes.items()
+    )
+    return f"{' and '.join(shown)} may stand for a missing value"
