@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from pathlib import Path
 from typing import Any
 
 from cli.arguments import described
 from cli.peer.data import add_notation, look, own_table
+from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
 
 MOST_RECORDS = 10**12  # as training.rows
@@ -19,6 +21,7 @@ def add_command(commands: Any) -> None:
     init = commands.add_parser("init", **described(
         "write gossipd.toml and job.toml: for your data, or with all settings explained",
         "gossipd init --data ward.csv --predict outcome", "gossipd init --data /data/scans",
+        "gossipd init --data cohort.csv --predict died --time days",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip
     init.set_defaults(run=_init)
@@ -36,6 +39,20 @@ def add_command(commands: Any) -> None:
         "--kind", choices=("category", "number"), default="",
         help="what that column has, if whole numbers may be classes or amounts",
     )  # fmt: skip
+    init.add_argument(
+        "--time",
+        default="",
+        metavar="COLUMN",
+        help="predict the time to an event: this column has how long each record was followed, and"
+        " that of --predict whether the event happened then",
+    )
+    init.add_argument(
+        "--event",
+        action="append",
+        default=[],
+        metavar="VALUE",
+        help="with --time, the value that means the event, if its word does not say so; repeatable",
+    )
     init.add_argument(
         "--owners", type=int, default=2, metavar="N",
         help="training waits until so many owners are there (default: 2)",
@@ -68,6 +85,10 @@ def _count(text: str) -> int:
 def _init(arguments: argparse.Namespace) -> int:
     job, config = arguments.directory / "job.toml", arguments.directory / "gossipd.toml"
     start = f"to start with them: gossipd start --config {config} --job {job}"
+    if arguments.event and not arguments.time:
+        sys.exit("gossipd: --event needs --time; for two classes, set data.event in job.toml")
+    if arguments.time and (arguments.data is None or arguments.kind):
+        sys.exit("gossipd: --time needs --data and --predict, and no --kind")
     if arguments.data is None:
         if arguments.rows:
             sys.exit("gossipd: --rows needs --data; or set training.rows in job.toml afterwards")
@@ -80,6 +101,9 @@ def _init(arguments: argparse.Namespace) -> int:
         return 1
     if status := _write(arguments.directory, texts):
         return status
+    for line in texts["job.toml"].splitlines():
+        if warned := re.fullmatch(r"(.*?) = \{kind = .*\}  # WARNING: (.*)", line):
+            print(printable(f"gossipd: warning: {warned[1]}: {warned[2]}"), file=sys.stderr)
     print(
         f"read and correct {job}, then compare: gossipd data check {arguments.data} --job {job}\n"
         f"{start}"
@@ -95,6 +119,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     own = own_table(arguments)
     source = source_of(arguments.data)
     wishes = {name: getattr(arguments, name) for name in ("predict", "kind", "owners", "rows")}
+    wishes |= {"time": arguments.time, "events": arguments.event}
     done = look(do="draft", source=source, own=own, least=arguments.least_records, **wishes)
     if done.returncode:
         return {}

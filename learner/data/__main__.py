@@ -3,7 +3,7 @@
 Reads a JSON object: `{"do": "check", "source": …, "job": JSON or "", "own": {…}}`, or
 `{"do": "draft", "source": …, "predict": […], "kind": "", "owners": 2, "own": {…}}`, or
 `{"do": "figures", …}` with the keys of check, answered with JSON. The last two may have `least`,
-the owner's share.least_records, and a draft the `rows` of all owners. Exit code 0; 1 if the data
+the owner's share.least_records, and a draft `rows`, `time` and `events`. Exit code 0; 1 if the data
 cannot be used, with the reason.
 """
 
@@ -33,7 +33,8 @@ def main() -> int:
     try:
         if asked["do"] == "draft":
             wishes = asked["predict"], asked["kind"], own, asked["owners"]
-            print(draft_job(source, *wishes, least=least, rows=asked.get("rows", 0)), end="")
+            more = {key: asked[key] for key in ("rows", "time", "events") if key in asked}
+            print(draft_job(source, *wishes, least=least, **more), end="")
             return 0
         if asked["do"] == "figures":
             wanted = job_from_json(asked["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)

@@ -51,16 +51,21 @@ def draft_job(
     *,
     least: int = LEAST_RECORDS,
     rows: int = 0,
+    time: str = "",
+    events: Sequence[str] = (),
 ) -> str:
     """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: of all
-    owners' tables, 0 if they are to tell each other. Raises LearnerError."""
+    owners' tables, 0 if they are to tell each other. With the column `time`, the job predicts the
+    time until that in `predict` has one of the `events`. Raises LearnerError."""
     form, _, path = source.partition(":")
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
     head = f"{START}name = {name}\n\n{TRAINING.format(owners=owners)}"
     if form == "csv":
-        return f"{head}{_length(rows, owners)}\n{_of_table(path, predict, kind, own, least)}"
-    if rows:
-        raise LearnerError("data", f"{source}: --rows is for tables; leave it out")
+        rest = _of_table(path, predict, kind, own, least, time, events)
+        return f"{head}{_length(rows, owners)}\n{rest}"
+    if rows or time:
+        flag = "--rows" if rows else "--time"
+        raise LearnerError("data", f"{source}: {flag} is for tables; leave it out")
     if form == "folder":
         return f"{head}\n{_of_images(Path(path).expanduser())}"
     raise LearnerError("data", f"{source}: a job can be drafted from a table or a folder of images")
@@ -80,9 +85,18 @@ def _length(rows: int, owners: int) -> str:
     )
 
 
-def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int) -> str:
+def _of_table(
+    path: str,
+    predict: Sequence[str],
+    kind: str,
+    own: Own,
+    least: int,
+    time: str,
+    events: Sequence[str],
+) -> str:
     from learner.data.tables.drafting import as_toml, draft
     from learner.data.tables.files.notation import Unclear, named
+    from learner.data.tables.outcomes import draft_with_time, with_warnings
     from learner.data.tables.source import opened
 
     table = opened(path, own)
@@ -92,7 +106,10 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int
             f" (there are {named([*table.columns], 30)})",
         )  # fmt: skip
     try:
-        drafted = draft(table, predict, kind, fewest=least)
+        if time:
+            drafted = draft_with_time(table, predict, time, events, fewest=least)
+        else:
+            drafted = draft(table, predict, kind, fewest=least)
         task = tasks_for({name: one.column for name, one in drafted.items()})[0]
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
@@ -101,7 +118,7 @@ def _of_table(path: str, predict: Sequence[str], kind: str, own: Own, least: int
     settings = FOR_TABLES.format(
         rate=task.drafted_rate or Optimizer().lr, penalty=task.drafted_penalty / shared_by
     )
-    return f"{settings}\n[data]\n{PREPARATION}\n{COLUMNS}{as_toml(drafted)}"
+    return f"{settings}\n[data]\n{PREPARATION}\n{COLUMNS}{as_toml(with_warnings(table, drafted))}"
 
 
 def _of_images(path: Path) -> str:

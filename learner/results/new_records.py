@@ -29,6 +29,7 @@ from learner.data.disk.folders import IMAGE_SUFFIXES, is_image
 from learner.data.disk.readers import select
 from learner.data.tables.converting import Problem
 from learner.data.tables.encoding import as_rule, unusual
+from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
@@ -246,6 +247,9 @@ def _right(found: Fit, count: int) -> list[Any]:
     targets = {name: column for name, column in found.columns.items() if column.predict}
     if not targets.keys() <= found.values.keys():
         return [None] * count
+    if pair := time_and_event(targets):
+        targets = {name: targets[name] for name in pair}
+        found.values[pair[1]] = happened(targets[pair[1]], found.values[pair[1]])
     values = {name: found.values.pop(name).tolist() for name in targets}
     first, column = next(iter(targets.items()))
     if len(targets) == 1 and column.kind != "number":

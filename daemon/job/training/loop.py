@@ -248,7 +248,9 @@ class Loop:
         """Show, report and store a result."""
         local, row, self._last = self._local, result.to_json(), result
         local.progress.add(result)
-        if not self._job.privacy.active:  # a loss on the records reveals something about them
+        # A loss reveals something about the records. That of a time to an event rests on the few
+        # events of a round, which are not counted.
+        if not self._job.privacy.active and not self._job.data.task.has_events:
             last = local.progress.last or {}  # only its evaluations tell a script's records
             held_out = local.progress.held_out or last.get("groups", 0)
             local.share_metrics(held_out, self._records_of_round())

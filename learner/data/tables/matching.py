@@ -23,7 +23,7 @@ from gossipd.inputs.limits import beyond_memory
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
 from learner.data.held_out.records import Records, with_groups
-from learner.data.tables import groups
+from learner.data.tables import events, groups
 from learner.data.tables.converting import Conversion, Problem
 from learner.data.tables.encoding import as_rule, write_inputs
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
@@ -111,6 +111,12 @@ def fit(
     if is_split and inputs and all(found.missing.get(name) == len(table) for name in inputs):
         text = "has no values here, nor has any other input"
         found.problems.append(Problem(inputs[0], text, reasons.EMPTY))
+    if (pair := events.time_and_event(columns)) and (time := pair[0]) in found.values:
+        found.values[time], said, are_many = events.without_negative(found.values[time], table)
+        if are_many:
+            found.problems.append(Problem(time, said, reasons.KIND))
+        elif said:
+            found.notes.append(f"{time}: {said}")
     used = set(pairs.values())
     found.unused = [name for name in names if name not in used]
     return found
@@ -253,6 +259,13 @@ def inputs(found: Fit, usable: Mask) -> Any:
 
 
 def _targets(found: Fit, names: list[str], usable: Mask) -> Any:
+    if pair := events.time_and_event(found.columns):
+        time, state = (found.values.pop(name)[usable] for name in pair)
+        happened = events.happened(found.columns[pair[1]], state)
+        if not happened.any():
+            found.notes.append(f"{pair[1]}: no row has the event, so this table teaches nothing")
+        with numpy.errstate(over="ignore"):  # the task refuses what is infinite
+            return numpy.stack([time, happened], 1).astype(numpy.float32)
     columns = [found.columns[name] for name in names]
     y = numpy.stack([found.values.pop(name)[usable] for name in names], 1)
     for place, column in enumerate(columns):

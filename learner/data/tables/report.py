@@ -11,6 +11,7 @@ import numpy
 from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, UNIT, UNSEEN, days, is_missing, number
 from learner.data.held_out import digests
 from learner.data.tables.drafting import Draft, draft
+from learner.data.tables.events import time_and_event
 from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
@@ -108,7 +109,13 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: Own) ->
                 f"  {made.records.grouped_by}: {count} groups, each on one side of the split"
             )
         (predicted,) = [c for c in columns.items() if c[1].predict][:1]
-        if made.y.ndim == 1:
+        if pair := time_and_event(columns):
+            time, happened = made.y.T
+            lines.append(
+                f"  {pair[1]}: {int(happened.sum())} events ({named(columns[pair[1]].events)});"
+                f" {pair[0]}: {time.min():g} … {time.max():g}"
+            )
+        elif made.y.ndim == 1:
             counts = numpy.bincount(made.y, minlength=len(predicted[1].classes)).tolist()
             pairs = zip(predicted[1].classes, counts, strict=True)
             lines.append(f"  {predicted[0]}: " + ", ".join(f"{c} ({n})" for c, n in pairs))

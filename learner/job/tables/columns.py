@@ -70,6 +70,11 @@ class Column:
     )
     values: tuple[str, ...] = setting((), "the values of a category")
     predict: bool = setting(False, "whether the model predicts this column from the others")
+    events: tuple[str, ...] = setting(
+        (),
+        "for a time to an event, the values of a predicted yes/no or category that are the event;"
+        " a predicted number is the time until then, or until the end of follow-up",
+    )
     log_around: float = setting(
         0.0,
         "for a skewed amount, the median of its positive numbers; `typical` and `spread` are then"
@@ -188,6 +193,8 @@ def _wrong(name: str, column: Column) -> str:
         return f"a column of kind {column.kind} cannot be predicted"
     if column.predict and column.kind == "category" and len(column.values) < 2:
         return "a predicted category needs at least two values: list those of all owners"
+    if column.events and not (column.predict and set(column.events) < set(column.classes)):
+        return "events must be some of the values of a predicted yes/no or category, and not all"
     if not math.isfinite(column.typical):
         return "typical must be a finite number"
     return "" if column.kind in UNSEEN else _wrong_input(column)
@@ -230,7 +237,10 @@ def group_column(table: Mapping[str, Any]) -> str:
 def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
     """The tasks that can predict these columns; a job without `data.target` gets the first. Raises
     ValueError if there is none."""
-    kinds = [column.kind for _, column in sorted(columns.items()) if column.predict]
+    predicted = [column for _, column in sorted(columns.items()) if column.predict]
+    kinds = ["event" if column.events else column.kind for column in predicted]
+    if kinds == ["event"]:
+        raise ValueError("events need a time: add predict = true to the column that has it")
     if not kinds:
         raise ValueError("add predict = true to the column that the model is to predict")
     if found := [task for task in TASKS.values() if task.takes_columns(kinds)]:
