@@ -1,7 +1,8 @@
 """Hospitals train together by the commands of docs/start.md. What each owner is told stands beside
 what its exported models score on records that no daemon has seen.
 
-    python -m benchmarks.hospitals --data DIR [--set NAME] [--predict COLUMN …] [--into FOLDER]
+    python -m benchmarks.hospitals --data DIR [--set NAME] [--predict COLUMN …] [--time COLUMN]
+        [--into FOLDER]
 
 DIR, or DIR/NAME (default: heart), has a table for each site, and test.csv. If that has a column
 `site` with the tables' names, the models are also scored on the site's own rows, which is what its
@@ -59,6 +60,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--data", type=Path, required=True, metavar="DIR")
     parser.add_argument("--set", default="heart", metavar="NAME")
     parser.add_argument("--predict", nargs="+", metavar="COLUMN", help="default: the last column")
+    parser.add_argument("--time", metavar="COLUMN", help="predict the time to an event")
     parser.add_argument("--into", type=Path, metavar="FOLDER")
     given = parser.parse_args(arguments)
     data = (given.data if (given.data / TEST).exists() else given.data / given.set).resolve()
@@ -70,7 +72,8 @@ def main(arguments: list[str] | None = None) -> int:
         folder = Path(temporary)
         into = (given.into or folder).resolve()
         into.mkdir(parents=True, exist_ok=True)
-        peers = train(tables, given.predict or _rows(tables[0])[0][-1:], folder, stack)
+        predict = given.predict or _rows(tables[0])[0][-1:]
+        peers = train(tables, predict, folder, stack, given.time)
         found = {peer.name: ask(peer, into) for peer in peers}
         gossipctl(peers[0], "sites")
         show_fewer(peers, folder)
@@ -95,11 +98,16 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def train(
-    tables: Sequence[Path], predict: Sequence[str], folder: Path, stack: ExitStack
+    tables: Sequence[Path],
+    predict: Sequence[str],
+    folder: Path,
+    stack: ExitStack,
+    time: str | None = None,
 ) -> list[LocalPeer]:
     """The first site drafts the job and founds the network, and all train until the end."""
     draft = ["init", str(folder), "--data", str(tables[0]), "--owners", str(len(tables))]
     draft += [word for column in predict for word in ("--predict", column)]
+    draft += ["--time", time] if time else []
     subprocess.run([sys.executable, "-m", "cli.gossipd", *draft], check=True, capture_output=True)
     peers: list[LocalPeer] = []
     for path in tables:
