@@ -62,8 +62,8 @@ def inputs(
     x = x.float() / 255 if is_scaled else x.float()
     if preparation >= AS_SEEN and has_channels_last(x):
         x = x.permute(0, 3, 1, 2).contiguous()
-    finite = torch.isfinite(x).flatten(1).all(1)
-    if not finite.all():
+    # The sum tells much faster that all are finite.
+    if not x.sum().isfinite() and not (finite := torch.isfinite(x).flatten(1).all(1)).all():
         first = int((~finite).nonzero()[0])
         raise LearnerError(
             "data", f"{source}: {int((~finite).sum())} of {len(x)} samples hold NaN or infinity"

@@ -35,6 +35,7 @@ FEWEST_NAMED, FEWEST_OTHERS = 5, 21
 # Two rows of one id resemble each other in a column if they differ less than this share of what
 # any two rows do.
 CLOSER = 0.5
+DENSE = 8  # a byte for each number in the range of the ids is no more than their digests need
 COMPARED_COLUMNS, COMPARED_PAIRS = 30, 5000
 
 
@@ -98,14 +99,27 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
             continue
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
             continue
-        ids, has_id = ids_in(cells)
-        one = Repeating(name, len(digests.different(ids[has_id])), int(has_id.sum()))
+        one = Repeating(name, *_counted(cells))
         if not (FEWEST_NAMED if is_named else FEWEST_OTHERS) <= one.ids < one.rows:
             continue
-        if is_named or _are_alike(table, name, ids, has_id):
+        if is_named or _are_alike(table, name, *ids_in(cells)):
             # Among several, the one with the fewest ids has the others in it: a patient's stays.
             found.append((not is_named, one.ids, name, one))
     return [one for *_, one in sorted(found)]
+
+
+def _counted(cells: Cells) -> tuple[int, int]:
+    """How many ids a column of texts or whole numbers has, and how many rows have one."""
+    if (numbers := cells.numbers) is not None:
+        low, high = numpy.fmin.reduce(numbers), numpy.fmax.reduce(numbers)
+        if -EXACT < low <= high < min(EXACT, low + DENSE * len(numbers)):  # sorting takes longer
+            known = numbers[is_known] if not (is_known := ~numpy.isnan(numbers)).all() else numbers
+            is_used = numpy.zeros(int(high - low) + 1, numpy.bool_)
+            for begin in range(0, len(known), digests.BLOCK):
+                is_used[(known[begin : begin + digests.BLOCK] - low).astype(numpy.int64)] = True
+            return int(is_used.sum()), len(known)
+    ids, has_id = ids_in(cells)
+    return len(digests.different(ids[has_id])), int(has_id.sum())
 
 
 def _may_be_id(name: str, cells: Cells) -> bool:

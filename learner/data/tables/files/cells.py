@@ -177,6 +177,8 @@ def of_places(texts: Iterable[str], places: Places | None) -> Cells:
     assert places is not None
     different: dict[str, int] = {}
     moved = [different.setdefault(text, len(different)) for text in texts]
+    if len(different) == len(moved):
+        return Cells(None, tuple(different), places)
     return Cells(None, tuple(different), numpy.array(moved, numpy.int64)[places])
 
 

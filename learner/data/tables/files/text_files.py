@@ -125,7 +125,10 @@ def _read_rows(packed: Packed, form: Form, met: Met, only: int | None = None) ->
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
     types = dict(zip(names, form.types, strict=True)) if only is None else {names[only]: "text"}
     cleaned = tidy if only is None else str.strip
-    columns = [Texts(cleaned, met) if kind == "text" else Numbers() for kind in types.values()]
+    room = form.expected_rows * 5 // 4
+    columns = [
+        Texts(room, cleaned, met) if kind == "text" else Numbers(room) for kind in types.values()
+    ]
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
@@ -163,56 +166,79 @@ def _read_rows(packed: Packed, form: Form, met: Met, only: int | None = None) ->
 
 def numbers_of(block: Any) -> Any:
     """A pyarrow array as float64, with NaN for what is missing. Its own `to_numpy` and `fill_null`
-    would import pandas, for most of a second."""
+    would import pandas, for most of a second. The result may be read-only."""
     import pyarrow
 
-    floats = block.cast(pyarrow.float64(), safe=False)  # integers above 2^53 are rounded
-    known = numpy.from_dlpack(floats.is_valid().cast(pyarrow.uint8()))
-    values = [None, floats.buffers()[1]]
-    whole = pyarrow.Array.from_buffers(floats.type, len(floats), values, offset=floats.offset)
-    return numpy.where(known, numpy.from_dlpack(whole), numpy.nan)
+    if block.type != pyarrow.float64():
+        block = block.cast(pyarrow.float64(), safe=False)  # integers above 2^53 are rounded
+    if not len(block):
+        return numpy.empty(0)
+    (has_value, data), end = block.buffers(), block.offset + len(block)
+    values = numpy.frombuffer(data, numpy.float64, end)[block.offset :]
+    if not block.null_count:
+        return values
+    known = numpy.unpackbits(numpy.frombuffer(has_value, numpy.uint8), bitorder="little")
+    return numpy.where(known[block.offset : end].view(numpy.bool_), values, numpy.nan)
+
+
+class Growing:
+    """An array to which blocks are appended. Memory that is never written costs nothing, but new
+    pages are slow to fill: so it begins with room for the `expected` length."""
+
+    def __init__(self, expected: int, kind: type) -> None:
+        self._array: Any = numpy.empty(expected, kind)
+        self._length = 0
+
+    def add(self, values: Any) -> None:
+        """Append an array."""
+        end = self._length + len(values)
+        if end > len(self._array):
+            grown = numpy.empty(2 * end, self._array.dtype)
+            grown[: self._length] = self.whole
+            self._array = grown
+        self._array[self._length : end] = values
+        self._length = end
+
+    @property
+    def whole(self) -> Any:
+        """All that was appended."""
+        return self._array[: self._length]
 
 
 class Numbers:
-    """Collects the blocks of a column of numbers in one array that grows."""
+    """Collects the blocks of a column of numbers."""
 
-    def __init__(self) -> None:
-        self._array, self._length = numpy.empty(0), 0
+    def __init__(self, expected: int) -> None:
+        self._numbers = Growing(expected, numpy.float64)
 
     def add(self, block: Any) -> None:
         """Append a pyarrow array."""
-        end = self._length + len(block)
-        if end > len(self._array):
-            grown = numpy.empty(2 * end)  # memory that is never written costs nothing
-            grown[: self._length] = self._array[: self._length]
-            self._array = grown
-        self._array[self._length : end] = numbers_of(block)
-        self._length = end
+        self._numbers.add(numbers_of(block))
 
     def cells(self) -> Cells:
         """The whole column."""
-        return Cells(self._array[: self._length])
+        return Cells(self._numbers.whole)
 
 
 class Texts:
     """Collects the blocks of a column of texts, each with its own dictionary."""
 
-    def __init__(self, cleaned: Callable[[str], str], met: Met) -> None:
+    def __init__(self, expected: int, cleaned: Callable[[str], str], met: Met) -> None:
         self._cleaned, self._met = cleaned, met
-        self._places: dict[str, int] = {}
-        self._blocks = [numpy.empty(0, numpy.int64)]
+        self._known: dict[str, int] = {}
+        self._places = Growing(expected, numpy.int64)
 
     def add(self, block: Any) -> None:
         """Append a pyarrow DictionaryArray."""
-        known, texts = self._places, block.dictionary.to_pylist()
+        known, texts = self._known, block.dictionary.to_pylist()
         self._met.has_long_rows |= "\n" in (all_texts := "".join(texts)) or "\r" in all_texts
         moved = [known.setdefault(text, len(known)) for text in map(self._cleaned, texts)]
         places: Any = numpy.from_dlpack(block.indices)
-        self._blocks.append(numpy.array(moved, numpy.int64)[places])
+        self._places.add(numpy.array(moved, numpy.int64).take(places))
 
     def cells(self) -> Cells:
         """The whole column."""
-        return Cells(None, tuple(self._places), numpy.concatenate(self._blocks))
+        return Cells(None, tuple(self._known), self._places.whole)
 
 
 def _other_form(form: Form, error: str) -> Form:

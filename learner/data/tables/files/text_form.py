@@ -51,6 +51,7 @@ class Form:
     block_bytes: int  # a line must fit into a block
     notes: tuple[str, ...] = ()
     codes: frozenset[int] = frozenset()  # the columns of numbers that have zeros in front
+    expected_rows: int = 0  # 0 if the size of the file does not tell
     has_stray_quotes: bool = False
 
 
@@ -72,8 +73,8 @@ def find_form(packed: Packed, decimal: str = "") -> Form:
     if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
         notes.append(f"the column names are in line {rows[place].begin}; what is above is left out")
     body = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
-    if not packed.codec:
-        sizes.check_cells(len(body) * len(names) * packed.size_bytes // len(raw))
+    expected = 0 if packed.codec else len(body) * packed.size_bytes // len(raw)
+    sizes.check_cells(expected * len(names))
     body = body[: max(SAMPLE_LINES, TELLING_CELLS // len(names))]
     cells = [tidy(cell) for row in body for cell in row]
     try:
@@ -88,7 +89,9 @@ def find_form(packed: Packed, decimal: str = "") -> Form:
         n for n, kind in enumerate(types) if kind != "text" and _has_codes(row[n] for row in body)
     )
     begin = rows[place].end
-    return Form(encoding, separator, names, begin, mark, types, block, tuple(notes), codes)
+    return Form(
+        encoding, separator, names, begin, mark, types, block, tuple(notes), codes, expected
+    )
 
 
 def check_plain_size(packed: Packed) -> None:

@@ -8,6 +8,7 @@ import importlib.util
 import io
 import json
 import lzma
+import subprocess
 import sys
 import zipfile
 
@@ -25,6 +26,7 @@ from learner.data.tables.files.reading import read
 from learner.data.tables.groups import ids_in
 from learner.errors import LearnerError
 from learner.job.data_sources import path_of, source_of
+from learner.protocol.confinement import Reach, environment, program
 
 PLAIN = b"age,sex\n54,f\n31,m\n"
 RIGHT = {"age": ["54", "31"], "sex": ["f", "m"]}
@@ -256,6 +258,24 @@ def test_sas_counts_its_days_and_seconds_from_1960(table, saved):
     assert list(found.columns["id"].written) == ["000071", "000072"]
     with pytest.raises(Unclear, match="has 2 tables"):
         table(raw + raw[240:], "a.xpt")
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Landlock")
+def test_a_confined_process_reads_a_packed_file_of_stata(saved, tmp_path):
+    (path := tmp_path / "a.zip").write_bytes(zipped({"a.dta": saved("dta", RIGHT)}))
+    (tmp_path / "home").mkdir()
+    reach = Reach(read=(str(path),), write=(str(tmp_path / "home"),))
+    asked = {"do": "check", "source": f"csv:{path}", "job": "", "own": {}}
+    done = subprocess.run(
+        program("learner.data", reach),
+        input=json.dumps(asked),
+        env=environment(reach),
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert "2 rows" in done.stdout, done.stderr
 
 
 @pytest.mark.long

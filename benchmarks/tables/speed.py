@@ -1,0 +1,116 @@
+"""How long does a peer take to load a large table, beside another version of gossipd?
+
+    python -m benchmarks.tables.speed [--rows N] [--runs N] [--against FOLDER]
+
+The table is invented: a patient's number, 12 measurements with gaps, two categories, a yes/no, and
+the outcome. The figure is the CPU seconds from the file to the split data set, the least of several
+runs, each in a new process. `FOLDER` has the other version's source (`git archive`).
+
+Exit code 0 if, with the same columns, this version is not slower than the other.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import numpy
+import pyarrow
+from pyarrow import csv
+
+HERE = Path(__file__).parents[2]
+MEASUREMENTS, WARDS = 12, ["east", "north", "south", "west"]
+# Works in every version since protocol 17.
+LOAD = """
+import json, resource, sys, time
+import pyarrow.csv
+from learner.data import dataset
+from learner.job.reading import job_from_table
+data = job_from_table({"data": json.loads(sys.argv[2])}, source="the job").data
+begin = time.process_time()
+dataset.load(data, "csv:" + sys.argv[1], "", 1)
+print(time.process_time() - begin, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 2**20)
+"""
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the benchmark. Returns the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="benchmarks.tables.speed",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--rows", type=int, default=5_000_000, help="default 5,000,000")
+    parser.add_argument("--runs", type=int, default=3, help="default 3")
+    parser.add_argument("--against", type=Path, metavar="FOLDER")
+    given = parser.parse_args(arguments)
+    cases = {name: (HERE, data) for name, data in jobs().items()}
+    if given.against:
+        cases["the other version"] = given.against, jobs()["stored job"]
+    found: dict[str, list[tuple[float, float]]] = {name: [] for name in cases}
+    with tempfile.TemporaryDirectory() as folder:
+        write(file := Path(folder, "ward.csv"), given.rows)
+        print(f"{given.rows:,} rows, {file.stat().st_size / 1e6:,.0f} MB")
+        for _ in range(given.runs):
+            for name, (source, data) in cases.items():
+                found[name].append(load(source, file, data))
+    seconds = {name: min(runs)[0] for name, runs in found.items()}
+    for name, runs in found.items():
+        print(f"{name:28}{seconds[name]:6.2f} CPU s{min(runs)[1]:6.1f} GiB")
+    slowest = max(seconds["stored job"], seconds["split by digests"])
+    return int(slowest > seconds.get("the other version", slowest))
+
+
+def jobs() -> dict[str, dict[str, Any]]:
+    """The section `data` of some jobs for the table."""
+    numbers = {f"m{n}": {"typical": 50, "spread": 10} for n in range(MEASUREMENTS)}
+    columns = numbers | {
+        "patient": {"kind": "left out"},
+        "ward": {"kind": "category", "values": WARDS},
+        "sex": {"kind": "category", "values": ["f", "m"]},
+        "smoker": {"kind": "yes/no"},
+        "outcome": {"kind": "category", "values": ["home", "transfer"], "predict": True},
+    }
+    flagged = columns | {name: {**column, "flag": True} for name, column in numbers.items()}
+    return {
+        "stored job": {"columns": columns},
+        "split by digests": {"columns": columns, "preparation": 3},
+        "and flags, as init drafts": {"columns": flagged, "preparation": 3},
+        "and groups": {"columns": flagged | {"patient": {"kind": "group"}}, "preparation": 3},
+    }
+
+
+def write(file: Path, rows: int) -> None:
+    """The invented table."""
+    random = numpy.random.default_rng(1)
+    columns = {"patient": pyarrow.array(random.integers(1, rows // 2, rows))}
+    for n in range(MEASUREMENTS):
+        values = random.normal(50, 10, rows).round(n % 3)
+        columns[f"m{n}"] = pyarrow.array(values, mask=random.random(rows) < 0.05 * (n % 2))
+    texts = {"ward": WARDS, "sex": ["f", "m"], "smoker": ["no", "yes"]}
+    for name, words in (texts | {"outcome": ["home", "transfer"]}).items():
+        columns[name] = pyarrow.array(words).take(random.integers(0, len(words), rows))
+    csv.write_csv(pyarrow.table(columns), file, csv.WriteOptions(quoting_style="none"))
+
+
+def load(source: Path, file: Path, data: dict[str, Any]) -> tuple[float, float]:
+    """The CPU seconds and the peak memory in GiB of the version in the folder `source`."""
+    done = subprocess.run(
+        [sys.executable, "-c", LOAD, str(file), json.dumps(data)],
+        cwd=source,
+        env={**os.environ, "OMP_NUM_THREADS": "1"},
+        stdout=subprocess.PIPE,
+        check=True,
+    )
+    seconds, memory = map(float, done.stdout.split())
+    return seconds, memory
+
+
+if __name__ == "__main__":
+    sys.exit(main())
