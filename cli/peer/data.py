@@ -51,6 +51,40 @@ def add_notation(parser: argparse.ArgumentParser) -> None:
         choices=("day first", "month first"),
         help="the order in dates such as 02/03/2024",
     )
+    parser.add_argument(
+        "--missing",
+        action="append",
+        default=[],
+        type=_codes,
+        metavar="[COLUMN=]CODES",
+        help="what stands for a missing value, as in chol=0; or in all columns, as in"
+        " --missing=-9,999; repeatable",
+    )
+    parser.add_argument(
+        "--date-numbers",
+        action="append",
+        default=[],
+        type=_count_of_dates,
+        metavar="COLUMN=COUNT",
+        help="how a column's numbers count dates, as in 'admitted=days from 1960' for SAS and"
+        " Stata; repeatable",
+    )
+
+
+def _codes(text: str) -> tuple[str, list[str]]:
+    name, _, codes = text.rpartition("=")
+    if not all(found := [code.strip() for code in codes.split(",")]):
+        raise argparse.ArgumentTypeError(f"{text!r} lacks a code; write it as in chol=0,999")
+    return name or "*", found
+
+
+def _count_of_dates(text: str) -> tuple[str, str]:
+    from learner.job.tables.columns import DATE_NUMBERS
+
+    name, _, count = text.rpartition("=")
+    if not name or count not in DATE_NUMBERS:
+        raise argparse.ArgumentTypeError(f"write COLUMN= and one of: {', '.join(DATE_NUMBERS)}")
+    return name, count
 
 
 def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -61,6 +95,11 @@ def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
 
         own = load_config(arguments.config, flags={}, environ=os.environ).own_table
     chosen = {key: getattr(arguments, key) for key in ("decimal", "dates")}
+    for name, codes in arguments.missing:
+        known = own.get("missing", {})
+        own["missing"] = {**known, name: [*known.get(name, ()), *codes]}
+    if arguments.date_numbers:
+        own["date_numbers"] = {**own.get("date_numbers", {}), **dict(arguments.date_numbers)}
     return {**own, **{key: value for key, value in chosen.items() if value}}
 
 

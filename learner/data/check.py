@@ -27,7 +27,7 @@ def check(source: str, job: Job | None, own: Own) -> tuple[bool, list[str]]:
 
         table, name = opened(path, own), Path(path).name
         if job is None:
-            return True, report.describe(table, name)
+            return True, report.describe(table, name, own)
         return report.compare(table, name, read(job.data.columns), own)
     if kind == "folder" and job is None:
         return _folder(Path(path).expanduser())

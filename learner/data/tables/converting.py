@@ -170,7 +170,7 @@ class Conversion:
         column, rows, known = self.column, sum(others.values()), sum(counts.values())
         is_answered = self.name in self.own.values and not self.own.values[self.name]
         if column.buckets >= rules.MANY_BUCKETS:
-            if rows > MOSTLY * known and column.values and not is_answered:
+            if rows > MOSTLY * known and len(column.values) >= MOST_HINTED and not is_answered:
                 self._note(
                     f"few of yours ({named([*others], 3)}) are among the job's values"
                     f" ({named(column.values, 3)}); check that they are written alike"
@@ -208,7 +208,8 @@ class Conversion:
                 self._refuse(f"{text}; {self._own_words(YES_OR_NO)}", reasons.UNCLEAR)
                 values[:] = numpy.nan
             else:
-                self._say_odd(cells, odd, empty, self._own_words(YES_OR_NO))
+                counts = 'for counts, ask the job\'s author for kind = "number", or ' * bool(own)
+                self._say_odd(cells, odd, empty, counts + self._own_words(YES_OR_NO))
         return values
 
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:

@@ -60,6 +60,9 @@ def other_unit(known: Numbers, column: Column) -> str:
     if column.log_around:
         times = SKEWED_TIMES if (known > 0).sum() >= FEWEST else SKEWED_TIMES**2
         is_far = median > 0 and not 1 / times < ratio < times
+        if is_far:  # the median of amounts over several powers of ten moves far by chance
+            low, high = numpy.quantile(known[known > 0], [0.2, 0.8])
+            is_far = not low <= typical <= high
     else:
         is_far = abs(median - typical) > FAR_SPREADS * spread and not 1 / FACTOR < ratio < FACTOR
         mean, own_spread = float(known.mean()), float(known.std())
@@ -90,7 +93,7 @@ def may_be_other_coding(own: Sequence[float], column: Column) -> bool:
     if not own or not are_answers(own) or not column.spread:
         return False
     if not (jobs := sorted(column.levels)):  # two answers, where the job has others or an amount
-        return len(own) == 2 and not own[0] <= (column.log_around or column.typical) <= own[1]
+        return len(own) == 2 and not column.log_around and not own[0] <= column.typical <= own[1]
     if len(jobs) < 2 or not are_answers(jobs):
         return False
     is_lower = own[0] == jobs[0] - 1 and own[-1] < jobs[-1]
@@ -141,7 +144,9 @@ def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, i
         ):
             found |= dict(zip(different[:end].tolist(), counts[:end].tolist(), strict=True))
             break
-    if different[low] == 0 and _is_no_zero(different[low + 1 : high], counts[low + 1 : high]):
+    if different[low] == 0 and _is_no_zero(
+        int(counts[low]), different[low + 1 : high], counts[low + 1 : high]
+    ):
         found[0.0] = int(counts[low])
     return dict(sorted(found.items()))
 
@@ -172,14 +177,14 @@ def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
     return bool(gap > 1)
 
 
-def _is_no_zero(rest: Numbers, counts: Places) -> bool:
-    """Whether these measurements stay far from 0, as a blood pressure does."""
-    if len(rest) < MEASURED:
+def _is_no_zero(count: int, rest: Numbers, counts: Places) -> bool:
+    """Whether zeros are more than a few outliers, among measurements that stay far from 0, as a
+    blood pressure does."""
+    if len(rest) < MEASURED or count < max(3, counts.sum() / 200):
         return False
-    lowest, median = rest[
-        numpy.searchsorted(counts.cumsum(), [counts.sum() / 100, counts.sum() / 2])
-    ]
-    return bool(lowest > median / 3 and rest[0] > 3 * numpy.median(numpy.diff(rest)))
+    shares = numpy.array([0.25, 0.5, 0.75])
+    low, median, high = rest[numpy.searchsorted(counts.cumsum(), shares * counts.sum())]
+    return bool(rest[0] > median / 4 and median > 2 * (high - low))
 
 
 def about_codes(codes: dict[float, int]) -> str:

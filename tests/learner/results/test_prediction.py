@@ -71,7 +71,7 @@ def test_what_cannot_be_read_is_named_and_the_rest_is_answered(ward, tmp_path):
     found = ask(ward, tmp_path / "new.csv", text)
     assert [row["record"] for row in found["rows"]] == ["line 2", "line 4"]
     assert "age: 1 cell is no number: old (line 2)" in " ".join(found["notes"])
-    assert "smoker: 1 cell is neither yes nor no: perhaps (line 4)" in found["notes"]
+    assert "smoker: 1 cell is neither yes nor no: perhaps (line 4)" in " ".join(found["notes"])
     assert "line 3: there is nothing that the model can read" in found["notes"]
     with pytest.raises(LearnerError, match="no record can be read"):
         ask(ward, tmp_path / "new.csv", "patient,age,smoker\nB,,\n")

@@ -257,7 +257,8 @@ def test_codes_for_missing_values_are_noted_at_founder_and_partner(table, job):
 @pytest.mark.parametrize(
     ("numbers", "codes"),
     [
-        ([*range(90, 200), 0], [0]),
+        ([*range(90, 200), 0, 0, 0], [0]),
+        ([*range(90, 200), 0], []),
         ([*range(18, 80), 999], [999]),
         ([*range(50), -9, -8], [-9, -8]),
         ([*range(18, 80), 99, 99, 99, 99, 999], [99, 999]),
