@@ -108,24 +108,27 @@ def test_the_merge_gives_all_the_weighted_mean(peers_of, gossip):
     ],
 )
 def test_each_algorithm_finds_the_optimum_of_all_records(make_job, data_of, name):
-    """One large site has one class, and five small ones the other."""
-    table = {
-        "optimizer": {"lr": 0.02 if name in ("gtadam", "gt-nsgdm") else 0.1, "weight_decay": 0.5},
-        "training": {"rounds": 200, "local_steps": 1, "batch_size": 100},
-        "gossip": {"topology": "complete"},
-    }
-    job = make_job(algorithm={"name": name, "weighting": "samples"}, **table)
-    dataset = data_of(job)[0]
-    ones, zeros = (torch.nonzero(dataset.y_train == label).flatten() for label in (1, 0))
-    parts = [ones[:40], *zeros[:10].split(2)]
+    """One large site has one class, and two small ones the other."""
+
+    def job_of(name, weighting):
+        lr = 0.03 if name in ("gtadam", "gt-nsgdm") else 0.15  # their steps have a fixed length
+        return make_job(
+            algorithm={"name": name, "weighting": weighting},
+            optimizer={"lr": lr, "weight_decay": 0.5},
+            training={"rounds": 100, "local_steps": 1, "batch_size": 100},
+            gossip={"topology": "complete"},
+        )
 
     def trained(job, parts):
         weights = Weights(job, len(parts))
         peers = Lockstep(job, dataset, parts, weights=weights, conditions=Conditions())
-        return after(peers, 200)[0]
+        return after(peers, 100)[0]
 
-    pooled = trained(make_job(**table), [torch.cat(parts)])
-    assert float((trained(job, parts) - pooled).norm() / pooled.norm()) < 0.15
+    dataset = data_of(make_job())[0]
+    ones, zeros = (torch.nonzero(dataset.y_train == label).flatten() for label in (1, 0))
+    parts = [ones[:40], *zeros[:10].split(5)]
+    pooled = trained(job_of("dpsgd", "equal"), [torch.cat(parts)])
+    assert float((trained(job_of(name, "samples"), parts) - pooled).norm() / pooled.norm()) < 0.1
 
 
 @pytest.fixture
