@@ -128,8 +128,12 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
         "# Settings of this peer alone. All of them: gossipd init ANOTHER_FOLDER",
         "[data]",
         f"source = {toml_value(f'{kind}:{Path(path).expanduser().absolute()}')}",
-        *(f"{key} = {toml_value(value)}" for key, value in own.items()),
+        *(f"{key} = {toml_value(value)}" for key, value in own.items() if isinstance(value, str)),
     ]
+    for key, table in own.items():  # as sections, to which hints add lines later
+        if isinstance(table, dict):
+            lines.append(f"[data.{key}]")
+            lines += [f"{toml_value(name)} = {toml_value(value)}" for name, value in table.items()]
     if arguments.least_records != LEAST_RECORDS:
         lines += ["[share]", f"least_records = {arguments.least_records}"]
     return {"gossipd.toml": "\n".join(lines) + "\n", "job.toml": done.stdout}

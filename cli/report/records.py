@@ -13,8 +13,9 @@ from gossipd.tasks.metrics import title_of
 MOST_ROWS = 100  # of classes, and of columns
 HEAD = ("training", "held out")
 MISSING = (
-    "The model gets a missing number as the job's typical one, a missing yes or no as halfway"
-    " between them, and a missing category as none of its values."
+    "The model gets a missing number as the job's typical one, a missing yes or no as between"
+    " the two, and a missing category as none of its values. Where the job's column has a flag, one"
+    " more input says that the value is missing."
 )
 
 
