@@ -20,6 +20,7 @@ from learner.study.commands.unattended import shown
 from learner.study.store.results import Results
 
 JOB = job_from_table({"training": {"rounds": 20}, "optimizer": {"lr": 0.1}}, source="job.toml")
+PENALISED = job_from_table({"optimizer": {"penalty": 40}}, source="job.toml")
 SCRIPT = job_from_table({"model": {"name": "script"}}, source="job.toml")
 
 
@@ -73,6 +74,8 @@ def test_neither_luck_nor_ranks_alone_put_a_model_ahead():
         (scores(dead=0.97), 0.7, JOB, "97 % of a layer's units are dead"),
         (scores(3.0), 2.5, JOB, "rate is too high: set optimizer.lr = 0.01"),
         (scores(1.5), 0.1, JOB, "(overfitting): set optimizer.weight_decay = 0.01"),
+        (scores(1.5), 0.1, PENALISED, "(overfitting): set optimizer.penalty = 160"),
+        (scores(), 0.7, PENALISED, "or set optimizer.penalty = 10. If"),
         (scores(0.3, groups=6), 0.1, JOB, "6 held-out records are too few"),
         (scores(), 0.7, JOB, "learnt hardly anything"),
         (scores(dead=1), None, SCRIPT, "divide the script's rate by 10"),
