@@ -154,7 +154,7 @@ def _confirm(text: str, question: str, arguments: Arguments) -> None:
 def figures(answer: dict[str, Any]) -> str:
     """An owner's figures beside the job's."""
     found = printable_answer(answer)
-    rows = [(name, _scale(own), _scale(found["in_job"][name]))
+    rows = [(_column(name, found), _scale(own), _scale(found["in_job"][name]))
             for name, own in found["figures"].items()]  # fmt: skip
     text = table(("COLUMN", "YOURS", "THE JOB'S"), rows)
     if withheld := found.get("withheld"):
@@ -166,10 +166,14 @@ def figures(answer: dict[str, Any]) -> str:
 def scales(answer: dict[str, Any]) -> str:
     """The job's scale and the agreed one."""
     found = printable_answer(answer)
-    rows = [(name, _scale(both["job"]), _scale(both["agreed"]))
+    rows = [(_column(name, found), _scale(both["job"]), _scale(both["agreed"]))
             for name, both in found["changed"].items()]  # fmt: skip
     head = f"Figures of {len(found['owners'])} owners:"
     return f"{head}\n{table(('COLUMN', 'NOW', 'AGREED'), rows)}"
+
+
+def _column(name: str, answer: dict[str, Any]) -> str:
+    return f"logarithm of {name}" if name in answer.get("logarithms", ()) else name
 
 
 def _scale(pair: list[float]) -> str:

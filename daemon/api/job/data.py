@@ -31,7 +31,8 @@ PRIVATE = "the job is private: nothing is sent that was computed from records"
 async def figures(job: LocalJob, /) -> dict[str, Any]:
     """This owner's rounded means and spreads, beside the job's scale; nothing is sent.
 
-    `withheld` names the columns that have numbers in fewer than `least` rows or groups."""
+    `withheld` names the columns that have numbers in fewer than `least` rows or groups, and
+    `logarithms` those whose figures are of their logarithms."""
     posted = _agreeing(job)
     whole = await _whole(job, posted)
     asked = {
@@ -56,6 +57,7 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
         "run": posted.run,
         "figures": found,
         "in_job": jobs,
+        "logarithms": [name for name in found if wanted[name].log_around],
         "withheld": [name for name in scaled if name not in found],
         "least": max(LEAST_ROWS, job.config.share.least_records),
     }
@@ -82,7 +84,7 @@ async def scales(job: LocalJob, /) -> dict[str, Any]:
     try:
         posted = _agreeing(job)
     except RpcError:  # nothing to agree on
-        return {"run": job.local.progress.run, "owners": [], "changed": {}}
+        return {"run": job.local.progress.run, "owners": [], "changed": {}, "logarithms": []}
     whole = await _whole(job, posted)
     owners = _owners(job, run := posted.run)
     before = await _columns_of(whole)
@@ -92,7 +94,8 @@ async def scales(job: LocalJob, /) -> dict[str, Any]:
                "agreed": [column.typical, column.spread]}
         for name, column in after.items() if column != before[name]
     }  # fmt: skip
-    return {"run": run, "owners": sorted(owners), "changed": changed}
+    logarithms = [name for name in changed if before[name].log_around]
+    return {"run": run, "owners": sorted(owners), "changed": changed, "logarithms": logarithms}
 
 
 @method("data.agree")
