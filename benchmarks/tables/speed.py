@@ -1,10 +1,10 @@
 """How long does a peer take to load a large table, beside another version of gossipd?
 
-    python -m benchmarks.tables.speed [--rows N] [--runs N] [--against FOLDER]
+    python -m benchmarks.tables.speed [--rows N] [--runs N] [--against COMMIT]
 
 The table is invented: a patient's number, 12 measurements with gaps, two categories, a yes/no, and
 the outcome. The figure is the CPU seconds from the file to the split data set, the least of several
-runs, each in a new process. `FOLDER` has the other version's source (`git archive`).
+runs, each in a new process. The other version is a `COMMIT` of this repository.
 
 Exit code 0 if, with the same columns, this version is not slower than the other.
 """
@@ -48,21 +48,24 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--rows", type=int, default=5_000_000, help="default 5,000,000")
     parser.add_argument("--runs", type=int, default=3, help="default 3")
-    parser.add_argument("--against", type=Path, metavar="FOLDER")
+    parser.add_argument("--against", metavar="COMMIT")
     given = parser.parse_args(arguments)
     cases = {name: (HERE, data) for name, data in jobs().items()}
-    if given.against:
-        cases["the other version"] = given.against, jobs()["stored job"]
-    found: dict[str, list[tuple[float, float]]] = {name: [] for name in cases}
+    found: dict[str, list[tuple[float, float]]] = {}
     with tempfile.TemporaryDirectory() as folder:
+        if given.against:
+            files = subprocess.check_output(["git", "archive", given.against], cwd=HERE)
+            subprocess.run(["tar", "-x"], input=files, cwd=folder, check=True)
+            cases["the other version"] = Path(folder), jobs()["stored job"]
         write(file := Path(folder, "ward.csv"), given.rows)
         print(f"{given.rows:,} rows, {file.stat().st_size / 1e6:,.0f} MB")
         for _ in range(given.runs):
             for name, (source, data) in cases.items():
-                found[name].append(load(source, file, data))
+                found.setdefault(name, []).append(load(source, file, data))
     seconds = {name: min(runs)[0] for name, runs in found.items()}
     for name, runs in found.items():
-        print(f"{name:28}{seconds[name]:6.2f} CPU s{min(runs)[1]:6.1f} GiB")
+        span = f"{seconds[name]:6.2f} CPU s (at most {max(runs)[0]:.2f})"
+        print(f"{name:28}{span}{min(runs)[1]:6.1f} GiB")
     slowest = max(seconds["stored job"], seconds["split by digests"])
     return int(slowest > seconds.get("the other version", slowest))
 

@@ -16,6 +16,8 @@ from typing import Any
 
 import numpy
 
+from gossipd.inputs.columns import is_missing
+
 Numbers = numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]]
 Places = numpy.ndarray[tuple[int], numpy.dtype[numpy.int64]]
 Mask = numpy.ndarray[tuple[int], numpy.dtype[numpy.bool_]]
@@ -44,10 +46,13 @@ class Cells:
 
     @cached_property
     def as_texts(self) -> Cells:
-        """The same with texts: 2.0 is '2'."""
+        """The same with texts: 2.0 is '2'. Long codes have all their digits."""
         if self.numbers is None:
             return self
         different, places = numpy.unique(self.numbers, return_inverse=True)
+        is_long = self.are_codes and (abs(different) >= EXACT).any()
+        if is_long and not (different > numpy.floor(different)).any():
+            return self.written.with_texts(lambda text: text * (not is_missing(text)))
         return Cells(None, tuple(map(number_text, different.tolist())), places)
 
     @cached_property

@@ -139,8 +139,6 @@ def _decoded(raw: bytes) -> tuple[str, str]:
         encoding = "utf-16-le"
     elif raw[::2].count(0) > 0.4 * half:
         encoding = "utf-16-be"
-    elif b"\0" in raw:
-        raise Unclear(NO_TEXT)
     else:
         encoding = "utf-8-sig"
     try:
@@ -148,8 +146,9 @@ def _decoded(raw: bytes) -> tuple[str, str]:
     except UnicodeDecodeError:
         encoding = WINDOWS
         text = raw.decode(encoding, "replace")
-    if CONTROL.search(text):
-        raise Unclear(NO_TEXT)
+    if found := CONTROL.search(text):
+        line = len(LINE_END.findall(text[: found.start()].encode())) + 1
+        raise Unclear(f"{NO_TEXT}: line {line} has the control character {found[0]!r}")
     return text.replace("\r\n", "\n").replace("\r", "\n"), encoding
 
 

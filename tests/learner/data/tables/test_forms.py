@@ -31,6 +31,16 @@ def test_long_ids_stay_different_patients(tmp_path):
     assert drafted["patient"].why.startswith("30 ids in 60 rows")
 
 
+def test_long_codes_stay_different_values(tmp_path):
+    codes = [str(910000000000000000 + n) for n in range(3)]
+    rows = [("finding", "y"), *((codes[n % 3], codes[n % 2]) for n in range(60))]
+    drafted = draft(table(tmp_path, rows), ["y"], "category")
+    columns = {name: one.column for name, one in drafted.items()}
+    assert (columns["finding"].values, columns["y"].values) == ((*codes,), (*codes[:2],))
+    found = fit(table(tmp_path, rows), columns)
+    assert [found.values[name][:3].tolist() for name in columns] == [[0, 1, 2], [0, 1, 0]]
+
+
 def test_a_stored_job_keeps_the_null_of_sql_as_a_value(tmp_path):
     rows = [("grade", "age"), (1, 50), ("\\N", 60), (2, "\\N")]
     columns = {"grade": Column("category", values=("1", "2", "\\N"))}

@@ -102,6 +102,7 @@ def test_what_can_be_read_in_two_ways_is_asked(table):
         ("area,price\n91,0,218,25\n54,5,130,00\n", "decimal commas between commas"),
         ("", "the file is empty"),
         (b"\x00\x01\x02,\x00", "not a text file"),
+        ("age,note\n54,well\n31,a\x00b\n", "line 3 has the control character"),
     ],
 )
 def test_what_is_no_table_is_refused_with_the_reason(table, text, message):
