@@ -1,0 +1,70 @@
+"""The joint model, made by the product: its draft, each site's own split, the laboratory's rounds,
+an export, and the reader of `gossipctl predict`."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy
+import torch
+
+import gossipd
+from benchmarks.real_tables.tables import TEST, Table, site_files
+from learner.data import dataset
+from learner.data.dataset import Dataset
+from learner.data.drafted_job import draft_job
+from learner.job.reading import job_from_toml
+from learner.job.settings import Job
+from learner.job.tables.columns import Own
+from learner.lab.conditions import Conditions
+from learner.lab.rounds import Lockstep
+from learner.lab.weights import Weights
+from learner.model import checkpoint
+from learner.results.new_records import portions
+from learner.session.files import meaning_of
+
+
+def drafted(table: Table, founder: Path, owners: int, seed: int) -> Job:
+    """The job of `gossipd init`, unchanged but for the seed."""
+    own = Own(**table.own)
+    text = draft_job(f"csv:{founder}", [table.target], "", own, owners, time=table.time)
+    return replace(job_from_toml(text, source="job.toml"), seed=seed)
+
+
+def answers(job: Job, folder: Path, own: Own, classes: Sequence[str]) -> Any:
+    """What the model of all sites says of the test rows: the probabilities of the `classes` [n, k],
+    or else its one answer [n]. Raises LearnerError if a site's table does not fit the job."""
+    sites = [
+        dataset.load(job.data, f"csv:{file}", "", job.seed, own) for file in site_files(folder)
+    ]
+    with tempfile.TemporaryDirectory() as name:
+        file = Path(name, "joint.safetensors")
+        checkpoint.export(file, _trained(job, sites), meaning_of(job, sites[0]))
+        model = gossipd.load(file)
+    x = torch.cat([portion.x for portion in portions(model, str(folder / TEST), own, (), [])])
+    with torch.no_grad():
+        said = model.answers(model.network()(x))
+    if not model.classes:
+        return numpy.array([next(iter(one.values())) for one in said])
+    return numpy.array([[one.get(name, 0.0) for name in classes] for one in said])
+
+
+def _trained(job: Job, sites: Sequence[Dataset]) -> torch.nn.Module:
+    """The model with which all peers end. Each holds out some rows, as a daemon does."""
+    together = replace(
+        sites[0],
+        x_train=torch.cat([torch.as_tensor(site.x_train) for site in sites]),
+        y_train=torch.cat([site.y_train for site in sites]),
+        train_groups=None,
+    )
+    parts = torch.split(torch.arange(len(together.y_train)), [len(one.y_train) for one in sites])
+    weights = Weights(job, len(sites), seed=str(job.seed))
+    peers = Lockstep(job, together, parts, weights=weights, conditions=Conditions())
+    for _ in range(job.training.rounds):
+        peers.step()
+    peers.merge()
+    return peers.groups[0].trainer.module()
