@@ -108,9 +108,7 @@ def test_the_laboratory_reaches_the_loss_of_the_true_model(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("events", "verdict"), [(10**6, "unclear"), (1, "too_few")]
-)
+@pytest.mark.parametrize(("events", "verdict"), [(10**6, "unclear"), (1, "too_few")])
 def test_compare_counts_the_events(tmp_path, events, verdict):
     job = job_of(arrays(tmp_path, 300, events), partition={"kind": "none"})
     (tmp_path / "own.000").write_bytes(numpy.float32([1, 0, 0]).tobytes())
