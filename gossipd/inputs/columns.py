@@ -120,13 +120,19 @@ def plain(name: str) -> str:
     return re.sub(r"[\W_]", "", UNIT.sub("", text)) or text.strip()
 
 
+def one_line(name: str) -> str:
+    """A heading as people see and type it: without line breaks and invisible characters."""
+    text = " ".join(unicodedata.normalize("NFC", name).split())
+    return "".join(filter(str.isprintable, text)).strip()
+
+
 def matched(wanted: Iterable[str], found: Iterable[str]) -> dict[str, str]:
     """Which of the names `found` is which of those `wanted`: equal ones first, then those that are
     equal but for capitals and separators, then also without their brackets. A name that fits two is
     left out, and "Death (5 years)" is not "Death (30 days)"."""
     wanted, found = list(wanted), dict.fromkeys(found)
     pairs = {name: name for name in wanted if name in found}
-    for simple in (_letters, plain):
+    for simple in (one_line, _letters, plain):
         used = set(pairs.values())
         rest = _by_simple_name((name for name in found if name not in used), simple)
         asked = _by_simple_name((name for name in wanted if name not in pairs), simple)

@@ -94,22 +94,14 @@ def _of_table(
     time: str,
     events: Sequence[str],
 ) -> str:
-    from learner.data.tables.drafting import as_toml, draft
-    from learner.data.tables.files.notation import Unclear, named
-    from learner.data.tables.outcomes import draft_with_time, with_warnings
+    from learner.data.drafts.columns import drafted_columns
+    from learner.data.tables.drafting import as_toml
+    from learner.data.tables.files.notation import Unclear
     from learner.data.tables.source import opened
 
     table = opened(path, own)
-    if not predict:
-        raise LearnerError(
-            "data", f"say which column the model is to predict: --predict {[*table.columns][-1]!r}"
-            f" (there are {named([*table.columns], 30)})",
-        )  # fmt: skip
     try:
-        if time:
-            drafted = draft_with_time(table, predict, time, events, fewest=least)
-        else:
-            drafted = draft(table, predict, kind, fewest=least)
+        drafted = drafted_columns(table, predict, kind, own, least=least, time=time, events=events)
         task = tasks_for({name: one.column for name, one in drafted.items()})[0]
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
@@ -118,7 +110,7 @@ def _of_table(
     settings = FOR_TABLES.format(
         rate=task.drafted_rate or Optimizer().lr, penalty=task.drafted_penalty / shared_by
     )
-    return f"{settings}\n[data]\n{PREPARATION}\n{COLUMNS}{as_toml(with_warnings(table, drafted))}"
+    return f"{settings}\n[data]\n{PREPARATION}\n{COLUMNS}{as_toml(drafted)}"
 
 
 def _of_images(path: Path) -> str:

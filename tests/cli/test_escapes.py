@@ -46,12 +46,12 @@ def test_names_and_cells_are_shown_escaped_and_make_no_line(look, table):
     assert (code, harmless(out), out.count(SHOWN), out.count("\n")) == (0, True, 2, 4)
 
 
-def test_an_error_of_a_draft_is_escaped_and_the_drafted_job_is_not(look, table):
+def test_an_error_of_a_draft_is_escaped_and_the_drafted_job_has_no_control_characters(look, table):
     draft = {"do": "draft", "source": table, "kind": "", "owners": 2}
     code, _, err = look(**draft, predict=[])
     assert (code, harmless(err), SHOWN in err) == (1, True, True)
     code, out, _ = look(**draft, predict=["outcome"])
-    assert f"age{HOSTILE}" in tomllib.loads(out)["data"]["columns"]
+    assert "age[31m2J" in tomllib.loads(out)["data"]["columns"]
 
 
 def test_names_of_folders_and_pictures_are_escaped(look, tmp_path):

@@ -6,11 +6,12 @@ or groups than the owner allows (except the classes to predict, which every owne
 
 from __future__ import annotations
 
+import math
 import re
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import numpy
 
@@ -23,7 +24,9 @@ from gossipd.inputs.columns import (
     days,
     folded,
     is_missing,
+    matched,
     number,
+    one_line,
     plain,
     yes_or_no,
 )
@@ -73,6 +76,7 @@ class Draft:
 
     column: Column
     why: str = ""
+    heading: str = field(default="", compare=False)  # its name in the table
 
 
 def draft(
@@ -93,14 +97,13 @@ def draft(
     own = own or Own()
     if unknown := unknown_columns(table.columns, own):
         raise Unclear(f"{unknown[0]} names no column; there are {named([*table.columns], 30)}")
-    found: dict[str, Draft] = {}
-    short = Counter(UNIT.sub("", name) for name in table.columns)
+    found = []
     ids = _identifiers(table, predict)
     group = ids_in(table.columns[next(iter(ids))]) if ids else None
     for name, cells in as_meant(table.columns, own).items():
         if table.unclear.get(name) == NO_NAME:
             continue
-        if question := table.unclear.get(name):
+        if question := table.unclear.get(name, "" if one_line(name) else "its name is invisible"):
             drafted = Draft(Column("left out"), question)
         elif name in predict:
             drafted = _predicted(name, cells, kind)
@@ -109,10 +112,37 @@ def draft(
         drafted = _with_codes(name, _without_rare(drafted, cells, group, fewest), cells)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
+        found.append(replace(drafted, heading=name))
+    return by_name(found)
+
+
+def by_name(drafts: Sequence[Draft]) -> dict[str, Draft]:
+    """Columns by their names in the job: on one line, and without a unit unless that could mean
+    another column. Raises Unclear."""
+    names = [one_line(one.heading) or "column" for one in drafts]
+    whole, short = Counter(names), Counter(UNIT.sub("", name) for name in names)
+    found = {}
+    for place, (name, one) in enumerate(zip(names, drafts, strict=True), 1):
         without_unit = UNIT.sub("", name)
-        has_unit = drafted.column.kind == "number" and unit_in(name) and without_unit
-        found[without_unit if has_unit and short[without_unit] == 1 else name] = drafted
-    return dict(sorted(found.items()))
+        if whole[name] > 1:
+            question = f"{whole[name]} columns are called {name}; rename them"
+            if one.column.predict:
+                raise Unclear(question)
+            name, one = f"{name} ({place})", Draft(Column("left out"), question, one.heading)
+        elif one.column.kind == "number" and unit_in(name) and short[without_unit] == 1:
+            name = without_unit if without_unit and without_unit not in whole else name
+        found[name] = one
+    pairs = matched(found, [one.heading for one in drafts])
+    is_found = {name: pairs.get(name) == one.heading for name, one in found.items()}
+    return dict(
+        sorted(
+            (
+                name if is_found[name] or one.column.kind == "left out" else one_line(one.heading),
+                one,
+            )
+            for name, one in found.items()
+        )
+    )
 
 
 def _with_codes(name: str, drafted: Draft, cells: Cells) -> Draft:
@@ -180,22 +210,28 @@ def _without_rare(
     return _category(cells, group, fewest, few) if column.kind == "category" else drafted
 
 
+def _spellings(counts: Mapping[str, int]) -> dict[str, list[str]]:
+    """The texts that mean the same value, the most frequent first."""
+    found: dict[str, list[str]] = {}
+    for text in sorted(counts, key=lambda text: (-counts[text], text)):
+        if not is_missing(text):
+            found.setdefault(folded(text), []).append(text)
+    return found
+
+
 def _category(cells: Cells, group: tuple[Digests, Mask] | None, fewest: int, few: str) -> Draft:
     """A category that lists the frequent values, each in its most frequent spelling."""
-    spellings: dict[str, list[str]] = {}
-    for text in sorted(cells.counts, key=lambda text: (-cells.counts[text], text)):
-        if not is_missing(text):
-            spellings.setdefault(folded(text), []).append(text)
+    spellings = _spellings(cells.counts)
     counts = {same[0]: sum(map(cells.counts.__getitem__, same)) for same in spellings.values()}
     most = max(MOST_VALUES, min(MOST_LISTED, MOST_CELLS // len(cells) - MANY_BUCKETS))
-    listed = [
+    frequent = [
         value
         for value in sorted(counts, key=lambda value: -counts[value])[:most]
         if counts[value] >= fewest
-        and value.isprintable()
         and (group is None or are_enough(cells.rows_with(spellings[folded(value)]), group, fewest))
     ]
-    if not listed:
+    listed = [value for value in frequent if value.isprintable()]  # the others get buckets
+    if not frequent:
         return Draft(Column("left out"), f"each of its texts is in {few}")
     rare = len(counts) - len(listed)
     buckets = (
@@ -311,33 +347,45 @@ def _skewed_around(amounts: Numbers) -> float:
 
 def _predicted(name: str, cells: Cells, kind: str) -> Draft:
     known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
+    if not known:
+        raise Unclear(f"{name} is empty in every row; nothing can be predicted")
     if kind != "number" and {yes_or_no(text) for text in known} == {-1.0, 1.0}:
         return Draft(Column("yes/no", predict=True))
     unit = _unit(name, known)
     numbers = cells.converted(lambda text: number(text, unit))
     is_number = _is_mostly(numbers, sum(known.values()))
     values = numbers[~numpy.isnan(numbers)]
-    is_whole = is_number and bool((values == values.round()).all())
-    if is_number and (kind == "number" or not is_whole or len(known) > MOST_VALUES) and (
-        kind != "category"
-    ):  # fmt: skip
+    if kind == "number" and not is_number:
+        texts = [text for text in known if number(text, unit) is None]
+        raise Unclear(f"{name} has texts that are no numbers ({named(texts)})")
+    is_amount = kind == "number" or len(known) > MOST_VALUES or (values != values.round()).any()
+    if is_number and is_amount and kind != "category":
+        if not numpy.ptp(values):
+            raise Unclear(f"{name} has only one value ({values[0]:g}); nothing can be predicted")
         return Draft(replace(_scaled("number", unit, values), predict=True))
-    if is_number and not kind and len(known) > 2 and numpy.ptp(values) >= len(known):
-        example = ", ".join(sorted(known, key=float)[:4])
+    classes = sorted(same[0] for same in _spellings(known).values())
+    if is_number:
+        classes.sort(key=lambda text: math.inf if (one := number(text, unit)) is None else one)
+    if is_number and not kind and len(classes) > 2 and numpy.ptp(values) >= len(classes):
+        example = ", ".join(classes[:4])
         raise Unclear(
             f"{name}: {example}: classes or amounts? add --kind category or --kind number"
         )
-    if len(known) < 2:
-        raise Unclear(f"{name} has only one value ({named([*known])}); nothing can be predicted")
-    if len(known) > max(MOST_VALUES, 1000 if kind == "category" else 0):
-        raise Unclear(f"{name} has {len(known)} different texts: too many for classes")
-    order = sorted(known, key=(lambda text: float(text)) if is_number else str)
-    return Draft(Column("category", values=tuple(order), predict=True))
+    if len(classes) < 2:
+        raise Unclear(f"{name} has only one value ({named(classes)}); nothing can be predicted")
+    if len(classes) > max(MOST_VALUES, 1000 if kind == "category" else 0):
+        raise Unclear(f"{name} has {len(classes)} different texts: too many for classes")
+    if hidden := [text for text in classes if not text.isprintable()]:
+        raise Unclear(
+            f"{name}: the class {hidden[0]!r:.60} has a line break or an invisible character;"
+            " remove it from these cells"
+        )
+    return Draft(Column("category", values=tuple(classes), predict=True))
 
 
 def _unit(name: str, known: Mapping[str, int]) -> str:
     """The unit in a column's name, or beside most of its numbers."""
-    if unit := unit_in(name):
+    if unit := unit_in(one_line(name)):
         return unit
     if sum(count for text, count in known.items() if number(text) is not None) * 2 > sum(
         known.values()
@@ -345,7 +393,7 @@ def _unit(name: str, known: Mapping[str, int]) -> str:
         return ""
     units = Counter(found[1].strip() for text in known if (found := SUFFIX.search(text)))
     unit, count = units.most_common(1)[0] if units else ("", 0)
-    return unit if count >= MOSTLY * len(known) else ""
+    return unit if count >= MOSTLY * len(known) and unit.isprintable() else ""
 
 
 def _scaled(kind: str, unit: str, known: Numbers) -> Column:

@@ -8,7 +8,14 @@ from dataclasses import replace
 
 import numpy
 
-from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, UNIT, UNSEEN, days, is_missing, number
+from gossipd.inputs.columns import (
+    ORIGIN,
+    SHEET_ERROR,
+    UNSEEN,
+    days,
+    is_missing,
+    number,
+)
 from learner.data.held_out import digests
 from learner.data.tables.drafting import Draft, draft
 from learner.data.tables.events import time_and_event
@@ -32,16 +39,14 @@ def describe(table: Table, name: str, own: Own | None = None) -> list[str]:
     own = own or Own()
     lines += [f"  {key} names no column here" for key in unknown_columns(table.columns, own)]
     table = replace(table, columns=as_meant(table.columns, own))
-    drafts = draft(table, (), fewest=1)
+    drafts = {one.heading: one for one in draft(table, (), fewest=1).values()}
     shown = [name for name in table.columns if table.unclear.get(name) != NO_NAME][:SHOWN_COLUMNS]
-    plain = {column: next((n for n in (column, UNIT.sub("", column)) if n in drafts), column)
-             for column in shown}  # fmt: skip
     width = min(30, max(map(len, shown)))
     for column in shown:
-        drafted = drafts[plain[column]]
+        drafted = drafts[column]
         cells = table.columns[column]
         text = "; ".join(_facts(table, cells, drafted))
-        lines.append(f"  {column:{width}}  {drafted.column.kind:8}  {text}")
+        lines.append(f"  {' '.join(column.split()):{width}}  {drafted.column.kind:8}  {text}")
     if len(table.columns) > len(shown):
         lines.append(f"  and {len(table.columns) - len(shown)} more columns")
     return lines

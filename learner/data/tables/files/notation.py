@@ -141,4 +141,4 @@ def in_lines(lines: Sequence[int], count: int) -> str:
 def named(texts: Sequence[str], most: int = 5) -> str:
     """The first of several texts, for a message."""
     more = f" and {len(texts) - most} more" if len(texts) > most else ""
-    return ", ".join(f"{text:.60}" for text in texts[:most]) + more
+    return ", ".join(" ".join(text[:60].splitlines()) for text in texts[:most]) + more

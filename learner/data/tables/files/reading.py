@@ -213,6 +213,7 @@ def _named(contents: Contents) -> tuple[dict[str, int], dict[str, str]]:
             unclear[name] = question
         if not name and not all(map(is_missing, _all_texts(contents, place))):
             name = f"column {place + 1}"
+            name += " (no name)" * (name in total)
             unclear[name] = NO_NAME
         if name:
             places[name] = place

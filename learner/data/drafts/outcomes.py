@@ -11,12 +11,12 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from gossipd.inputs.columns import UNIT, folded, yes_or_no
+from gossipd.inputs.columns import folded, yes_or_no
 from gossipd.tasks.scoring import leaning
-from learner.data.tables.drafting import Draft, draft
+from learner.data.drafts.giveaways import giveaways
+from learner.data.tables.drafting import Draft, by_name, draft
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table
-from learner.data.tables.giveaways import giveaways
 from learner.job.tables.columns import Column
 
 WARNING = "WARNING: "  # in a column's comment
@@ -37,7 +37,7 @@ def draft_with_time(
         )
     others = dict(table.columns)
     alone = replace(table, columns={predict[0]: others.pop(predict[0])})
-    ((name, event),) = draft(alone, predict, "category", fewest=fewest).items()
+    (event,) = draft(alone, predict, "category", fewest=fewest).values()
     no_times = f"{time} must have the times from the start of follow-up as numbers, not dates"
     try:
         found = draft(replace(table, columns=others), [time], "number", fewest=fewest)
@@ -47,9 +47,7 @@ def draft_with_time(
         raise Unclear(no_times)
     column = replace(event.column, events=_events(predict[0], event.column, events))
     why = "with its other values, a record was followed that long without the event"
-    return dict(
-        sorted({**found, predict[0] if name in found else name: Draft(column, why)}.items())
-    )
+    return by_name([*found.values(), Draft(column, why, event.heading)])
 
 
 def _events(name: str, column: Column, chosen: Sequence[str]) -> tuple[str, ...]:
@@ -86,12 +84,11 @@ def _said_by_words(name: str, column: Column) -> tuple[str, ...]:
 
 def with_warnings(table: Table, drafted: Mapping[str, Draft]) -> dict[str, Draft]:
     """The same columns; those that seem to give the outcome away say so first in their `why`."""
-    here = {UNIT.sub("", name): name for name in table.columns} | {n: n for n in table.columns}
-    columns = {here[name]: one.column for name, one in drafted.items()}
+    columns = {one.heading: one.column for one in drafted.values()}
     found = giveaways(columns, table.columns)
     return {
-        name: replace(one, why=f"{WARNING}{found[here[name]]}{'. ' * bool(one.why)}{one.why}")
-        if here[name] in found
+        name: replace(one, why=f"{WARNING}{found[one.heading]}{'. ' * bool(one.why)}{one.why}")
+        if one.heading in found
         else one
         for name, one in drafted.items()
     }

@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy
 import pytest
 
+from learner.data.drafts.outcomes import WARNING, draft_with_time, with_warnings
 from learner.data.tables.drafting import draft
-from learner.data.tables.outcomes import WARNING, draft_with_time, with_warnings
 from learner.data.tables.source import opened
 from learner.job.tables.columns import Own
 
