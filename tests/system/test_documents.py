@@ -57,6 +57,8 @@ def write_files(folder, text):
     (folder / "ourmodels" / "resnet.py").write_text(BUILD)
     for name, rows in (("ward", ward()[:150]), ("south", ward()[150:])):
         (folder / f"{name}.csv").write_bytes(written(rows, Style())[1])
+    cohort = [f"{40 + n % 45},{'no' if n % 4 else 'yes'},{n * 37 % 1500}" for n in range(100)]
+    (folder / "cohort.csv").write_text("\n".join(["age,died,days", *cohort]))
     for label, number in itertools.product(("healthy", "pneumonia"), range(12)):
         image = folder / "scans" / label / f"{number}.png"
         image.parent.mkdir(parents=True, exist_ok=True)
