@@ -43,9 +43,8 @@ from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.forms import for_draft
 from learner.data.tables.groups import RECORD, WHO, are_enough, ids_in, repeating
 from learner.data.tables.matching import Fit
-from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.job.tables import scales
-from learner.job.tables.columns import Column, Own
+from learner.job.tables.columns import Column
 from learner.job.tables.scales import rounded
 from learner.schema import toml_value
 
@@ -85,7 +84,6 @@ def draft(
     kind: str = "",
     *,
     fewest: int = LEAST_RECORDS,
-    own: Own | None = None,
 ) -> dict[str, Draft]:
     """A job's columns, by name. `kind` is that of the predicted columns if the owner has chosen it:
     number or category. A value of a category, or a scale, needs `fewest` rows or groups. Raises
@@ -94,13 +92,10 @@ def draft(
         raise Unclear(
             f"there is no column {named(unknown)}; there are {named([*table.columns], 30)}"
         )
-    own = own or Own()
-    if unknown := unknown_columns(table.columns, own):
-        raise Unclear(f"{unknown[0]} names no column; there are {named([*table.columns], 30)}")
     found = []
     ids = _identifiers(table, predict)
     group = ids_in(table.columns[next(iter(ids))]) if ids else None
-    for name, cells in as_meant(table.columns, own).items():
+    for name, cells in table.columns.items():
         if table.unclear.get(name) == NO_NAME:
             continue
         if question := table.unclear.get(name, "" if one_line(name) else "its name is invisible"):

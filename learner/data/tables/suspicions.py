@@ -182,9 +182,9 @@ def _is_no_zero(count: int, rest: Numbers, counts: Places) -> bool:
     blood pressure does."""
     if len(rest) < MEASURED or count < max(3, counts.sum() / 200):
         return False
-    shares = numpy.array([0.25, 0.5, 0.75])
-    low, median, high = rest[numpy.searchsorted(counts.cumsum(), shares * counts.sum())]
-    return bool(rest[0] > median / 4 and median > 2 * (high - low))
+    mean = numpy.average(rest, weights=counts)
+    spread = math.sqrt(numpy.average((rest - mean) ** 2, weights=counts))
+    return bool(rest[0] > mean / 4 and mean > 3.5 * spread)
 
 
 def about_codes(codes: dict[float, int]) -> str:

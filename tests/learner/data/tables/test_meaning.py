@@ -7,6 +7,7 @@ import tomllib
 import numpy as np
 import pytest
 
+from learner.data.drafts.columns import drafted_columns
 from learner.data.tables.drafting import as_toml, draft, figures
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
@@ -244,7 +245,7 @@ def test_codes_for_missing_values_are_noted_at_founder_and_partner(table, job):
     said = "0 (30 rows) may stand for a missing value; if so, "
     assert said in "".join(describe(table(coded), "a.csv"))
     assert draft(table(coded), ["y"])["x"].why == said + "give --missing x=0"
-    drafted = draft(table(coded), ["y"], own=Own(missing={"x": [0]}))["x"]
+    drafted = drafted_columns(table(coded), ["y"], "", Own(missing={"x": [0]}), least=10)["x"]
     assert (drafted.column.typical, drafted.why) == (230, "")
     (note,) = fit(table(coded), job({"x": chol})).notes
     assert note == f'x: {said}write under [data.missing]: "x" = [0]'
