@@ -130,7 +130,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
     job = answer["job"]
     training, privacy = job["training"], job["privacy"]
     work = f"{training['local_epochs']} passes" if training["local_epochs"] else (
-        f"{training['local_steps']} steps"
+        f"{training['local_steps']} steps{' or more' if training.get('passes') else ''}"
     )  # fmt: skip
     author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
     limit = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
@@ -146,10 +146,20 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
                 "sends",
                 f"the model after each round, to neighbours (now {len(status['neighbours'])})",
             ),
+            ("tells", _told(job)),
             ("never sends", "your records"),
             ("privacy", limit if privacy["mechanism"] != "none" else OPEN),
         ]
     )
+
+
+def _told(job: dict[str, Any]) -> str | None:
+    """What others learn of the number of records (`learner.job.sizes`)."""
+    if job["privacy"]["mechanism"] != "none":
+        return None
+    if job["algorithm"]["weighting"] == "samples":
+        return "the other members how many records you train on"
+    return "the other members about how many records you train on"
 
 
 def _columns(columns: dict[str, dict[str, Any]]) -> list[tuple[str, str | None]]:
