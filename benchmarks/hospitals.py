@@ -6,9 +6,10 @@ what its exported models score on records that no daemon has seen.
 
 DIR, or DIR/NAME (default: heart), has a table for each site, and test.csv. If that has a column
 `site` with the tables' names, the models are also scored on the site's own rows, which is what its
-figures estimate. The site with the largest table drafts the job. FOLDER keeps the exported models
-and each site's report. The exit code is 1 if status, compare, sites and the exported file disagree
-about the last model.
+figures estimate. The site with the largest table drafts the job, which the laboratory then trains
+on the same tables. FOLDER keeps the exported models and each site's report. The exit code is 1 if
+status, compare, sites and the exported file disagree about the last model, or if that is worse
+than the laboratory's.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benchmarks.real_tables.joint import trained
 from cli.local.daemons import (
     LocalPeer,
     PeerFailed,
@@ -38,16 +40,21 @@ from cli.local.daemons import (
 from cli.results.comparison import FILES
 from cli.results.verdict import comparison, interval
 from cli.tables import table
-from gossipd.tasks.metrics import shown, title_of
+from gossipd.tasks.metrics import is_larger_better, shown, title_of
+from learner.data.dataset import load
+from learner.job.reading import job_from_toml
+from learner.job.tables.columns import Own
+from learner.model import checkpoint
 from learner.results.prediction import answered
+from learner.session.files import meaning_of
 
-TEST, SITE = "test.csv", "site"
+TEST, SITE, LABORATORY = "test.csv", "site", "laboratory.safetensors"
 MODELS = ("alone", "last", "best", "at home")
 LIMIT_S = 600.0
 FEWER = 5  # with the default limit, small sites show nothing
-# What gossipd asks an owner to write. This site has 0 for a cholesterol that was not measured, and
-# keeps it, because the test records have it too.
-SETTINGS = {"switzerland": "[data.factors]\nchol = 1\n"}
+# What gossipd asks owners to write, by data set: a cholesterol of 0 was not measured.
+MISSING = {"heart": {"chol": [0]}}
+MOST_BELOW = 0.01  # of the daemons' main figure under the laboratory's, relative to it
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -84,6 +91,19 @@ def main(arguments: list[str] | None = None) -> int:
         main = found[peers[0].name]["main"]
         rows = [row for site in found for row in scored(site, found[site], main, data / TEST, into)]
         problems = [text for peer in peers for text in disagreements(peer, found[peer.name], into)]
+        joint = {"daemons": _file(into, peers[0].name, "last"), "laboratory": into / LABORATORY}
+        in_the_laboratory(folder / "job.toml", tables, joint["laboratory"])
+        tested = {
+            where: answered(str(file), str(data / TEST), _own(data / TEST))["metrics"]
+            for where, file in joint.items()
+        }
+    live, simulated = (metrics[main]["model"] for metrics in tested.values())
+    if (simulated - live) * (1 if is_larger_better(main) else -1) > MOST_BELOW * abs(simulated):
+        problems.append(f"the daemons' {title_of(main)} is worse than the laboratory's")
+    figures = [
+        (title_of(name), *(f"{metrics[name]['model']:.3f}" for metrics in tested.values()))
+        for name in tested["daemons"]
+    ]
     head = (
         "SITE",
         "MODEL",
@@ -93,7 +113,8 @@ def main(arguments: list[str] | None = None) -> int:
         "TEST: ALL",
         "VERDICT",
     )
-    print(f"\n{table(head, rows)}", *problems, sep="\n")
+    print(f"\n{table(head, rows)}\n")
+    print(table(("TEST: ALL", "DAEMONS", "LABORATORY"), figures), *problems, sep="\n")
     return int(bool(problems))
 
 
@@ -113,7 +134,8 @@ def train(
     for path in tables:
         config = folder / f"{path.stem}.toml"
         if peers:
-            config.write_text(SETTINGS.get(path.stem, ""))
+            codes = "".join(f"{name} = {code}\n" for name, code in _own(path)["missing"].items())
+            config.write_text(f"[data.missing]\n{codes}")
             flags = ["--config", str(config), "--data", str(path), "--join", peers[0].ticket]
         else:
             (folder / "gossipd.toml").rename(config)
@@ -131,6 +153,13 @@ def _have_finished(peers: Sequence[LocalPeer]) -> bool:
         if status["state"] == "failed":
             raise PeerFailed(f"{name} cannot train: {status['reason']}")
     return all(map(is_finished, states.values()))
+
+
+def in_the_laboratory(job_file: Path, tables: Sequence[Path], into: Path) -> None:
+    """Train the daemons' job on their tables in one process, and export the joint model."""
+    job = job_from_toml(job_file.read_text(), source=job_file.name)
+    sites = [load(job.data, f"csv:{path}", "", job.seed, Own(**_own(path))) for path in tables]
+    checkpoint.export(into, trained(job, sites), meaning_of(job, sites[0]))
 
 
 def ask(peer: LocalPeer, into: Path) -> dict[str, Any]:
@@ -184,7 +213,7 @@ def scored(
         csv.writer(file).writerows([head, *own])
 
     def score(model: str, path: Path) -> str | None:
-        metrics = answered(str(_file(into, site, model)), str(path), {})["metrics"]
+        metrics = answered(str(_file(into, site, model)), str(path), _own(test))["metrics"]
         return shown(main, metrics[main]["model"]) if main in metrics else None
 
     rows = []
@@ -220,6 +249,11 @@ def disagreements(peer: LocalPeer, found: dict[str, Any], into: Path) -> list[st
         for place, value in others.items()
         if value is None or not math.isclose(value, told, abs_tol=1e-4)
     ]
+
+
+def _own(table: Path) -> dict[str, Any]:
+    """What the owner of a table says of it."""
+    return {"missing": MISSING.get(table.parent.name, {})}
 
 
 def _file(into: Path, site: str, model: str) -> Path:

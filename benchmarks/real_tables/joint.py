@@ -43,7 +43,7 @@ def answers(job: Job, folder: Path, own: Own, classes: Sequence[str]) -> Any:
     ]
     with tempfile.TemporaryDirectory() as name:
         file = Path(name, "joint.safetensors")
-        checkpoint.export(file, _trained(job, sites), meaning_of(job, sites[0]))
+        checkpoint.export(file, trained(job, sites), meaning_of(job, sites[0]))
         model = gossipd.load(file)
     x = torch.cat([portion.x for portion in portions(model, str(folder / TEST), own, (), [])])
     with torch.no_grad():
@@ -53,7 +53,7 @@ def answers(job: Job, folder: Path, own: Own, classes: Sequence[str]) -> Any:
     return numpy.array([[one.get(name, 0.0) for name in classes] for one in said])
 
 
-def _trained(job: Job, sites: Sequence[Dataset]) -> torch.nn.Module:
+def trained(job: Job, sites: Sequence[Dataset]) -> torch.nn.Module:
     """The model with which all peers end. Each holds out some rows, as a daemon does."""
     together = replace(
         sites[0],
