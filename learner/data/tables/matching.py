@@ -155,7 +155,10 @@ def _read_group(found: Fit, table: Table, pairs: Mapping[str, str], own: Own) ->
 def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> Problem:
     code = reasons.NO_COLUMN
     if chosen:
-        return Problem(name, f"there is no column {chosen!r}, which data.names says", code)
+        text = f"there is no column {chosen!r}, which data.names says"
+        if name in table.columns:  # not taken: the owner's factors and values may not be for it
+            text += "; if this table is written as the job says, use --config with an empty file"
+        return Problem(name, text, code)
     used = set(pairs.values())
     rest = [other for other in table.columns if other not in used]
     if not rest:

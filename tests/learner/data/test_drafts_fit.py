@@ -142,3 +142,10 @@ def test_classes_with_a_unit_are_in_the_order_of_their_numbers(tmp_path):
 def test_init_says_why_it_drafts_nothing(tmp_path, row, kind, reason):
     with pytest.raises(LearnerError, match=reason):
         drafted(tmp_path, ["a", "b"], row, ["b"], kind)
+
+
+def test_a_table_in_the_jobs_words_is_told_how_to_do_without_the_owners(tmp_path):
+    columns = drafted(tmp_path, ["age", "b"], lambda n: [n % 17, n % 2], ["b"])
+    own = Own(names={"age": "Alter"})
+    (problem,) = matching.fit(opened(str(tmp_path / "ward.csv"), own), columns, own).problems
+    assert "use --config with an empty file" in problem.text
