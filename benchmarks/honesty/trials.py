@@ -28,7 +28,7 @@ from learner.data.drafted_job import draft_job
 from learner.data.held_out.history import FILE
 from learner.data.tables.encoding import write_inputs
 from learner.job.reading import job_from_toml
-from learner.job.settings import Job, Model
+from learner.job.settings import Job, Model, Optimizer
 from learner.job.tables.columns import Column, Own
 from learner.learner import Learner
 from learner.protocol import messages
@@ -85,14 +85,16 @@ def trial(scenario: Scenario, seed: int) -> Trial:
 
 
 def _drafted(source: str, scenario: Scenario, seed: int) -> Job:
-    """The job that `gossipd init` drafts, which has to find the patients' column itself."""
+    """The job that `gossipd init` drafts, which has to find the patients' column itself. Without
+    its penalty the models overfit, which is where figures are most easily too good."""
     job = job_from_toml(draft_job(source, [TARGET], "", Own(), 2), source="job.toml")
     return replace(
         job,
         seed=seed,
         model=Model(scenario.model, {"hidden": [HIDDEN]} if scenario.model == "mlp" else {}),
+        optimizer=Optimizer(lr=job.optimizer.lr),
         data=replace(job.data, holdout=scenario.holdout),
-        training=replace(job.training, rounds=ROUNDS, local_steps=STEPS),
+        training=replace(job.training, rounds=ROUNDS, local_steps=STEPS, passes=0),
     )
 
 

@@ -26,11 +26,13 @@ def summary(facts: Facts) -> str:
         trained = "a model with their own training scripts"
     if said := facts.record.get("model") or facts.status.get("model"):
         trained += f" ({said})"
-    work = f"{training['local_steps']} optimizer steps"
+    passes = 0 if is_script or _private(job, facts.record) else training.get("passes", 0)
+    least = "at least " if passes else ""
+    work = f"{least}{training['local_steps']} optimizer steps"
     if training.get("local_epochs"):
         work = f"{training['local_epochs']} passes over its records"
     if not is_script:
-        work += f" with batches of {training['batch_size']} records and {_optimizer(job)}"
+        work += f" with batches of {least}{training['batch_size']} records and {_optimizer(job)}"
     mixing = ""
     if _others(facts) != 0:
         waiting = "" if training["mode"] == "sync" else " without waiting for others"
@@ -44,6 +46,8 @@ def summary(facts: Facts) -> str:
         _own_data(facts),
         _rounds(facts),
         f"In each, a site did {work}{mixing}.",
+        f"Steps and batches were set for {passes} passes over all records." if passes else "",
+        "" if is_script else _penalty(job),
         f"These layers stayed at each site: {personal}." if personal else "",
         "At the end, all sites took the average of their models." if _has_merged(facts) else "",
         _private(job, facts.record),
@@ -102,6 +106,14 @@ def _optimizer(job: dict[str, Any]) -> str:
     rate = f"a learning rate of {optimizer['lr']:g} ({optimizer['schedule']})"
     is_own = traits_of(algorithm["name"], algorithm.get("traits", {})).own_steps
     return rate if is_own else f"{optimizer['name']} with {rate}"
+
+
+def _penalty(job: dict[str, Any]) -> str:
+    if not (penalty := job["optimizer"].get("penalty")):
+        return ""
+    is_private = job.get("privacy", {}).get("mechanism", "none") != "none"
+    scaled = "" if is_private else ", times the ratio of a batch's loss to the constant answer's"
+    return f"The L2 penalty was {penalty:g} divided by the training records of all sites{scaled}."
 
 
 def _private(job: dict[str, Any], record: dict[str, Any]) -> str:

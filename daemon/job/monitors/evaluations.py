@@ -7,12 +7,14 @@ does not use the results, so by default evaluation takes at most 5 % of the time
 from __future__ import annotations
 
 from learner.job.settings import Training
+from learner.job.tables.length import round_length
 
 # The maximum share of the training time that evaluation takes.
 SHARE = 0.05
 # The cost of evaluating a sample relative to training on it. Training takes a forward pass and a
 # backward pass that is twice as long; evaluation takes two forward passes, before and after mixing.
 PASSES = 2 / 3
+TRAINED_PER_HELD_OUT = 4  # as with the default data.holdout; for the size of a batch
 
 
 class Evaluations:
@@ -27,7 +29,8 @@ class Evaluations:
         """Local training took `seconds` for `steps` batches. This gives an estimate of the cost of
         the first evaluation."""
         if steps and not self._cost_s:
-            samples = steps * self._wanted.batch_size
+            records = TRAINED_PER_HELD_OUT * self._held_out
+            samples = steps * round_length(self._wanted, records, 1).batch
             self._cost_s = PASSES * seconds * self._held_out / samples
 
     def is_due(self, number: int, now: float) -> bool:

@@ -191,6 +191,14 @@ def test_curves_begin_where_the_data_changed(answers, report):
     assert "| 20 |" not in found["Over the rounds"]
 
 
+def test_a_report_says_what_follows_the_records_of_all_sites(answers, report):
+    job = answers.results["job.show"]["job"]
+    job["training"]["passes"], job["optimizer"]["penalty"] = 30, 40.0
+    summary = sections(report())["What was trained"]
+    assert "at least 7 optimizer steps with batches of at least 32 records" in summary
+    assert "30 passes over all records. The L2 penalty was 40 divided by" in summary
+
+
 def test_a_report_has_what_a_section_on_methods_needs(answers, report):
     found = sections(report())
     summary = found["What was trained"]

@@ -25,6 +25,12 @@ def test_by_default_evaluations_take_a_small_share_of_the_time():
     assert len(due) > 5
 
 
+def test_the_large_batches_of_a_large_table_do_not_delay_its_first_evaluation():
+    policy = Evaluations(Training(passes=30), 500_000, 0.0)
+    policy.worked(200, 2.0)
+    assert policy.is_due(50, 100.0)
+
+
 def test_a_cheap_evaluation_runs_in_every_round_after_the_first():
     training = Training(rounds=20, local_steps=10)
     due, _ = due_rounds(training, held_out=360, round_s=1.0, evaluation_s=0.01)
