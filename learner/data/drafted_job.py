@@ -37,6 +37,13 @@ lr = {rate:g}
 schedule = "cosine"  # the rate falls to 0 in the last round
 penalty = {penalty:.3g}  # L2, divided by all owners' rows; raise it if the model overfits
 """
+# A table's model is small. In a sparse graph, large sites would agree only through small ones.
+MOST_COMPLETE = 32  # owners
+COMPLETE = """\
+[gossip]
+topology = "complete"  # each owner averages with all others; for many owners: "expander"
+
+"""
 PREPARATION = f"preparation = {NEWEST}  # the version of the rules by which files become inputs\n"
 FEWEST_PIXELS, MOST_PIXELS = 16, 64  # of a side, in a first model
 GREY = ("1", "L", "LA", "I", "F", "I;16", "I;16B", "I;16L")  # Pillow's modes
@@ -62,7 +69,7 @@ def draft_job(
     head = f"{START}name = {name}\n\n{TRAINING.format(owners=owners)}"
     if form == "csv":
         rest = _of_table(path, predict, kind, own, least, time, events)
-        return f"{head}{_length(rows, owners)}\n{rest}"
+        return f"{head}{_length(rows, owners)}\n{COMPLETE * (owners <= MOST_COMPLETE)}{rest}"
     if rows or time:
         flag = "--rows" if rows else "--time"
         raise LearnerError("data", f"{source}: {flag} is for tables; leave it out")

@@ -104,7 +104,7 @@ async def test_the_steps_are_counted_before_they_are_taken(peers, private_job):
             assert steps(peer) == 40
             assert not any(rested(peer))
             assert budget.epsilon(as_steps(peer), 1e-5) <= 2.0
-        assert a.local.view.states()[b.id].samples == 512  # of 479
+        assert a.local.view.states()[b.id].samples == 0  # not even roughly
         assert a.local.view.shared(b.id) == {"accuracy": None, "loss": None}
 
 

@@ -54,6 +54,14 @@ def test_the_same_job_finds_a_clear_rule_that_is_not_linear(tmp_path):
     assert run(drafted(source)).accuracy > 0.9
 
 
+@pytest.mark.parametrize(("owners", "topology"), [(20, "complete"), (100, "expander")])
+def test_owners_of_tables_all_average_with_each_other_unless_they_are_many(
+    tmp_path, owners, topology
+):
+    text = draft_job(ward(tmp_path, 100, numbers=3), ["died"], "", Own(), owners)
+    assert job_from_toml(text, source="job.toml").gossip.topology == topology
+
+
 def test_an_exported_model_answers_as_the_trained_one(tmp_path):
     job = drafted(ward(tmp_path, 100, numbers=3))
     peers = build(job)
