@@ -238,7 +238,8 @@ def _category(cells: Cells, group: tuple[Digests, Mask] | None, fewest: int, few
     )
     values = tuple(sorted(listed))
     shares = {value: share for value in values if (share := round(counts[value] / len(cells), 1))}
-    why = f"{rare} rare values are not listed" if rare else ""
+    which = "rare" if len(listed) == len(frequent) else "rare or unprintable"
+    why = f"{rare} {which} values are not listed" if rare else ""
     return Draft(Column("category", values=values, shares=shares, buckets=buckets), why)
 
 
