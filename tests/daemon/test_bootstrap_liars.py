@@ -19,7 +19,7 @@ from daemon.job.training.bootstrap import (
 )
 from daemon.storage.sent import SentLog
 from learner.job.settings import Job, Robust, Training
-from learner.protocol.messages import Bootstrapped
+from learner.protocol.messages import Bootstrapped, Evaluate, Evaluated
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
@@ -78,6 +78,8 @@ class Local(LocalPeer):
     async def call(self, command, answer, payload=()):
         """The learner's part of this fake."""
         await trio.lowlevel.checkpoint()
+        if isinstance(command, Evaluate):
+            return Evaluated(0, 0.9, 0.1, 100), bytearray()
         self.bootstraps.append(command)
         return Bootstrapped(command.round, 0.9, 0.1), bytearray()
 

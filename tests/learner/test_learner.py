@@ -137,14 +137,12 @@ def with_pauses(learner, monkeypatch, *commands):
 
 
 def test_long_work_pauses_between_batches_for_commands_in_looks(ready, small_job, monkeypatch):
-    learner, twin = ready(small_job), ready(small_job)
+    job = dataclasses.replace(small_job, training=Training(local_steps=4))
+    learner, twin = ready(job), ready(job)
     replies = with_pauses(
         learner, monkeypatch, messages.Snapshot(), messages.Evaluate(), messages.Import("x")
     )
-    with monkeypatch.context() as patch:
-        patch.setattr(learner._session._trainer, "_training", Training(local_steps=4))
-        patch.setattr(twin._session._trainer, "_training", Training(local_steps=4))
-        assert torch.equal(local(learner, 1), local(twin, 1))
+    assert torch.equal(local(learner, 1), local(twin, 1))
     kinds = [type(reply) for reply in replies]
     working = [reply for reply in replies if isinstance(reply, messages.Working)]
     assert working == [messages.Working(1, done, 4) for done in range(4)]

@@ -88,5 +88,5 @@ def test_the_examples_of_the_documentation_run(tmp_path, monkeypatch):
     assert [name.partition(":")[0] + ".py" for name in named] == list(files)[:3]
     assert tomllib.loads(files["gossipd.toml"])["learner"]["allow"] == list(named)
     assert run(job).accuracy > 0.5
-    for name in files:
-        sys.modules.pop(name.partition(".")[0], None)
+    for name in named:
+        sys.modules.pop(name.partition(":")[0], None)

@@ -11,7 +11,6 @@ from cli.control.training import status as train_status
 from cli.report.document import Table
 from cli.report.facts import Facts
 from cli.report.results import charts, results
-from cli.tables import number
 from daemon.api.prometheus import render
 from gossipd.tasks import metrics
 
@@ -52,5 +51,6 @@ async def test_a_new_metric_is_shown_and_chooses_the_best_model(
     assert f'gossipd_reported{{name="confidence"}} {last}' in exposition
     facts = Facts(job["run"], "", job, {}, rounds, evaluation=evaluation)
     (table,) = [block for block in results(facts) if isinstance(block, Table)]
-    assert table.rows[-1][:2] == ("confidence", number(last))
+    assert table.head == ("figure", "constant", "last")
+    assert table.rows[-1][::2] == ["confidence", f"{last:.3f}"]
     assert charts(facts)[-1].title == "confidence"
