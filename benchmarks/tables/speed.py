@@ -47,7 +47,7 @@ def main(arguments: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rows", type=int, default=5_000_000, help="default 5,000,000")
-    parser.add_argument("--runs", type=int, default=3, help="default 3")
+    parser.add_argument("--runs", type=int, default=4, help="default 4")
     parser.add_argument("--against", metavar="COMMIT")
     given = parser.parse_args(arguments)
     cases = {name: (HERE, data) for name, data in jobs().items()}
@@ -59,8 +59,9 @@ def main(arguments: list[str] | None = None) -> int:
             cases["the other version"] = Path(folder), jobs()["stored job"]
         write(file := Path(folder, "ward.csv"), given.rows)
         print(f"{given.rows:,} rows, {file.stat().st_size / 1e6:,.0f} MB")
-        for _ in range(given.runs):
-            for name, (source, data) in cases.items():
+        for run in range(given.runs):
+            # In both orders: a process gets memory faster just after another one has freed it.
+            for name, (source, data) in [*cases.items()][:: -1 if run % 2 else 1]:
                 found.setdefault(name, []).append(load(source, file, data))
     seconds = {name: min(runs)[0] for name, runs in found.items()}
     for name, runs in found.items():

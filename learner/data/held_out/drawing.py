@@ -85,9 +85,13 @@ def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
     if not int(quota.sum()):
         raise too_few(len(labels), "samples")
     generator = seeds.generator(seed, seeds.SHARED, "held-out samples")
-    order = torch.randperm(len(labels), generator=generator)
-    chosen = [order[labels[order] == label][:count] for label, count in enumerate(quota.tolist())]
-    return torch.cat(chosen).sort().values
+    order = torch.randperm(len(labels), generator=generator).numpy()
+    # Small numbers stay in the processor's cache while they are shuffled.
+    shuffled = labels.numpy().astype(numpy.min_scalar_type(len(counts)))[order]
+    is_chosen = numpy.zeros(len(labels), numpy.bool_)
+    for label, count in enumerate(quota.tolist()):
+        is_chosen[order[numpy.flatnonzero(shuffled == label)[:count]]] = True
+    return torch.from_numpy(numpy.flatnonzero(is_chosen))
 
 
 def by_position(labels: Numbers, share: float, seed: int) -> Mask:
