@@ -94,7 +94,8 @@ def measure(table: Table, folder: Path, seeds: int) -> Result:
     founders = [file for file in by_size if len(sites[file]) >= FOUNDER_ROWS] or by_size[:1]
     found = []
     for number in range(seeds):
-        job = joint.drafted(table, founders[number % len(founders)], len(sites), seed=number + 1)
+        founder, kind = founders[number % len(founders)], "" if classes else "number"
+        job = joint.drafted(table, founder, len(sites), number + 1, kind)
         said = joint.answers(job, folder, Own(**table.own), classes)
         found.append(baselines.figures(table, test, classes, said))
     alone = _mean([of_baseline(rows) for rows in sites.values()])

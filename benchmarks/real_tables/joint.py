@@ -14,6 +14,7 @@ import torch
 
 import gossipd
 from benchmarks.real_tables.tables import TEST, Table, site_files
+from gossipd.inputs.columns import folded, yes_or_no
 from learner.data import dataset
 from learner.data.dataset import Dataset
 from learner.data.drafted_job import draft_job
@@ -28,10 +29,10 @@ from learner.results.new_records import portions
 from learner.session.files import meaning_of
 
 
-def drafted(table: Table, founder: Path, owners: int, seed: int) -> Job:
-    """The job of `gossipd init`, unchanged but for the seed."""
+def drafted(table: Table, founder: Path, owners: int, seed: int, kind: str = "") -> Job:
+    """The job of `gossipd init`, unchanged but for the seed. `kind` is its --kind."""
     own = Own(**table.own)
-    text = draft_job(f"csv:{founder}", [table.target], "", own, owners, time=table.time)
+    text = draft_job(f"csv:{founder}", [table.target], kind, own, owners, time=table.time)
     return replace(job_from_toml(text, source="job.toml"), seed=seed)
 
 
@@ -50,7 +51,13 @@ def answers(job: Job, folder: Path, own: Own, classes: Sequence[str]) -> Any:
         said = model.answers(model.network()(x))
     if not model.classes:
         return numpy.array([next(iter(one.values())) for one in said])
-    return numpy.array([[one.get(name, 0.0) for name in classes] for one in said])
+    names = {_meaning(name): name for name in model.classes}
+    return numpy.array([[one[names[_meaning(name)]] for name in classes] for one in said])
+
+
+def _meaning(word: str) -> float | str:
+    """Equal for a table's word and the job's: Yes, Y and yes."""
+    return yes_or_no(word) or folded(word)
 
 
 def trained(job: Job, sites: Sequence[Dataset]) -> torch.nn.Module:

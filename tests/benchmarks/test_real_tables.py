@@ -14,7 +14,7 @@ def ward(count=400):
     random = numpy.random.default_rng(0)
     age, sites = random.normal(60, 10, count).round(), ["north ward", "south"]
     ill = age + random.normal(0, 5, count) > 60
-    columns = {"site": random.choice(sites, count), "age": age, "y": numpy.where(ill, "yes", "no")}
+    columns = {"site": random.choice(sites, count), "age": age, "y": numpy.where(ill, "Yes", "No")}
     return pandas.DataFrame(columns)
 
 
