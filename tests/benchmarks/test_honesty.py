@@ -21,7 +21,9 @@ def test_shown_figures_are_true_within_their_errors(scenario):
             assert abs(shown["value"] - truth[one.shown["main"]]) < 3.5 * shown["standard_error"]
         counts = one.shown["counts"]
         assert counts["records"] == scenario.rows * counts["groups"]
-        assert one.shown["verdict"] != "paid" or (scenario.signal and one.gain > 0)
+    paid = [one for one in trials if one.shown["verdict"] == "paid"]
+    # A 95 % interval says so by chance in one of 40 trials, and this test has twelve.
+    assert sum(not (scenario.signal and one.gain > 0) for one in paid) <= 1
     if scenario is TRUE_GAIN:
         assert "paid" in [one.shown["verdict"] for one in trials]
     assert scenario.name in tables([Summary.of(scenario, trials)])
