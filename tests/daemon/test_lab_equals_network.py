@@ -268,4 +268,6 @@ async def test_short_messages_with_other_algorithms_and_rules(peers, algorithm, 
     job = dataclasses.replace(job, robust=Robust(liars=robust))
     models, names, network = await live(peers, job)
     expected = in_the_lab(job, names, network)
-    assert float((models - expected).norm() / expected.norm()) < 1e-5
+    # The last bit of a sum, which depends on the processor, can round a value to its neighbour.
+    bound = 1e-4 if job.gossip.wire in ("bf16", "int8") else 1e-5
+    assert float((models - expected).norm() / expected.norm()) < bound

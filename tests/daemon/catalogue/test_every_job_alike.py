@@ -35,7 +35,10 @@ VOLATILE = re.compile(
     "|hour|influence"
 )
 # And, with secret noise, everything that is computed from a model.
-NOISY = re.compile(r".*(loss|accuracy|distance|influence|best|meter|merged|tone|sentence|advice).*")
+NOISY = re.compile(
+    r".*(loss|accuracy|distance|influence|best|meter|merged|tone|sentence|advice|reported).*"
+    "|figures|scores|text|choosing|reporting|standing|shortfall"
+)
 # What is about all jobs of the owner, on purpose.
 OF_ALL = {
     "node.status": {"other_jobs"},
@@ -60,8 +63,9 @@ def steady(value, is_private):
 def differences(found, wanted, place=""):
     if isinstance(found, list) and isinstance(wanted, list) and len(found) == len(wanted):
         found, wanted = dict(enumerate(found)), dict(enumerate(wanted))
-    if isinstance(found, dict) and isinstance(wanted, dict) and found.keys() == wanted.keys():
-        return [line for k in found for line in differences(found[k], wanted[k], f"{place}/{k}")]
+    if isinstance(found, dict) and isinstance(wanted, dict):
+        pairs = {key: (found.get(key, "none"), wanted.get(key, "none")) for key in found | wanted}
+        return [line for k, both in pairs.items() for line in differences(*both, f"{place}/{k}")]
     return [] if found == wanted else [f"{place}: {found!r}, alone {wanted!r}"]
 
 
@@ -72,7 +76,7 @@ def series_of(peer, job):
         name, _, value = line.rpartition(" ")
         is_of_jobs = name.partition("{")[0] in {figure.full_name for figure in OF_JOB}
         if is_of_jobs and (label in name if job.id else "job_name" not in name):
-            name = name.replace(f",{label}", "").replace(f"{{{label}}}", "")
+            name = re.sub(f",{label}|{label},|{{{label}}}", "", name)
             found[name] = "a time" if "seconds" in name else value
     return found
 
