@@ -247,9 +247,10 @@ def shown(lines: list[Line]) -> str:
         for line, row in zip(lines, rows, strict=True)
         if line.warning
     ]
-    # For two classes, labels and values, the accuracy is not the figure that matters most.
+    # For two classes, labels and values, the accuracy is not the figure that matters most. These
+    # columns stand last, because scripts read the others by their positions.
     for name in sorted({line.main for line in lines} - {"", "accuracy", "loss"}):
-        head.insert(len(keys) + 1, title_of(name))
+        head.append(title_of(name))
         for line, row in zip(lines, rows, strict=True):
-            row.insert(len(keys) + 1, number(line.metrics.get(name)))
+            row.append(number(line.metrics.get(name)))
     return "\n".join([aligned([head, *rows]), *warnings])
