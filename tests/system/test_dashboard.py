@@ -221,7 +221,7 @@ def chromium_amber(chromium, alice):
 
 
 def test_an_owner_approves_a_job_for_private_data(network, chromium):
-    rows = ["a,b,target", *(f"{x},{x * x},{x % 2}" for x in range(80))]
+    rows = ["a,b,target", *(f"{x / 100 - 2},{x % 7 / 7},{x // 200}" for x in range(400))]
     table = network.folder / "own.csv"
     table.write_text("\n".join(rows))
     job = network.folder / "table.toml"

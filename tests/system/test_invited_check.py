@@ -42,7 +42,9 @@ def test_what_is_no_ticket_is_refused_and_not_quoted(text):
 
 
 @pytest.mark.long
-def test_a_partner_checks_its_table_and_then_joins_with_the_same_ticket(swarm, tmp_path):
+def test_a_partner_checks_its_table_and_then_joins_with_the_same_ticket(
+    swarm, tmp_path, tmp_path_factory
+):
     founder = swarm.start("founder", "--no-learner")
     ticket = founder.call("network.invite")["ticket"]
     assert "no job yet" in refusal(ticket)[1]
@@ -50,8 +52,7 @@ def test_a_partner_checks_its_table_and_then_joins_with_the_same_ticket(swarm, t
     model = {"name": "net.py:Net", "code": f"open({str(ran)!r}, 'w')\nclass Net: ...\n"}
     founder.call("job.submit", job={"name": "heart", "model": model, "data": {"columns": COLUMNS}})
 
-    home = tmp_path / "home"
-    home.mkdir()
+    home = tmp_path_factory.mktemp("h")  # short enough for the path of a socket
     rows = "".join(f"{40 + row},{'yes' if row % 3 else 'no'}\n" for row in range(40))
     (home / "ward.csv").write_text(f"Alter,died\n{rows}")
     (home / "own.toml").write_text('[data.names]\nage = "Alter"\n')
