@@ -25,8 +25,9 @@ LOWER, FAR = 0.01, 0.1
 DEAD = 0.9  # of a layer's units; in healthy networks up to half are never active
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35
-PENALTY_STEP = 4  # by which a change of optimizer.penalty shows
 FEW_EVENTS = 15  # the same for a C-index of 0.75
+STEP = 4  # by which a change of optimizer.penalty or privacy.clip shows
+MOSTLY_ONE_CLASS = 0.8  # the constant answer's accuracy, if the other classes are rare
 
 
 def is_ahead(scores: Scores) -> bool:
@@ -85,6 +86,14 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
             f"{100 * scores.dead:.0f} % of a layer's units are dead, which mostly comes from a"
             f" learning rate that is too high: {rate}"
         )
+    is_rare = scores.constant.get("accuracy", 0.0) >= MOSTLY_ONE_CLASS
+    if job.privacy.active and is_rare and "loss" in scores.all and not is_unclear(scores):
+        # Records of a rare class have the largest gradients, so clipping weakens them alone.
+        return (
+            f"clipping weakens the records of a rare class: set privacy.clip ="
+            f" {STEP * job.privacy.clip:g}. If that does not help, the noise outweighs the records:"
+            " raise privacy.epsilon"
+        )
     if "loss" not in scores.all or (training > FAR and held_out > FAR and scores.groups >= FEW):
         if job.privacy.active:
             return f"the noise of privacy outweighs the records: {rate}, or raise privacy.epsilon"
@@ -104,7 +113,7 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
         return "it learns too little under the noise of privacy: raise privacy.epsilon"
     other = "try ten times the rate"
     if job.optimizer.penalty and not job.trains_script:
-        other = f"set optimizer.penalty = {job.optimizer.penalty / PENALTY_STEP:g}"
+        other = f"set optimizer.penalty = {job.optimizer.penalty / STEP:g}"
     return (
         f"it has learnt hardly anything: {rate}, or {other}. If neither helps, the"
         " inputs may say nothing about the target"
@@ -121,7 +130,7 @@ def _lines(job: Job) -> tuple[str, str, str]:
         )
     decay = f"weight_decay = {max(0.01, 10 * job.optimizer.weight_decay):.3g}"
     if job.optimizer.penalty:
-        decay = f"penalty = {PENALTY_STEP * job.optimizer.penalty:g}"
+        decay = f"penalty = {STEP * job.optimizer.penalty:g}"
     return (
         f"set optimizer.lr = {job.optimizer.lr / 10:.3g} and submit the job with --fresh",
         f"set optimizer.{decay}",

@@ -46,6 +46,14 @@ def test_a_lead_that_an_interval_may_show_is_not_denied():
     assert "overfitting" in told
 
 
+def test_a_private_job_with_a_rare_outcome_is_told_to_clip_less():
+    private = job_from_table({"privacy": {"mechanism": "records"}}, source="job.toml")
+    even = scores(0.9)
+    rare = replace(even, constant={**even.constant, "accuracy": 0.95})
+    assert "set privacy.clip = 4." in shortfall(rare, 0.9, private)
+    assert "clip" not in shortfall(even, 0.9, private) + shortfall(rare, 0.9, JOB)
+
+
 def test_a_healthy_model_has_time_and_one_bad_round_is_no_alarm():
     good = scores(0.5, lead=6)
     assert warned([scores()] * 9 + [good] * 5 + [scores()] * 2 + [good])[0] == []
