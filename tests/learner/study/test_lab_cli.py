@@ -60,7 +60,8 @@ def test_an_experiment_prints_its_table_and_writes_its_files(write, call, tmp_pa
     head, *lines = text.splitlines()
     assert head.split()[:4] == ["lr", "kind", "accuracy", "±"]
     assert head.endswith("AUROC")
-    assert [line.split()[:2] for line in lines] == [["0.05", "gossip"], ["0.1", "gossip"]]
+    assert [line.split()[:2] for line in lines[:2]] == [["0.05", "gossip"], ["0.1", "gossip"]]
+    assert all("the constant answer" in warning for warning in lines[2:])
     assert {path.name for path in out.iterdir()} == {
         "results.sqlite", "runs.parquet", "rounds.parquet", "peers.parquet", "measures.parquet",
         "plot.png",
