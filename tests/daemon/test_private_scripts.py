@@ -63,7 +63,9 @@ class PrivateScript(threading.Thread):
         self.start()
 
     def run(self):
+        until = time.monotonic() + 120
         while not (self.folder / "control.script").exists():
+            assert time.monotonic() < until, "no learner was configured"
             time.sleep(0.005)
         self.peer, self.model, self.optimizer, self.loader = gossipd.private.attach(
             self.model, self.given, DataLoader(self.data, BATCH), data_dir=self.folder

@@ -97,7 +97,9 @@ async def test_of_two_models_that_begin_together_one_has_to_change(peers):
 
         def correct_it():
             refused.ended()
+            until = time.monotonic() + 120
             while len(higher.learners) < 2:  # there is no daemon that a script could ask to wait
+                assert time.monotonic() < until, "no second learner was started"
                 time.sleep(0.001)
             right.append(script_of(higher, 0))
 
