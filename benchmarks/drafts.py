@@ -33,11 +33,11 @@ from torch import Tensor
 
 from learner.data import dataset, partition
 from learner.data.dataset import Dataset
-from learner.data.drafted_job import draft_job
+from learner.drafts.drafted_job import draft_job
 from learner.exchange.wire_format import WireFormat
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Data, Job, Model, Partition
-from learner.job.tables.columns import Own
 from learner.lab.conditions import Conditions
 from learner.lab.rounds import Lockstep
 from learner.lab.run import measure
@@ -79,7 +79,7 @@ def drafted(data: Path, owners: int, seed: int) -> Job:
     with (data / TEXTS / "test.csv").open(newline="", encoding="utf-8") as file:
         topics = sorted({row[TOPIC] for row in csv.DictReader(file)})
     source = f"csv:{data / TEXTS / 'owner0.csv'}"
-    text = draft_job(source, [TOPIC], "", Own(), owners, classes=topics)
+    text = draft_job(source, [TOPIC], "", OwnTable(), owners, classes=topics)
     return replace(job_from_toml(text, source="job.toml"), seed=seed)
 
 

@@ -42,8 +42,8 @@ from cli.results.verdict import comparison, interval
 from cli.tables import table
 from gossipd.tasks.metrics import is_larger_better, shown, title_of
 from learner.data.dataset import load
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
-from learner.job.tables.columns import Own
 from learner.model import checkpoint
 from learner.results.prediction import answered
 from learner.session.files import meaning_of
@@ -158,7 +158,7 @@ def have_finished(peers: Sequence[LocalPeer]) -> bool:
 def in_the_laboratory(job_file: Path, tables: Sequence[Path], into: Path) -> None:
     """Train the daemons' job on their tables in one process, and export the joint model."""
     job = job_from_toml(job_file.read_text(), source=job_file.name)
-    sites = [load(job.data, f"csv:{path}", "", job.seed, Own(**_own(path))) for path in tables]
+    sites = [load(job.data, f"csv:{path}", "", job.seed, OwnTable(**_own(path))) for path in tables]
     checkpoint.export(into, trained(job, sites), meaning_of(job, sites[0]))
 
 

@@ -36,12 +36,12 @@ from benchmarks.rounds.secure import SECURE
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, wait_until
 from gossipd.client import ControlError
 from learner.data import dataset
-from learner.data.drafted_job import draft_job
+from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 from learner.job.wires import with_wire
 from learner.lab import build
 from learner.lab.run import torch_threads
@@ -154,13 +154,15 @@ def on_heart(data: Path) -> tuple[Job, Callable[[Job], float]]:
         target = next(csv.reader(file))[-1]
 
     def accuracy(job: Job) -> float:
-        sites = [dataset.load(job.data, f"csv:{one}", "", job.seed, Own(**own)) for one in tables]
+        sites = [
+            dataset.load(job.data, f"csv:{one}", "", job.seed, OwnTable(**own)) for one in tables
+        ]
         with tempfile.TemporaryDirectory() as folder:
             joint = Path(folder, "joint.safetensors")
             checkpoint.export(joint, trained(job, sites), meaning_of(job, sites[0]))
             return float(answered(str(joint), str(test), own)["metrics"]["accuracy"]["model"])
 
-    draft = draft_job(f"csv:{tables[0]}", [target], "", Own(**own), len(tables))
+    draft = draft_job(f"csv:{tables[0]}", [target], "", OwnTable(**own), len(tables))
     return job_from_toml(draft, source="job.toml"), accuracy
 
 

@@ -41,14 +41,14 @@ def data_dir_of(arguments: argparse.Namespace) -> Path:
     return load_config(arguments.config, flags=flags, environ=os.environ).data_dir
 
 
-def job_of(path: Path, shelf: Path | None = None) -> Job:
+def job_of(path: Path, bases_dir: Path | None = None) -> Job:
     """The job in a file, as `job_from_file`. Raises SchemaError, also if it cannot be read."""
     # Imported here, as --help should not wait for it.
     from learner.job.reading import job_from_file
     from learner.schema import Problem, SchemaError
 
     try:
-        return job_from_file(path, shelf=shelf)
+        return job_from_file(path, bases_dir=bases_dir)
     except OSError as error:
         raise SchemaError([Problem(str(path), "", f"cannot be read: {error}")]) from None
 

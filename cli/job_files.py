@@ -11,7 +11,7 @@ from gossipd.client import USAGE, ControlError
 
 def job_in(path: Path) -> dict[str, Any]:
     """The job in a file, as an argument of job.submit. Raises ControlError."""
-    from learner.job.files.toml_files import read_text  # imported here: few commands need it
+    from learner.job.toml_files import read_text  # imported here: few commands need it
     from learner.schema import SchemaError
 
     try:

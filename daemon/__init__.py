@@ -1,8 +1,8 @@
 """The daemon process: configuration, control API, store, and the jobs, which connect the overlay to
 the learner processes.
 
-It does not import torch: from `learner` it uses only the packages without torch (job, protocol) and
-schema. `main` creates all parts.
+It does not import torch: from `learner` it uses only the modules without torch, which that
+package names. `main` creates all parts.
 
 The library python-daemon has a package of the same name. So this file is installed as daemon.py
 (setup.py), and offers that library's modules and its one name where Python finds this file first.

@@ -47,8 +47,8 @@ from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from learner.job.reading import default_script_job
 from learner.job.settings import Job
-from learner.protocol.confinement import Reach
 from learner.protocol.shared_memory import Pools
+from learner.sandbox.confinement import Reach
 from overlay.addresses import is_loopback, joined_address, split_address
 from overlay.identity.keys import KeyUnusable
 from overlay.machine.events import Join

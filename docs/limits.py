@@ -12,10 +12,9 @@ from gossipd.tasks import classification
 from learner import schema
 from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
-from learner.job import edges, reading
-from learner.job.files import brought_code, toml_files
+from learner.job import brought_code, edges, reading, toml_files
 from learner.lab import experiment, weights
-from learner.protocol import checkpoint_facts
+from learner.metadata import checkpoint_facts
 from overlay.enrolment import tickets
 
 ABOVE = """\

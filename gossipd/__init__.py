@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from gossipd.daemon import Daemon, connect
     from gossipd.exports.loading import load
     from gossipd.inputs.model_file import Model
-    from gossipd.line import NotRunning, Refused
     from gossipd.peer import Peer
+    from gossipd.script.protocol import NotRunning, Refused
 
 __all__ = [
     "ControlError",
@@ -39,9 +39,9 @@ _MODULES = {
     "ControlError": "client",
     "Daemon": "daemon",
     "Model": "inputs.model_file",
-    "NotRunning": "line",
+    "NotRunning": "script.protocol",
     "Peer": "peer",
-    "Refused": "line",
+    "Refused": "script.protocol",
     "attach": "attaching",
     "connect": "daemon",
     "load": "exports.loading",

@@ -13,22 +13,22 @@ from typing import Any
 
 from gossipd.client import UNREACHABLE, ControlError, Target, call, locate
 from gossipd.exports.hugging_face import describe_to
-from gossipd.line import VERSION, Line, LineClosed, Message, NotRunning, Refused
 from gossipd.peer import Peer, Privately
-from gossipd.ranks import Ranks, current_ranks
-from gossipd.tensors import Weights, dimension
-from gossipd.training.agreement import facts_of, marks_of, told_by
-from gossipd.training.attached import is_alone, remember, take_place
-from gossipd.training.compared import write_figures
-from gossipd.training.evaluations import Figures
-from gossipd.training.momentum import has_nesterov_momentum
-from gossipd.training.optimizers import Optimizers
-from gossipd.training.plan import plan_run
-from gossipd.training.speaking import say
-from gossipd.training.unfreezing import Trained
-from gossipd.turns.connection import Attachment
-from gossipd.turns.segments import BYTES_PER_VALUE, Segments
-from gossipd.weights import modules_of
+from gossipd.script.agreement import facts_of, marks_of, told_by
+from gossipd.script.attached import is_alone, remember, take_place
+from gossipd.script.compared import write_figures
+from gossipd.script.connection import Attachment
+from gossipd.script.evaluations import Figures
+from gossipd.script.momentum import has_nesterov_momentum
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.plan import plan_run
+from gossipd.script.protocol import VERSION, Line, LineClosed, Message, NotRunning, Refused
+from gossipd.script.ranks import Ranks, current_ranks
+from gossipd.script.segments import BYTES_PER_VALUE, Segments
+from gossipd.script.speaking import say
+from gossipd.script.tensors import Weights, dimension
+from gossipd.script.unfreezing import Trained
+from gossipd.script.weights import modules_of
 
 POLL_S = 0.3
 SCRIPT = "script"  # the job's model.name for training scripts

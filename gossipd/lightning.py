@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.attaching import attach
 from gossipd.peer import Peer
+from gossipd.script.speaking import say
 from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
-from gossipd.training.speaking import say
 
 
 def _callback_of_both_packages() -> type:

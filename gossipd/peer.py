@@ -1,17 +1,17 @@
 """A training script as a peer: what happens after each optimizer step.
 
-Theory of operation. The learner gives the script turns (`gossipd.line`). After the steps of a turn,
-the script writes its weights to shared memory and waits, while the learner exchanges them with the
-neighbours and mixes. The next turn begins with the mixed weights. With `training.delay`, the script
-does not wait: it trains on, and adds the change that the exchange made when that many steps are
-done.
+Theory of operation. The learner gives the script turns (`gossipd.script.protocol`). After the steps
+of a turn, the script writes its weights to shared memory and waits, while the learner exchanges
+them with the neighbours and mixes. The next turn begins with the mixed weights. With
+`training.delay`, the script does not wait: it trains on, and adds the change that the exchange made
+when that many steps are done.
 
 Rules kept here:
 - with the optimizer known, its steps count. Otherwise, the calls of `step` do;
 - an exchange follows a turn's last step at once. But if the script calls `step` after its steps,
   the exchange waits for this call, which has the loss;
 - between exchanges, a step only counts and looks for messages;
-- several processes (`gossipd.ranks`) look for messages at the same steps only;
+- several processes (`gossipd.script.ranks`) look for messages at the same steps only;
 - a script that has lost its learner trains on, and attaches again after each turn;
 - a private script takes the steps of its turns and no others, because the daemon has counted these.
   So it has no delay, waits for a learner that it has lost, and asks `may_step` before each step.
@@ -26,18 +26,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from gossipd.line import Message, Refused
-from gossipd.ranks import Ranks
-from gossipd.tensors import Ranges
-from gossipd.training.attached import forget
-from gossipd.training.evaluations import Evaluations, Figures
-from gossipd.training.losses import Losses, Reported
-from gossipd.training.momentum import QuasiGlobalMomentum
-from gossipd.training.optimizers import Optimizers
-from gossipd.training.speaking import say
-from gossipd.training.unfreezing import Trained
-from gossipd.turns.connection import Attachment, Connection
-from gossipd.turns.handover import Handover
+from gossipd.script.attached import forget
+from gossipd.script.connection import Attachment, Connection
+from gossipd.script.evaluations import Evaluations, Figures
+from gossipd.script.handover import Handover
+from gossipd.script.losses import Losses, Reported
+from gossipd.script.momentum import QuasiGlobalMomentum
+from gossipd.script.optimizers import Optimizers
+from gossipd.script.protocol import Message, Refused
+from gossipd.script.ranks import Ranks
+from gossipd.script.speaking import say
+from gossipd.script.tensors import Ranges
+from gossipd.script.unfreezing import Trained
 
 REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
@@ -181,7 +181,7 @@ class Peer:
         return self.is_in_job
 
     def on_replaced(self, by: object) -> None:
-        """See `gossipd.training.attached`."""
+        """See `gossipd.script.attached`."""
         self.close()
         self._is_replaced = True
         if self._optimizers is not None and self._optimizers.overlap(by):
@@ -311,7 +311,8 @@ class Peer:
         return True
 
     def _hand_in(self, *, ends: bool = False, samples: int = 0) -> None:
-        """The turn's steps are done, or the script `ends`. `samples`: as in `gossipd.line`."""
+        """The turn's steps are done, or the script `ends`. `samples`: as in
+        `gossipd.script.protocol`."""
         if self._privately is not None:
             self._privately.check()
         if self._attachment is None:

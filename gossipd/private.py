@@ -10,7 +10,7 @@ Rules kept here:
   torch's own generator on the CPU has only 32 bits of a seed, which can be tried out;
 - each record is in one batch of a step only, of one process;
 - the optimizer's real steps count, whenever the script calls `peer.step`. Each is checked before it
-  is taken (`gossipd.training.private_steps`).
+  is taken (`gossipd.script.private_steps`).
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from torch import Tensor, nn
 from torch.utils.data import DataLoader, Sampler
 
 from gossipd.attaching import attach as attach_plain
-from gossipd.line import Message, Refused
 from gossipd.peer import Peer, Privately
-from gossipd.training.private_steps import PrivateSteps, UnusedBatches
+from gossipd.script.private_steps import PrivateSteps, UnusedBatches
+from gossipd.script.protocol import Message, Refused
 
 # Normal numbers that are made at a time: 16 MB.
 PORTION = 1 << 21

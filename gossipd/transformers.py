@@ -16,9 +16,9 @@ from transformers import TrainerCallback, get_scheduler
 
 from gossipd.attaching import attach
 from gossipd.peer import Peer
+from gossipd.script.speaking import say
 from gossipd.trainers.run import founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
-from gossipd.training.speaking import say
 
 
 class GossipCallback(TrainerCallback):

@@ -6,24 +6,24 @@ import functools
 import os
 from pathlib import Path
 
-from gossipd.bases import shelf as shelves
+from gossipd.bases import storage
 from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import Base, BaseError
 from learner.errors import Kind, LearnerError
 
 
-def new_encoder(base: Base, shelf: str) -> Encoder:
-    """On the CPU. `shelf`: a peer's folder of bases; '' for this user's, to which a base may be
+def new_encoder(base: Base, bases_dir: str) -> Encoder:
+    """On the CPU. `bases_dir`: a peer's folder of bases; '' for this user's, to which a base may be
     downloaded. Raises LearnerError."""
-    own = Path(shelf) if shelf and os.path.isdir(shelf) else shelves.user_shelf()
+    own = Path(bases_dir) if bases_dir and os.path.isdir(bases_dir) else storage.user_bases_dir()
     try:
-        return Encoder.of(shelves.find(base, [own], may_download=not shelf))
+        return Encoder.of(storage.find(base, [own], may_download=not bases_dir))
     except (BaseError, OSError) as error:
         kind: Kind = "disk" if isinstance(error, OSError) else "model"
         raise LearnerError(kind, f"model.base {base.name}: {error}") from error
 
 
 @functools.lru_cache(maxsize=1)
-def encoder_of(base: Base, shelf: str) -> Encoder:
+def encoder_of(base: Base, bases_dir: str) -> Encoder:
     """The same, loaded once for the data and all networks of a process. None may train its body."""
-    return new_encoder(base, shelf)
+    return new_encoder(base, bases_dir)

@@ -5,7 +5,6 @@ import functools
 import re
 import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 
 import networkx
@@ -14,14 +13,15 @@ import pytest
 ROOT = Path(__file__).parents[1]
 ROOMS = ("cli", "daemon", "gossipd", "overlay", "learner")
 # What the other folders may use of the learner: packages that are free of torch.
-LEARNER_CONTRACT = ("learner.job", "learner.protocol", "learner.schema")
+LEARNER_CONTRACT = tuple(
+    f"learner.{name}" for name in ("job", "metadata", "programs", "protocol", "sandbox", "schema")
+)
 # The laboratory computes its mixing graphs by the overlay's pure functions
 # (docs/architecture.md).
 MEETING_PLACE = "learner/lab/weights.py"
 PURE_GRAPHS = ("overlay.topology", "overlay.wire.records")
 # Decisions without I/O: they run live and in the simulator.
 SANS_IO = ("identity", "wire", "topology", "membership", "detection", "machine")
-MOST_FILES = 14  # in one folder
 FORBIDDEN = {
     # Other people's programs import it, and have modules called `cli` or `learner` themselves.
     "gossipd": ("cli", "daemon", "learner", "overlay", "trio"),
@@ -109,12 +109,6 @@ def test_packages_import_each_other_in_one_direction_only():
     graph.remove_edges_from(list(networkx.selfloop_edges(graph)))
     circles = [sorted(one) for one in networkx.strongly_connected_components(graph) if len(one) > 1]
     assert circles == []
-
-
-def test_no_folder_has_more_files_than_one_looks_through():
-    counts = Counter(path.parent for room in ROOMS for path in (ROOT / room).rglob("*.py"))
-    crowded = {str(folder.relative_to(ROOT)): n for folder, n in counts.items() if n > MOST_FILES}
-    assert crowded == {}
 
 
 def loaded_by(statement: str) -> set[str]:

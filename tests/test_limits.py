@@ -28,14 +28,14 @@ from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.parquet import stored_columns
 from learner.data.tables.files.reading import read
 from learner.errors import LearnerError
+from learner.job import toml_files
 from learner.job.edges import edges_of
-from learner.job.files import toml_files
 from learner.job.reading import job_from_file, job_from_table, job_from_toml
 from learner.lab import experiment
 from learner.lab.run import build
 from learner.lab.weights import Weights
 from learner.model import networks as models
-from learner.protocol.confinement import Reach, environment, program
+from learner.sandbox.confinement import Reach, environment, program
 from learner.schema import MAX_PROBLEMS, SchemaError
 
 ROWS = [["age", "y"], [54, 1], [31, 0]]
@@ -179,7 +179,7 @@ def test_a_confined_process_reads_a_workbook(tmp_path):
     (tmp_path / "home").mkdir()
     reach = Reach(read=(path,), write=(str(tmp_path / "home"),))
     done = subprocess.run(
-        program("learner.data", reach),
+        program("learner.drafts", reach),
         input=json.dumps(asked),
         env=environment(reach),
         capture_output=True,

@@ -113,7 +113,7 @@ PROOFS = {
     "Members read one member's update": """
         system/witness/test_eight_daemons.py
         daemon/job/sums/test_seeded_worlds.py
-        daemon/job/posting/test_circle_keeper.py
+        daemon/job/posting/test_approval_keeper.py
     """,
     "A job trains on your data unasked": """
         daemon/test_private_runs.py
@@ -121,7 +121,7 @@ PROOFS = {
     "A job runs code": """
         learner/test_no_pickle.py
         daemon/job/posting/test_board.py
-        learner/protocol/test_confinement.py
+        learner/sandbox/test_confinement.py
         system/test_brought_code.py
     """,
     "A pretrained base is swapped or contains code": """

@@ -101,7 +101,8 @@ def model_table(base: Base, /, **settings):
 
 @pytest.fixture(autouse=True)
 def own_caches(tmp_path_factory, monkeypatch):
-    """For modules that import it: each test has an empty shelf, data directory and hub's cache."""
+    """For modules that import it: each test has no bases, and an empty data directory and hub's
+    cache."""
     folder = tmp_path_factory.mktemp("caches")
     for variable in ("XDG_CACHE_HOME", "XDG_DATA_HOME", "HF_HUB_CACHE"):
         monkeypatch.setenv(variable, str(folder / variable))

@@ -25,7 +25,7 @@ from gossipd.tasks import task_named
 from gossipd.tasks.intervals import POSITIVE, SHARE, Blocks, Estimate, difference, estimate
 from gossipd.tasks.lead import lead
 from gossipd.tasks.scoring import Predictions, Scoring
-from learner.protocol.standing import LEAD
+from learner.metadata.constant_answer import LEAD
 
 SCORING = Scoring.of(task_named("survival"))
 NOISES, FRESH, LEAST_COVERED = (0.5, 1.5), 200_000, 0.92

@@ -24,12 +24,12 @@ from benchmarks.honesty.scenarios import TARGET, Scenario, save
 from daemon.job.monitors.choice import Choice
 from daemon.job.state.round_result import RoundResult
 from gossipd.inputs.columns import inputs_of, read_columns, width
-from learner.data.drafted_job import draft_job
 from learner.data.held_out.history import FILE
 from learner.data.tables.encoding import write_inputs
+from learner.drafts.drafted_job import draft_job
+from learner.job.columns import Column, OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job, Model, Optimizer
-from learner.job.tables.columns import Column, Own
 from learner.learner import Learner
 from learner.protocol import messages
 from learner.results.comparison import compared
@@ -87,7 +87,7 @@ def trial(scenario: Scenario, seed: int) -> Trial:
 def _drafted(source: str, scenario: Scenario, seed: int) -> Job:
     """The job that `gossipd init` drafts, which has to find the patients' column itself. Without
     its penalty the models overfit, which is where figures are most easily too good."""
-    job = job_from_toml(draft_job(source, [TARGET], "", Own(), 2), source="job.toml")
+    job = job_from_toml(draft_job(source, [TARGET], "", OwnTable(), 2), source="job.toml")
     return replace(
         job,
         seed=seed,

@@ -37,14 +37,14 @@ from benchmarks.pretrained import growth, network
 from benchmarks.real_tables.joint import trained_on
 from cli.local.daemons import PeerFailed, interrupt_on_sigterm
 from cli.tables import table
-from gossipd.bases.shelf import SHELF
+from gossipd.bases.storage import BASES
 from learner.data.augmentation import Augmented
 from learner.data.dataset import Dataset, load_job
-from learner.data.drafts.bases import FAST, NO_BASE
+from learner.drafts.bases import FAST, NO_BASE
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.data_sources import source_of
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 from learner.results.new_records import portions
 
 PHOTOS, TEXTS, TOPIC = "waste-photos", "banking-questions", "category"
@@ -128,7 +128,7 @@ def measure(case: Case, data: Path, folder: Path, *, with_privacy: bool) -> Resu
             network.submit(peers, _private(folder))
             network.finish(peers, files[1])
     joint, *private = map(gossipd.load, files)
-    test = [*portions(joint, str(data / f"test{ending}"), Own(), (), [])]
+    test = [*portions(joint, str(data / f"test{ending}"), OwnTable(), (), [])]
     x, right = torch.cat([one.x for one in test]), [name for one in test for name in one.right]
 
     def accuracy(module: torch.nn.Module) -> float:
@@ -138,7 +138,9 @@ def measure(case: Case, data: Path, folder: Path, *, with_privacy: bool) -> Resu
 
     plain = replace(job, data=replace(job.data, augment=()))
     sites = [
-        load_job(plain, source_of(str(own)), shelf=str(peer.data_dir / SHELF))  # with its features
+        load_job(
+            plain, source_of(str(own)), bases_dir=str(peer.data_dir / BASES)
+        )  # with its features
         for own, peer in zip(owners, peers, strict=True)
     ]
     return Result(

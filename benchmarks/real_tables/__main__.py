@@ -38,7 +38,7 @@ from benchmarks.real_tables.baselines import LOG_LOSS, Figures
 from benchmarks.real_tables.tables import TABLES, TEST, Table, all_rows, site_files, write
 from cli.tables import table as text_table
 from learner.errors import LearnerError
-from learner.job.tables.columns import Own
+from learner.job.columns import OwnTable
 
 WRITTEN = Path(__file__).parents[2] / "build/real-tables"
 MOST_BELOW, MOST_LOSS = 0.01, 1.03  # against the regression on pooled rows
@@ -96,7 +96,7 @@ def measure(table: Table, folder: Path, seeds: int) -> Result:
     for number in range(seeds):
         founder, kind = founders[number % len(founders)], "" if classes else "number"
         job = joint.drafted(table, founder, len(sites), number + 1, kind)
-        said = joint.answers(job, folder, Own(**table.own), classes)
+        said = joint.answers(job, folder, OwnTable(**table.own), classes)
         found.append(baselines.figures(table, test, classes, said))
     alone = _mean([of_baseline(rows) for rows in sites.values()])
     regression, boosting = of_baseline(pooled), of_baseline(pooled, boosts=True)

@@ -17,10 +17,10 @@ from benchmarks.real_tables.tables import TEST, Table, site_files
 from gossipd.inputs.columns import folded, yes_or_no
 from learner.data import dataset
 from learner.data.dataset import Dataset
-from learner.data.drafted_job import draft_job
+from learner.drafts.drafted_job import draft_job
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 from learner.lab.conditions import Conditions
 from learner.lab.rounds import Lockstep
 from learner.lab.sums import MaskedSums
@@ -32,12 +32,12 @@ from learner.session.files import meaning_of
 
 def drafted(table: Table, founder: Path, owners: int, seed: int, kind: str = "") -> Job:
     """The job of `gossipd init`, unchanged but for the seed. `kind` is its --kind."""
-    own = Own(**table.own)
+    own = OwnTable(**table.own)
     text = draft_job(f"csv:{founder}", [table.target], kind, own, owners, time=table.time)
     return replace(job_from_toml(text, source="job.toml"), seed=seed)
 
 
-def answers(job: Job, folder: Path, own: Own, classes: Sequence[str]) -> Any:
+def answers(job: Job, folder: Path, own: OwnTable, classes: Sequence[str]) -> Any:
     """What the model of all sites says of the test rows: the probabilities of the `classes` [n, k],
     or else its one answer [n]. Raises LearnerError if a site's table does not fit the job."""
     sites = [

@@ -32,14 +32,14 @@ import numpy
 import torch
 
 from benchmarks.tables.variants import Row, Style, flats, styles, ward, written
-from learner.data.tables.drafting import as_toml, draft, figures
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import Samples, fit, samples
+from learner.drafts.drafting import as_toml, draft, figures
+from learner.job import columns
+from learner.job.columns import Column
 from learner.job.reading import job_from_table
-from learner.job.tables import columns
-from learner.job.tables.columns import Column
-from learner.job.tables.scales import agreed, as_table
+from learner.job.scales import agreed, as_table
 from learner.lab import run
 
 OWNERS, ROUNDS, BOUND = 4, 60, 0.01

@@ -13,7 +13,7 @@ def study(module: str, folder: Path, *arguments: str) -> subprocess.CompletedPro
     """Run `python -m MODULE FOLDER ARGUMENTS`, in a process of its own, because it loads the
     library torch. The code that a job brings along is kept from the machine there. Raises
     ControlError if this machine confines it less than the daemon's, for which it was approved."""
-    from learner.protocol.confinement import Reach, environment, not_prevented, program, with_home
+    from learner.sandbox.confinement import Reach, environment, not_prevented, program, with_home
 
     about = json.loads((folder / "about.json").read_text())
     found, here = about.get("reach"), not_prevented()

@@ -8,7 +8,7 @@ from typing import Any
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
 from cli.tables import DASH, number, pairs, percent, table
 from gossipd.tasks.metrics import METRICS, shown, title_of
-from learner.protocol.model_figures import OTHER, TOO_GOOD
+from learner.metadata.model_figures import OTHER, TOO_GOOD
 
 # What the answers of the first release lack.
 LATER: dict[str, Any] = {

@@ -8,7 +8,7 @@ from typing import Any
 
 from cli.tables import number, percent, size, table
 from gossipd.client import USAGE, ControlError
-from learner.protocol.model_figures import OTHER
+from learner.metadata.model_figures import OTHER
 
 # With more neighbours, a line of the table would be too long.
 MAX_WEIGHTS = 6

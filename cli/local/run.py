@@ -39,8 +39,8 @@ from cli.local.report import draw, report
 from cli.tables import number, percent
 from gossipd.client import TIMED_OUT, USAGE, ControlError
 from gossipd.printable import printable, unescaped
+from learner.job.byzantine.attacks import parse_attack
 from learner.job.edges import peer_names
-from learner.job.liars.attacks import parse_attack
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
 

@@ -79,7 +79,7 @@ def _codes(text: str) -> tuple[str, list[str]]:
 
 
 def _count_of_dates(text: str) -> tuple[str, str]:
-    from learner.job.tables.columns import DATE_NUMBERS
+    from learner.job.columns import DATE_NUMBERS
 
     name, _, count = text.rpartition("=")
     if not name or count not in DATE_NUMBERS:
@@ -104,7 +104,7 @@ def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def look(**asked: Any) -> subprocess.CompletedProcess[str]:
-    """Ask `learner.data` in a process of its own, which may need PyTorch. Its errors are
+    """Ask `learner.drafts` in a process of its own, which may need PyTorch. Its errors are
     printed."""
     from learner.protocol.libraries import NO_TORCH, lacks_torch
 
@@ -112,7 +112,7 @@ def look(**asked: Any) -> subprocess.CompletedProcess[str]:
         sys.exit(f"gossipd: {NO_TORCH}")
     # -P: a module of the current folder may be called `learner` as well.
     return subprocess.run(
-        [sys.executable, "-P", "-m", "learner.data"],
+        [sys.executable, "-P", "-m", "learner.drafts"],
         input=json.dumps(asked),
         env={**os.environ, "PYTHONIOENCODING": "utf-8:backslashreplace"},
         stdout=subprocess.PIPE,

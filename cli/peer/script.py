@@ -124,7 +124,7 @@ def _submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
         job = default_script_job()
     table = json.loads(json.dumps(as_table(job)))
     if current is not None and file is not None:
-        # The script may have planned the run (gossipd.training.plan).
+        # The script may have planned the run (gossipd.script.plan).
         written = read_table(file)
         for section, key in PLANNED:
             said = written.get(section)  # `algorithm` may be a name

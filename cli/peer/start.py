@@ -145,8 +145,8 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Config, Job | None]:
     except SchemaError as error:
         problems += error.problems
     try:
-        shelf = None if config is None else config.bases_dir
-        job = job_of(arguments.job, shelf) if arguments.job is not None else None
+        bases_dir = None if config is None else config.bases_dir
+        job = job_of(arguments.job, bases_dir) if arguments.job is not None else None
     except SchemaError as error:
         problems += error.problems
     if config is None or problems:

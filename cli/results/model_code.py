@@ -22,10 +22,10 @@ from cli.printable import printable_lines
 from daemon.config.loading import load_config
 from gossipd.client import REFUSED, USAGE, ControlError
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
+from learner.job.brought_code import check_code, code_hash, is_brought
 from learner.job.data_sources import file_and_part
-from learner.job.files.brought_code import check_code, code_hash, is_brought
-from learner.protocol.checkpoint_facts import read_metadata
-from learner.protocol.confinement import Reach, not_prevented, readable_places
+from learner.metadata.checkpoint_facts import read_metadata
+from learner.sandbox.confinement import Reach, not_prevented, readable_places
 
 FACTS = "gossipd.inputs"  # as in gossipd.inputs.model_file, which loads torch
 MIN_HASH = 16  # digits

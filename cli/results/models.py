@@ -23,8 +23,8 @@ from cli.results.own_models import export_own
 from cli.tables import moment, size, table
 from cli.transfers import export_model, import_model
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
-from learner.protocol.checkpoint_facts import read_metadata
-from learner.protocol.model_figures import BEST, EXPORTED, LAST, about_export
+from learner.metadata.checkpoint_facts import read_metadata
+from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export
 
 AS_FOLDER = (
     "this is a file with the script's own names. For from_pretrained, export a folder: end its name"

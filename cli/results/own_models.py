@@ -17,7 +17,7 @@ from cli.control.study import study
 from cli.transfers import export_model, gather_models, write_errors
 from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
-from learner.protocol.model_figures import about_export
+from learner.metadata.model_figures import about_export
 
 PROGRAM = "learner.results.comparison"
 LIMIT_S = 600

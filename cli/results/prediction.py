@@ -137,7 +137,7 @@ def _answers(
     """What the model says. Raises ControlError."""
     import subprocess  # imported here: few commands need them
 
-    from learner.protocol.confinement import environment, program, with_home
+    from learner.sandbox.confinement import environment, program, with_home
 
     asked = {
         "file": str(arguments.file), "records": arguments.records, "own": own,

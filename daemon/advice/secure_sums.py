@@ -10,14 +10,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from daemon.job.local_job import LocalJob
-from daemon.job.state.circle import APPROVED
+from daemon.job.state.approved_members import APPROVED
 from learner.job.secure_sums import MOST_MEMBERS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
 
 HIDE_WELL = 5  # members; of fewer, a sum shows much of each update (docs/measurements.md)
-OPEN = "open"  # the origin of a circle that is not closed yet
+OPEN = "open"  # the origin of an approval that is not closed yet
 APPROVE = "if you know who runs them: gossipctl job approve"
 REVEALS = (
     "The sum can still reveal records, most when a member is away, and values that only you change,"
@@ -94,19 +94,19 @@ def described(job: LocalJob) -> dict[str, Any] | None:
     posted, local = job.posted, job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return None
-    circles, facts, shown = local.circles, local.progress.sums, job.circle.shown()
+    approvals, facts, shown = local.approvals, local.progress.sums, job.approval_keeper.shown()
     waits = bool(job.board.unapproved or posted.refused) or not job.is_trained
-    counting = frozenset() if waits else circles.current.members
+    counting = frozenset() if waits else approvals.current.members
     sizes = {local.name_of(peer): n for peer, n in local.sizes.claims.items() if peer in counting}
     repeats_among = len(counting) if facts is not None and facts.repeats else 0
     me = local.name_of(local.overlay.my_id)
     trains = job.config.learner.enabled
     sentences = promises(posted.job, sizes, me, repeats_among=repeats_among, trains=trains)
-    origin = OPEN if circles.is_open else circles.origin
+    origin = OPEN if approvals.is_open else approvals.origin
     whom = "" if waits else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
-    if uncounted := job.circle.uncounted():
+    if uncounted := job.approval_keeper.uncounted():
         whom += f" Later members do not count: {_names(job, uncounted)}; {APPROVE}."
-    new = shown - (circles.named or counting) if not waits else shown
+    new = shown - (approvals.named or counting) if not waits else shown
     return {
         **_of_run(job, posted.job, shown, counting, origin),
         "sentences": sentences,
@@ -124,7 +124,7 @@ def described_run(job: LocalJob, run: str, settings: Job) -> dict[str, Any] | No
     """The same of an earlier run, as far as it is stored."""
     if not settings.privacy.secure_aggregation:
         return None
-    members, origin = job.local.circles.stored(run) or (frozenset(), OPEN)
+    members, origin = job.local.approvals.stored(run) or (frozenset(), OPEN)
     whom = ORIGINS.get(origin, UNASKED).format(_names(job, members)) if members else ""
     return {
         **_of_run(job, settings, members, members, origin),
@@ -176,13 +176,13 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, str, str]]:
     posted, local = job.posted, job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
-    if needed := job.circle.needed():
+    if needed := job.approval_keeper.needed():
         found = f"training waits for members that you have not approved: {_names(job, needed)}"
         yield True, found, APPROVE
-    elif uncounted := job.circle.uncounted():
+    elif uncounted := job.approval_keeper.uncounted():
         found = f"these members came later, and do not count: {_names(job, uncounted)}"
         yield False, found, APPROVE
-    for name in sorted(map(local.name_of, job.circle.older())):
+    for name in sorted(map(local.name_of, job.approval_keeper.older())):
         found = f"{name} cannot take part: its release has no secure aggregation"
         yield False, found, f"ask its owner to upgrade gossipd at {name}"
     if (count := len(local.able_to_sum())) > MOST_MEMBERS:

@@ -18,7 +18,7 @@ from daemon.identity.joining import needs_ticket, take_ticket
 from daemon.job.exchange.mixing_graph import Rows, rows_of
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
-from learner.job.liars.tolerance import advice, tolerated
+from learner.job.byzantine.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
 from overlay.enrolment.messages import Denied, Unreachable

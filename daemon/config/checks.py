@@ -11,10 +11,10 @@ import os
 import re
 
 from daemon.config.settings import Config, ControlSettings
+from learner.job.byzantine.attacks import parse_attack
+from learner.job.columns import check_own
 from learner.job.data_sources import DOWNLOAD, check_source, source_of
-from learner.job.liars.attacks import parse_attack
 from learner.job.references import is_code_reference
-from learner.job.tables.columns import check_own
 from learner.schema import Problem
 from overlay.addresses import MAX_ADDRESSES, is_loopback, split_address
 from overlay.enrolment.tickets import is_ticket, read_ticket

@@ -16,7 +16,7 @@ from typing import Any
 from daemon.config.checks import check_merged, check_source_alone
 from daemon.config.settings import Config, default_config_file
 from learner.job.data_sources import source_of
-from learner.job.files.toml_files import parse_toml, read_toml
+from learner.job.toml_files import parse_toml, read_toml
 from learner.schema import Problem, SchemaError, parse, settable, suggestion
 
 # How people write a yes or no in an environment variable.

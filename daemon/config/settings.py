@@ -231,7 +231,7 @@ class DataSettings:
 
     @property
     def own(self) -> dict[str, Any]:
-        """What the owner says of the own table, as `learner.job.tables.columns.Own` has it."""
+        """What the owner says of the own table, as `learner.job.columns.OwnTable` has it."""
         keys = ("decimal", "dates", "names", "values", "factors", "missing", "date_numbers")
         return {"unmeasured": list(self.unmeasured), **{key: getattr(self, key) for key in keys}}
 
@@ -315,7 +315,7 @@ class Config:
 
     @property
     def own_table(self) -> dict[str, Any]:
-        """What the owner says of the own table, and where (`learner.job.tables.columns.Own`)."""
+        """What the owner says of the own table, and where (`learner.job.columns.OwnTable`)."""
         unless = ", unless this job was given --data: then change the table itself"
         return {**self.data.own, "file": self.file + unless * bool(self.job)}
 

@@ -98,7 +98,7 @@ class LocalJob:
             config.learner.allow,
             first,
         )
-        self.board, self.circle = self.spreader.board, self.spreader.circle
+        self.board, self.approval_keeper = self.spreader.board, self.spreader.approval_keeper
         self.left_out = LeftOut(local, self.notices, self.board)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
@@ -154,7 +154,7 @@ class LocalJob:
         """Train and store the metrics, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
-            nursery.start_soon(self.circle.keep)
+            nursery.start_soon(self.approval_keeper.keep)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(share_sizes, self.local, self.notices, self.board)
             nursery.start_soon(
@@ -377,7 +377,7 @@ class LocalJob:
             author = posted.brief()["author"]
             is_own = author in (None, local.overlay.my_id)
             local.progress.begin_run(posted.run, "" if is_own else local.name_of(author))
-            self.circle.load()
+            self.approval_keeper.load()
             self.notices.begin_run(posted.run)
             self.orders.obey()
         local.trust.forget_run()

@@ -20,7 +20,7 @@ from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
-from learner.protocol.confinement import Reach, environment, program, with_home
+from learner.sandbox.confinement import Reach, environment, program, with_home
 from learner.schema import SchemaError
 
 # A job whose columns are in no file here and at no neighbour is used without them.

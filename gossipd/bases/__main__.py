@@ -2,8 +2,8 @@
 client. It prints one line of JSON: {"pinned": …}, {"folder": …}, or {"error": …} with its
 shorter "reason".
 
-    python -m gossipd.bases pin NAME_OR_FOLDER [--shelf SHELF]
-    python -m gossipd.bases take SHELF PIN_AS_JSON [--source FOLDER]... [--download]
+    python -m gossipd.bases pin NAME_OR_FOLDER [--bases-dir BASES_DIR]
+    python -m gossipd.bases take BASES_DIR PIN_AS_JSON [--source FOLDER]... [--download]
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 
 from gossipd.bases.pin import Base, BaseError
 from gossipd.bases.pinning import pin
-from gossipd.bases.shelf import take
+from gossipd.bases.storage import take
 
 
 def main(words: list[str] | None = None) -> int:
@@ -24,8 +24,8 @@ def main(words: list[str] | None = None) -> int:
     commands = parser.add_subparsers(dest="command", required=True)
     pinning, taking = commands.add_parser("pin"), commands.add_parser("take")
     pinning.add_argument("base")
-    pinning.add_argument("--shelf", type=Path)
-    taking.add_argument("shelf", type=Path)
+    pinning.add_argument("--bases-dir", type=Path)
+    taking.add_argument("bases_dir", type=Path)
     taking.add_argument("pin", type=json.loads)
     taking.add_argument("--source", type=Path, action="append", default=[])
     taking.add_argument("--download", action="store_true")
@@ -37,10 +37,10 @@ def main(words: list[str] | None = None) -> int:
     answer: dict[str, Any]
     try:
         if given.command == "pin":
-            answer = {"pinned": pin(given.base, shelf=given.shelf, say=say).as_table()}
+            answer = {"pinned": pin(given.base, bases_dir=given.bases_dir, say=say).as_table()}
         else:
             base = Base.read(given.pin)
-            folder = take(given.shelf, base, given.source, may_download=given.download, say=say)
+            folder = take(given.bases_dir, base, given.source, may_download=given.download, say=say)
             answer = {"folder": str(folder)}
     except (BaseError, OSError) as error:
         answer = {"error": str(error), "reason": str(error.__cause__ or error)}

@@ -14,7 +14,7 @@ from gossipd.bases import picture_bodies, text_bodies
 from gossipd.bases.bodies import Body, quietly
 from gossipd.bases.contents import contents_of
 from gossipd.bases.pin import PICTURES, BaseError
-from gossipd.bases.shelf import pin_in
+from gossipd.bases.storage import pin_in
 from gossipd.printable import printable
 
 # On a CPU, larger batches are not faster, and need more memory.
@@ -41,7 +41,7 @@ class Encoder:
 
     @classmethod
     def of(cls, folder: Path, *, prefix: str | None = None) -> Encoder:
-        """The base in a folder, usually of a shelf, whose pin has the `prefix` of texts. It reads
+        """The base in a folder, usually in `bases/`, whose pin has the `prefix` of texts. It reads
         no other files, runs no code of the base, and leaves torch's random numbers as they are.
         Raises BaseError."""
         contents = contents_of(folder)

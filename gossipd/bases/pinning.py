@@ -27,17 +27,17 @@ from gossipd.bases.pin import (
     megabytes,
     name_of,
 )
-from gossipd.bases.shelf import Say, find, pin_in, sha256_of, take, wrong_files
+from gossipd.bases.storage import Say, find, pin_in, sha256_of, take, wrong_files
 from gossipd.printable import printable
 
 # The E5 models were trained with a prefix, and their authors ask for this one to get features.
 E5, E5_PREFIX = re.compile(r"(^|[/_-])e5-(small|base|large)(?!.*instruct)", re.I), "query: "
 
 
-def pin(written: str, *, shelf: Path | None = None, say: Say | None = None) -> Base:
-    """Pin what `model.base` names, and put it on a `shelf`, by default the user's. Without the hub,
-    a model in Hugging Face's cache will do. Imports torch. Raises BaseError (hub.Unreachable if the
-    hub is the reason), OSError."""
+def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) -> Base:
+    """Pin what `model.base` names, and put it into `bases_dir`, by default the user's. Without the
+    hub, a model in Hugging Face's cache will do. Imports torch. Raises BaseError (hub.Unreachable
+    if the hub is the reason), OSError."""
     from gossipd.bases.encoder import Encoder
 
     try:
@@ -49,10 +49,10 @@ def pin(written: str, *, shelf: Path | None = None, say: Say | None = None) -> B
         base = replace(base, width=Encoder.of(folder, prefix=base.prefix).width)
     except BaseError as error:
         raise type(error)(f"the base {printable(written)} cannot be used: {error}") from error
-    if shelf is None:
+    if bases_dir is None:
         find(base, [folder])
     else:
-        take(shelf, base, [folder])
+        take(bases_dir, base, [folder])
     return base
 
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from gossipd.training.frozen import CHUNK, memory_of
+from gossipd.script.frozen import CHUNK, memory_of
 
 if TYPE_CHECKING:
     import torch

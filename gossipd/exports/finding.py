@@ -13,7 +13,7 @@ from pathlib import Path
 
 from gossipd.bases.libraries import lacking
 from gossipd.bases.pin import Base, BaseError
-from gossipd.bases.shelf import SHELF, NotFound, find
+from gossipd.bases.storage import BASES, NotFound, find
 from gossipd.client import data_dir_of
 
 
@@ -44,7 +44,7 @@ class Search:
         named = [Path(os.path.expanduser(folder))] if folder else []
         if named and not os.path.isdir(named[0]):
             raise BaseError(f"there is no folder {folder}, in which the base {base.name} should be")
-        places = (*named, file.parent, data_dir_of(data_dir) / SHELF)
+        places = (*named, file.parent, data_dir_of(data_dir) / BASES)
         return cls(base, tuple(place.absolute() for place in places), download)
 
     def folder(self, how: str) -> Path:

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.exports import archive
-from gossipd.line import Line
-from gossipd.tensors import INNER, Weights, own_name
-from gossipd.training.speaking import say
+from gossipd.script.protocol import Line
+from gossipd.script.speaking import say
+from gossipd.script.tensors import INNER, Weights, own_name
 
 if TYPE_CHECKING:
     import torch

@@ -24,11 +24,11 @@ from gossipd.attaching import attach
 from gossipd.client import locate
 from gossipd.flower.clients import Client, Config, Result, client_of
 from gossipd.flower.parameters import Named, Parameters, named, shapes
-from gossipd.line import Refused
 from gossipd.peer import Peer
-from gossipd.training.attached import is_alone
-from gossipd.training.plan import USUAL_ROUNDS, check_weighting, plan_fits
-from gossipd.training.speaking import say
+from gossipd.script.attached import is_alone
+from gossipd.script.plan import USUAL_ROUNDS, check_weighting, plan_fits
+from gossipd.script.protocol import Refused
+from gossipd.script.speaking import say
 
 __all__ = ["run"]
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from gossipd.flower.parameters import Named, named
-from gossipd.line import Refused
+from gossipd.script.protocol import Refused
 
 Config = Mapping[str, Any]
 COUNT = "num-examples"  # the metric by which Flower's strategies weigh a message

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from gossipd.line import Refused
+from gossipd.script.protocol import Refused
 
 Array = np.ndarray[Any, np.dtype[Any]]
 Named = dict[str, Array]

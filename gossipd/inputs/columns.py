@@ -12,7 +12,7 @@ Training and `gossipd.load` use the same rules:
 - what is missing gives 0, which is a typical number, or none of a category's values. With `flag`,
   one more input follows, which is 1 then.
 
-Columns are tables with the keys of `learner.job.tables.columns.Column`. Plain Python, without
+Columns are tables with the keys of `learner.job.columns.Column`. Plain Python, without
 numpy.
 """
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from gossipd.training.speaking import say
+from gossipd.script.speaking import say
 
 if TYPE_CHECKING:
     from gossipd.peer import Peer

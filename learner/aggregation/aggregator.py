@@ -8,7 +8,12 @@ from typing import ClassVar
 from torch import Tensor
 
 from learner.errors import LearnerError
-from learner.job.liars.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_number, check_whole
+from learner.job.byzantine.aggregators import (
+    AGGREGATORS,
+    PRE_AGGREGATORS,
+    check_number,
+    check_whole,
+)
 
 LEAST = {"s": 1}  # a bucket has a vector; all other whole numbers may be 0
 

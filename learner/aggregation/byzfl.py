@@ -21,7 +21,7 @@ from learner.aggregation.iterating import CAF, CenteredClipping, GeometricMedian
 from learner.aggregation.preaggregators import ARC, NNM, Bucketing, Clipping
 from learner.aggregation.selecting import MDA, SMEA, Krum, MoNNA, MultiKrum
 from learner.errors import LearnerError
-from learner.job.liars.aggregators import (
+from learner.job.byzantine.aggregators import (
     AGGREGATORS,
     PRE_AGGREGATORS,
     Parameters,

@@ -1,5 +1,5 @@
 """The local steps of a round by the clock (`training.round_s`), and the scaling of their change
-(`learner.job.clock.pace`). For one peer.
+(`learner.job.pace`). For one peer.
 
 Rules kept here:
 - a round has at least one step, and a further one if that is expected to end in time;
@@ -16,7 +16,7 @@ from statistics import median_high
 import torch
 from torch import Tensor
 
-from learner.job.clock import pace
+from learner.job import pace
 from learner.job.settings import Job
 from learner.training.local_training import LocalTraining, State
 from learner.training.trainer import Trainer

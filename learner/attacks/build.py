@@ -9,7 +9,7 @@ from typing import Any
 from learner.attacks import common, targeted
 from learner.attacks.attack import Attack
 from learner.errors import LearnerError
-from learner.job.liars import attacks as names
+from learner.job.byzantine import attacks as names
 
 CLASSES: dict[str, type[Any]] = {
     "SignFlipping": common.SignFlipping,

@@ -40,8 +40,8 @@ from learner.data.held_out.split import Split, Wanted, split
 from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.job.checks import gives_classes
+from learner.job.columns import OwnTable, group_column
 from learner.job.data_sources import BUILT_IN
-from learner.job.tables.columns import Own, group_column
 
 # Each evaluation reads them again, and other commands wait meanwhile. With so many samples the
 # standard error of an accuracy is at most half a percent.
@@ -98,7 +98,7 @@ class Dataset:
     rows_without_target: int = 0
     base: Base | None = None
     """The pretrained base that has made the inputs of pictures or texts."""
-    shelf: str = ""
+    bases_dir: str = ""
     """Where it is: a peer's folder of bases, '' for this user's."""
 
     def __post_init__(self) -> None:
@@ -138,7 +138,7 @@ def load(
     source_override: str,
     data_dir: str,
     seed: int,
-    own: Own | None = None,
+    own: OwnTable | None = None,
     run: Path | None = None,
 ) -> Dataset:
     """The data set of `source_override`, or of the job if that is ''. `own`: what the owner says of
@@ -153,14 +153,14 @@ def load_job(
     settings: job.Job,
     source_override: str = "",
     data_dir: str = "",
-    own: Own | None = None,
+    own: OwnTable | None = None,
     run: Path | None = None,
     *,
-    shelf: str = "",
+    bases_dir: str = "",
 ) -> Dataset:
-    """As `load`, with the inputs that the job's base makes, if it has one. `shelf`: a peer's folder
-    of bases, '' for this user's. Raises LearnerError."""
-    past, setting = _past(run, source_override), Setting(shelf)
+    """As `load`, with the inputs that the job's base makes, if it has one. `bases_dir`: a peer's
+    folder of bases, '' for this user's. Raises LearnerError."""
+    past, setting = _past(run, source_override), Setting(bases_dir)
     return load_job_for_run(settings, source_override, data_dir, own, past, setting)[0]
 
 
@@ -168,7 +168,7 @@ def load_job_for_run(
     settings: job.Job,
     source_override: str,
     data_dir: str,
-    own: Own | None,
+    own: OwnTable | None,
     past: Past | None,
     setting: Setting,
 ) -> tuple[Dataset, History | None]:
@@ -179,7 +179,7 @@ def load_job_for_run(
     )
     if encoding is not None:
         notes = (*made.notes, *encoding.notes)
-        made = replace(made, base=settings.base, shelf=setting.shelf, notes=notes)
+        made = replace(made, base=settings.base, bases_dir=setting.bases_dir, notes=notes)
     return made, history
 
 
@@ -193,7 +193,7 @@ def load_for_run(
     source_override: str,
     data_dir: str,
     seed: int,
-    own: Own | None,
+    own: OwnTable | None,
     past: Past | None,
     encoding: Encoding | None = None,
 ) -> tuple[Dataset, History | None]:

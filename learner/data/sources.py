@@ -31,8 +31,8 @@ from learner.data.held_out.records import Records
 from learner.errors import LearnerError
 from learner.job import reasons, references
 from learner.job import settings as job
+from learner.job.columns import OwnTable
 from learner.job.data_sources import OWN, check_source
-from learner.job.tables.columns import Own
 
 NO_DATA = (
     "the job trains on each peer's own data, and this peer has none; start it with --data FILE"
@@ -80,7 +80,7 @@ def read(
     data: job.Data,
     data_dir: str,
     seed: int = 0,
-    own: Own | None = None,
+    own: OwnTable | None = None,
     *,
     identify: bool = False,
     encoding: Encoding | None = None,
@@ -104,7 +104,7 @@ def read(
     if kind == "npz":
         return _npz(Path(path).expanduser(), preparation)
     if kind == "csv":
-        return _table(path, data, own or Own(), encoding)
+        return _table(path, data, own or OwnTable(), encoding)
     if kind == "folder":
         look = folders.Look(data.image_size, data.image_white, data.image_colours, preparation)
         return _folder(Path(path).expanduser(), data, look, encoding)
@@ -147,7 +147,7 @@ def _encoded(
     return [select(x, one) for one in places], [select(known_by, one) for one in places]
 
 
-def _table(path: str, data: job.Data, own: Own, encoding: Encoding | None) -> Raw:
+def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
     from learner.data.tables import source as tables  # imported here: pyarrow takes a moment
 
     if data.columns:

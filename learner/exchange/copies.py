@@ -22,7 +22,7 @@ import torch
 from torch import Tensor
 
 from learner.errors import LearnerError
-from learner.exchange.law import Mixture
+from learner.exchange.mixing import Mixture
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import split
 from learner.protocol.channel import Buffer, Received

@@ -23,7 +23,7 @@ from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, Share
-from learner.exchange.law import Late, Law, Mixture, offered
+from learner.exchange.mixing import Late, Law, Mixture, offered
 from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
 from learner.protocol.channel import Received

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from gossipd.tasks import TASKS
 from gossipd.tasks.metrics import is_larger_better, metrics_of
 from gossipd.tasks.scoring import event_of
+from learner.job import columns
 from learner.job.algorithms import QUASI_GLOBAL, Traits, can_use_script, those
 from learner.job.references import is_code_reference
-from learner.job.tables import columns
 from learner.schema import Problem, SchemaError, parse, suggestion
 
 if TYPE_CHECKING:

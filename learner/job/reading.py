@@ -16,6 +16,8 @@ from gossipd.bases.pin import is_folder
 from learner.job.algorithms import those
 from learner.job.bases.checks import check_pin, check_posted, check_use
 from learner.job.bases.pinning import MODEL_DEFAULTS, base_for, located, written_base
+from learner.job.brought_code import beside, check_code, with_code
+from learner.job.byzantine.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
 from learner.job.checks import (
     check_data,
     check_figures,
@@ -23,6 +25,7 @@ from learner.job.checks import (
     check_partition,
     check_script,
 )
+from learner.job.columns import check_columns, target_given_by
 from learner.job.combinations import (
     check_clock,
     check_delay,
@@ -35,13 +38,10 @@ from learner.job.combinations import (
 )
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
-from learner.job.files.brought_code import beside, check_code, with_code
-from learner.job.files.toml_files import parse_toml, read_text, read_toml
-from learner.job.liars.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import check_secure_sums, with_defaults
 from learner.job.settings import FEW_A_ROUND, MODELS, Gossip, Job
-from learner.job.tables.columns import check_columns, target_given_by
+from learner.job.toml_files import parse_toml, read_text, read_toml
 from learner.schema import Problem, SchemaError, as_table, parse
 
 # A training script brings its own data and takes its own steps.
@@ -63,16 +63,16 @@ def default_script_job() -> Job:
 
 
 def job_from_table(
-    table: dict[str, Any], *, source: str, is_posted: bool = False, shelf: Path | None = None
+    table: dict[str, Any], *, source: str, is_posted: bool = False, bases_dir: Path | None = None
 ) -> Job:
     """A checked job from a plain table. Raises SchemaError with every problem. A job that
     `is_posted` may name a figure that it does not have, which earlier releases allowed. The base
-    of any other is pinned, see `base_for` for this and the `shelf`."""
+    of any other is pinned, see `base_for` for this and the `bases_dir`."""
     job = _parsed(table, source, is_posted)
     written, pinned = job.model.base, job.model.pinned
     if not written or (pinned and not is_folder(written)):
         return job
-    base = base_for(written, pinned, source, shelf)
+    base = base_for(written, pinned, source, bases_dir)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
     return _parsed({**table, "model": model}, source, is_posted)
 
@@ -99,14 +99,14 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     return parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
 
 
-def job_from_toml(text: str, *, source: str, shelf: Path | None = None) -> Job:
+def job_from_toml(text: str, *, source: str, bases_dir: Path | None = None) -> Job:
     """A checked job from TOML text. Raises SchemaError, also for broken TOML."""
-    return job_from_table(parse_toml(text, source=source), source=source, shelf=shelf)
+    return job_from_table(parse_toml(text, source=source), source=source, bases_dir=bases_dir)
 
 
-def job_from_file(path: Path, *, shelf: Path | None = None) -> Job:
+def job_from_file(path: Path, *, bases_dir: Path | None = None) -> Job:
     """A checked job from its TOML file. Raises SchemaError, OSError."""
-    return job_from_table(read_table(path), source=str(path), shelf=shelf)
+    return job_from_table(read_table(path), source=str(path), bases_dir=bases_dir)
 
 
 def read_table(path: Path) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from types import ModuleType
 from typing import Any
 
 from learner.errors import Kind, LearnerError
-from learner.job.files.brought_code import sandbox_hint
+from learner.job.brought_code import sandbox_hint
 from learner.schema import suggestion
 
 BROUGHT = "brought_by_the_job"  # the module of such code in sys.modules

@@ -18,8 +18,8 @@ from typing import Any
 
 from gossipd.bases.pin import Base
 from learner.job.algorithms import ALGORITHMS, QUASI_GLOBAL, SEND_TRAINED, Traits, those, traits_of
+from learner.job.brought_code import is_brought
 from learner.job.data_sources import DOWNLOAD, is_local
-from learner.job.files.brought_code import is_brought
 from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
 from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model

@@ -23,7 +23,7 @@ from torch import Tensor
 from learner import algorithms
 from learner.algorithms.finishing import finish
 from learner.data.dataset import Dataset
-from learner.exchange.law import Late, Law, offered
+from learner.exchange.mixing import Late, Law, offered
 from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
 from learner.lab.sites import Sites

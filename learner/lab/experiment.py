@@ -27,9 +27,9 @@ from typing import Any
 
 from learner.errors import LearnerError
 from learner.job.bases.pinning import located, written_base
-from learner.job.files.toml_files import MAX_LEVELS, TOO_DEEP
 from learner.job.reading import job_from_table, read_table
 from learner.job.settings import Job
+from learner.job.toml_files import MAX_LEVELS, TOO_DEEP
 from learner.lab.conditions import Conditions
 from learner.lab.federated import Federation
 from learner.lab.liars import Liars

@@ -27,7 +27,7 @@ from learner.lab.liars import Liars
 from learner.lab.rounds import Lockstep, distance
 from learner.lab.sums import MaskedSums, check_simulated
 from learner.lab.weights import Mixing, NoMixing, Weights
-from learner.protocol.standing import is_ahead, shortfall
+from learner.metadata.constant_answer import is_ahead, shortfall
 from learner.training.evaluation import Evaluation, scored, scoring_of
 
 KINDS = ("gossip", "local", "centralized", "federated")

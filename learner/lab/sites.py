@@ -1,5 +1,5 @@
 """What the simulated peers tell each other, as on the network: their numbers of records
-(`learner.job.sizes`), and their paces in simulated time (`learner.job.clock.pace`).
+(`learner.job.sizes`), and their paces in simulated time (`learner.job.pace`).
 
 Rules kept here:
 - a peer counts from its first round to the end, also after it has left;
@@ -20,7 +20,7 @@ from torch import Tensor
 from learner.algorithms.base import Algorithm
 from learner.algorithms.by_clock import RoundClock
 from learner.job import sizes
-from learner.job.clock.pace import OwnPace, Pace, effective_steps
+from learner.job.pace import OwnPace, Pace, effective_steps
 from learner.job.settings import Job
 from learner.lab.liars import Liars
 from learner.lab.weights import Mixing

@@ -31,8 +31,7 @@ from torch import Tensor, nn
 
 from gossipd.inputs.model_file import METADATA
 from learner.errors import LearnerError
-from learner.model.trained_part import own_state
-from learner.protocol.checkpoint_facts import (
+from learner.metadata.checkpoint_facts import (
     MEANING,
     PREFIX_BYTES,
     Facts,
@@ -40,6 +39,7 @@ from learner.protocol.checkpoint_facts import (
     facts_from,
     number,
 )
+from learner.model.trained_part import own_state
 
 KEPT = 2
 METADATA_KEY = '"__metadata__":'

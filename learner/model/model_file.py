@@ -26,6 +26,14 @@ from torch import Tensor, nn
 from gossipd.bases.pin import Base
 from gossipd.inputs.model_file import CHECKPOINT, METADATA
 from learner.errors import LearnerError
+from learner.metadata.checkpoint_facts import (
+    MAX_HEADER_BYTES,
+    MEANING,
+    PREFIX_BYTES,
+    Facts,
+    NoCheckpoint,
+    facts_from,
+)
 from learner.model.state_names import COUNTER, names_in_file
 from learner.model.trained_part import (
     effective_state,
@@ -35,14 +43,6 @@ from learner.model.trained_part import (
     with_additions,
 )
 from learner.model.vector import Layout
-from learner.protocol.checkpoint_facts import (
-    MAX_HEADER_BYTES,
-    MEANING,
-    PREFIX_BYTES,
-    Facts,
-    NoCheckpoint,
-    facts_from,
-)
 
 MAX_LISTED = 100
 _CODES = {

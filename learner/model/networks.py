@@ -30,7 +30,7 @@ from learner.encoders import encoder_of
 from learner.errors import LearnerError
 from learner.job import references
 from learner.job import settings as job
-from learner.job.files.brought_code import is_brought, sandbox_hint
+from learner.job.brought_code import is_brought, sandbox_hint
 from learner.model.head import head_of
 from learner.model.trained_part import (
     EXTENDED,
@@ -75,22 +75,21 @@ def build(
     part: int = 0,
     *,
     columns: Columns | None = None,
-    shelf: str = "",
+    bases_dir: str = "",
 ) -> nn.Module:
     """A module [n, *input_shape] float32 -> logits [n, classes], in training mode.
 
     `input_shape` is (features,) or (channels, height, width). Only the model `values` depends on
-    the part, and only `table` and a fine-tuned base on the job's `columns`. `shelf`: where the base
-    is, as in `encoder_of`. Raises LearnerError (kind model) for an
-    unknown name, an invalid option, a module with other input or output shapes, or a frozen body of
-    random weights.
+    the part, and only `table` and a fine-tuned base on the job's `columns`. `bases_dir`: where the
+    base is, as in `encoder_of`. Raises LearnerError (kind model) for an unknown name, an invalid
+    option, a module with other input or output shapes, or a frozen body of random weights.
     """
     if model.name == "values":
         if unknown := sorted(model.options.keys() - {"start"}):
             hint = suggestion(unknown[0], ("start",))
             raise LearnerError("model", f"model.options: values has no {unknown[0]!r} ({hint})")
         return values(part, **model.options)
-    make = _with_base(model, columns, shelf) if model.base else _factory(model, columns)
+    make = _with_base(model, columns, bases_dir) if model.base else _factory(model, columns)
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seeds.integer(seed, seeds.SHARED, "initial weights"))
         module = _made(make, model, input_shape, classes)
@@ -128,15 +127,19 @@ def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout
     return replace(layout, has_other_head=personal != as_released)
 
 
-def _with_base(model: job.Model, columns: Columns | None, shelf: str) -> Callable[..., Any]:
+def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Callable[..., Any]:
     """The factory of a job with a base: of the head alone, if the data are features."""
     if not model.pinned:
         raise LearnerError("job", f"the base {model.base} is not pinned; submit the job's file")
     base = Base.read(model.pinned)
     make = _factory(model, columns and with_features(columns, base.width))
     if model.tunes_base:
-        return tuned.maker(make, encoder_of(base, shelf), columns)
-    return functools.partial(make, base=encoder_of(base, shelf)) if tuned.takes_base(make) else make
+        return tuned.maker(make, encoder_of(base, bases_dir), columns)
+    return (
+        functools.partial(make, base=encoder_of(base, bases_dir))
+        if tuned.takes_base(make)
+        else make
+    )
 
 
 def _freeze_base(module: nn.Module, model: job.Model) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 import torch
 
 from learner.job.settings import Job
-from learner.protocol.model_figures import LAST
+from learner.metadata.model_figures import LAST
 
 RUN = re.compile(r"[0-9]+-[0-9a-f]{16}")  # VERSION-DIGEST, as daemon.job.posting.board names them
 
@@ -35,7 +35,7 @@ def origin(
 ) -> dict[str, Any]:
     """The facts about a model after `round` rounds of `run`, and `trained` with those of earlier
     runs; {} if `run` is no run of a network. `figures` are the facts about those on this
-    peer's held-out records; `which` and `chosen_on` as in `learner.protocol.model_figures`."""
+    peer's held-out records; `which` and `chosen_on` as in `learner.metadata.model_figures`."""
     if RUN.fullmatch(run) is None:
         return {}
     settings = json.loads(job.to_json())

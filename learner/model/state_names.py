@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
-from gossipd.tensors import WRAPPERS, plain
+from gossipd.script.tensors import WRAPPERS, plain
 
 # opacus and Lightning Fabric have wrappers, too.
 PREFIXES = (*WRAPPERS, "_module.", "_forward_module.")

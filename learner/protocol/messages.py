@@ -33,7 +33,7 @@ class Configure:
     weights are loaded, and the round is 0). `script_socket` is where training scripts attach; for a
     job that trains one, the learner first replies with Working until a script is there. `device` is
     the setting learner.device, `last_device` the one on which this peer has trained before. `own`:
-    what the owner says of the own table (`learner.job.tables.columns.Own`).
+    what the owner says of the own table (`learner.job.columns.OwnTable`).
     """
 
     job: str
@@ -102,7 +102,7 @@ class Configured:
     test_groups: int = 0
     data_since: int = 0
     data_changed: str = ""
-    frozen: str = ""  # the digest of the frozen weights (`gossipd.training.frozen`)
+    frozen: str = ""  # the digest of the frozen weights (`gossipd.script.frozen`)
     meaning: str = ""  # of a script's facts, one by one (`tensors`)
     changes_in_version_3: bool = False  # of the preparation: version 2 gives other pixels
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from gossipd.turns.segments import new_segment
+from gossipd.script.segments import new_segment
 
 Payload = bytes | bytearray | memoryview
 # Payloads of this size are shared. Smaller ones pass the socket in one call, and need no

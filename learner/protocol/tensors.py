@@ -14,7 +14,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 
-from gossipd.training import frozen
+from gossipd.script import frozen
 
 # 100,000 tensors take about 5 MB.
 MAX_BYTES = 16 << 20

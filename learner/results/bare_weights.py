@@ -18,9 +18,9 @@ from learner.data.disk import archives, arrays
 from learner.data.disk.listing import is_picture
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_file
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 
 NAME_THE_JOB = "name the file of the job that trained it: --trained-by job.toml"
 
@@ -28,7 +28,7 @@ NAME_THE_JOB = "name the file of the job that trained it: --trained-by job.toml"
 def complete(
     model: BareModel,
     records: str,
-    own: Own,
+    own: OwnTable,
     *,
     trained_by: str,
     network: str,
@@ -66,7 +66,7 @@ def complete(
     return notes
 
 
-def _take_records(model: BareModel, records: str, own: Own) -> list[str]:
+def _take_records(model: BareModel, records: str, own: OwnTable) -> list[str]:
     """Returns notes for the owner. Raises ValueError if the weights cannot take such records."""
     facts, path = model.facts, Path(records).expanduser()
     if path.is_dir() or is_picture(path):

@@ -39,9 +39,9 @@ from learner.data.tables.matching import Fit, fit, inputs
 from learner.data.tables.source import OWN_SETTINGS, opened
 from learner.data.tables.suspicions import FEWEST
 from learner.errors import LearnerError
+from learner.job import columns as meaning
 from learner.job import reasons
-from learner.job.tables import columns as meaning
-from learner.job.tables.columns import Column, Own
+from learner.job.columns import Column, OwnTable
 from learner.schema import suggestion
 
 PORTION = 64  # records that are answered at a time
@@ -63,7 +63,7 @@ class Portion:
 
 
 def portions(
-    model: Model, records: str, own: Own, keep: Sequence[str], notes: list[str]
+    model: Model, records: str, own: OwnTable, keep: Sequence[str], notes: list[str]
 ) -> Iterator[Portion]:
     """The records in a file or a folder. What cannot be read is added to `notes`. Raises
     LearnerError, SchemaError, OSError."""
@@ -162,7 +162,7 @@ def _arrays(model: Model, path: Path) -> Iterator[Portion]:
 
 
 def _table(
-    model: Model, table: Table, source: str, own: Own, keep: Sequence[str], notes: list[str]
+    model: Model, table: Table, source: str, own: OwnTable, keep: Sequence[str], notes: list[str]
 ) -> Iterator[Portion]:
     for name in keep:
         if name not in table.columns:
@@ -202,7 +202,7 @@ class _Texts:
 
 
 def _by_columns(
-    columns: Mapping[str, Column], table: Table, source: str, own: Own, notes: list[str]
+    columns: Mapping[str, Column], table: Table, source: str, own: OwnTable, notes: list[str]
 ) -> tuple[Fit, Any, list[Any]]:
     """The values of the columns, which rows are usable, and the right answers of all rows."""
     count = len(table)

@@ -26,8 +26,8 @@ from gossipd.tasks.scoring import Predictions, Scoring
 from learner import imports
 from learner.errors import LearnerError
 from learner.job import references
-from learner.job.files.brought_code import is_brought
-from learner.job.tables.columns import Own
+from learner.job.brought_code import is_brought
+from learner.job.columns import OwnTable
 from learner.results.bare_weights import complete
 from learner.results.new_records import portions
 from learner.schema import SchemaError
@@ -70,7 +70,7 @@ def answered(
     build = _failures_of(network)(partial(_build, model, network, code))
     if isinstance(model, BareModel):
         notes += complete(
-            model, records, Own(**own), trained_by=trained_by, network=network, build=build
+            model, records, OwnTable(**own), trained_by=trained_by, network=network, build=build
         )
     else:
         build()
@@ -79,7 +79,7 @@ def answered(
     task = scoring.task
     rows: list[dict[str, Any]] = []
     outputs = []
-    for portion in portions(model, records, Own(**own), keep, notes):
+    for portion in portions(model, records, OwnTable(**own), keep, notes):
         with torch.no_grad(), _failures_of(network):
             outputs.append(model.network()(portion.x).float())
             found = model.answers(outputs[-1])

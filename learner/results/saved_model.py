@@ -29,14 +29,14 @@ from gossipd.inputs.preparation import AS_STORED
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import AS_RELEASED, Job
-from learner.job.tables.columns import Own
+from learner.metadata.checkpoint_facts import FREEZING
+from learner.metadata.model_figures import LAST
 from learner.model import checkpoint, model_file, networks
 from learner.model.checkpoint import Checkpoint
 from learner.model.origin import origin
-from learner.protocol.checkpoint_facts import FREEZING
-from learner.protocol.model_figures import LAST
 from learner.schema import SchemaError
 from learner.script.shared_model import NamedTensors, SharedModel, stored_layout
 from learner.session.figures import figures_of, last_chosen_on, why_not_chosen
@@ -148,16 +148,18 @@ def _meaning(job: Job, found: Checkpoint) -> dict[str, Any]:
 
 
 def _data(job: Job, question: Question) -> Dataset:
-    own, run = Own(**question.own), Path(question.folder)
-    return data.load_job(job, question.source, question.data_dir, own, run, shelf=question.bases)
+    own, run = OwnTable(**question.own), Path(question.folder)
+    return data.load_job(
+        job, question.source, question.data_dir, own, run, bases_dir=question.bases
+    )
 
 
-def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], shelf: str) -> nn.Module:
+def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], bases_dir: str) -> nn.Module:
     """The module with the checkpoint's weights. Raises LearnerError."""
     shape, outputs = tuple(meaning.get("shape", ())), meaning.get("outputs", 0)
     job = job.frozen_by(found.meaning.get(FREEZING, AS_RELEASED))
     model = networks.build(
-        job.model, shape, outputs, job.seed, columns=job.data.columns, shelf=shelf
+        job.model, shape, outputs, job.seed, columns=job.data.columns, bases_dir=bases_dir
     )
     layout = networks.layout_of(model, job.model, shape)
     if layout.digest != found.facts.layout:

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from gossipd.line import Message
+from gossipd.script.evaluations import unpacked
+from gossipd.script.protocol import Message
 from gossipd.tasks import Task
-from gossipd.training.evaluations import unpacked
 from learner.job.settings import Job
 from learner.training.evaluation import Evaluation
 

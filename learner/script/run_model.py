@@ -14,8 +14,8 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
-from gossipd.line import Message
-from gossipd.training import frozen
+from gossipd.script import frozen
+from gossipd.script.protocol import Message
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.model.vector import Layout
@@ -57,7 +57,7 @@ class RunModel:
         self.facts: dict[str, tuple[str, ...]] = {}
         """What must be equal at all peers besides the layout, as the first script said it."""
         self.marks: tuple[str, ...] = ()
-        """The same of its frozen weights (`gossipd.training.frozen`)."""
+        """The same of its frozen weights (`gossipd.script.frozen`)."""
         self.has_weights = False
         self.is_joint = job.privacy.secure_aggregation
         self.grown: tuple[SharedModel, Message] | None = None

@@ -1,4 +1,4 @@
-"""The learner's end of the connection to a training script (`gossipd.line`).
+"""The learner's end of the connection to a training script (`gossipd.script.protocol`).
 
 Rules kept here:
 - one script at a time: a second one is refused with the reason;
@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from gossipd.line import Line, LineClosed, Message
+from gossipd.script.protocol import Line, LineClosed, Message
 from learner.errors import LearnerError
 
 WAIT_S = 0.1

@@ -12,13 +12,13 @@ import safetensors
 import torch
 from torch import Tensor, nn
 
-from gossipd.line import Message
-from gossipd.tensors import plain
-from gossipd.turns.segments import BYTES_PER_VALUE, Segments, new_segment
+from gossipd.script.protocol import Message
+from gossipd.script.segments import BYTES_PER_VALUE, Segments, new_segment
+from gossipd.script.tensors import plain
 from learner.errors import LearnerError
+from learner.metadata.checkpoint_facts import checkpoint_files
 from learner.model.vector import Entry, Layout
 from learner.protocol import tensors
-from learner.protocol.checkpoint_facts import checkpoint_files
 
 # A checkpoint's tensors with the layout as JSON, uint8, and the number of parameters in it.
 STORED, PARAMETERS, REST = "script.layout", "script.parameters", "script.rest"

@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 import torch
 from torch import Tensor, nn
 
-from gossipd.line import VERSION, Message
+from gossipd.script.protocol import VERSION, Message
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError

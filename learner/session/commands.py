@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 from gossipd.private import Secret
-from gossipd.training import frozen
+from gossipd.script import frozen
 from learner import algorithms
 from learner.algorithms.ahead import run_ahead
 from learner.algorithms.by_clock import RoundClock

@@ -11,7 +11,7 @@ from gossipd.tasks.metrics import METRICS
 from gossipd.tasks.withholding import why_withheld
 from learner.data.held_out.choosing import TOO_FEW
 from learner.job.settings import Training
-from learner.protocol.model_figures import OTHER, SAME, Figures, model_figures
+from learner.metadata.model_figures import OTHER, SAME, Figures, model_figures
 from learner.training.evaluation import Evaluation
 
 

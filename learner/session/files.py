@@ -13,11 +13,11 @@ import torch
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
+from learner.metadata.checkpoint_facts import FREEZING, Facts
+from learner.metadata.model_figures import BEST, LAST
 from learner.model import checkpoint, fragments, model_file
 from learner.model.origin import origin
 from learner.protocol import messages
-from learner.protocol.checkpoint_facts import FREEZING, Facts
-from learner.protocol.model_figures import BEST, LAST
 from learner.session.figures import for_file
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.training.evaluation import Evaluation, baseline_of, scoring_of

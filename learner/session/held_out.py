@@ -12,9 +12,9 @@ from learner.data.features.frozen import Report
 from learner.data.held_out import history
 from learner.data.held_out.history import Past, past_of
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.data_sources import check_source
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 from learner.protocol import messages
 from learner.training.device import choose
 
@@ -35,7 +35,7 @@ class RunData:
         self._folder = Path(command.checkpoint_dir)
         self._past = self._past_with(continues)
         self._continues = continues
-        own = Own(**command.own)
+        own = OwnTable(**command.own)
         setting = Setting(command.bases, lambda: choose(command.device), report)
         self.dataset, self._history = data.load_job_for_run(
             job, command.source, command.data_dir, own, self._past, setting

@@ -13,9 +13,9 @@ from learner.data.dataset import Dataset
 from learner.errors import on_error
 from learner.exchange.interface import Exchange
 from learner.job.settings import Job
+from learner.metadata.model_figures import Figures
 from learner.model import fragments
 from learner.protocol.messages import Scores
-from learner.protocol.model_figures import Figures
 from learner.script.trainer import ScriptTrainer
 from learner.session.figures import figures_of, last_chosen_on
 from learner.training.evaluation import Evaluation, scored, scoring_of, with_dead_units

@@ -19,8 +19,8 @@ import torch
 from torch import Tensor
 
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.job.tables.columns import Own
 from learner.schema import SchemaError
 from learner.study.landscape.drawing import AVERAGE, on_plane
 from learner.study.landscape.evaluator import Evaluator
@@ -51,14 +51,14 @@ def picture_of(folder: Path, picture: Path) -> int:
     job = job_from_json(about["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
     if job.trains_script:
         raise LearnerError("job", "only a training script knows the loss of its model")
-    words = Own(**about.get("own", {}))
+    words = OwnTable(**about.get("own", {}))
     evaluator = Evaluator(
         job,
         about["data_dir"],
         source=about["source"],
         own=words,
         run=folder,
-        shelf=about.get("bases", ""),
+        bases_dir=about.get("bases", ""),
     )
     own = [_read(path) for path in sorted(folder.glob("own.*"))]
     others = {

@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from gossipd.bases.adapters import ORIGINALS
 from gossipd.inputs.limits import beyond_memory
 from gossipd.inputs.networks import WEIGHT_BYTES
-from gossipd.training.frozen import mark
+from gossipd.script.frozen import mark
 from learner import seeds
 from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import exact_sum
@@ -124,7 +124,7 @@ def model_for(job: Job, data: Dataset, part: int = 0) -> nn.Module:
     """The job's initial model for these data. Raises LearnerError."""
     shape, columns = data.input_shape, job.data.columns
     return models.build(
-        job.model, shape, data.classes, job.seed, part, columns=columns, shelf=data.shelf
+        job.model, shape, data.classes, job.seed, part, columns=columns, bases_dir=data.bases_dir
     )
 
 
@@ -217,7 +217,7 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
 
 
 def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
-    """The marks (`gossipd.training.frozen`) of the weights that `model.trained` freezes, and of the
+    """The marks (`gossipd.script.frozen`) of the weights that `model.trained` freezes, and of the
     statistics of their layers that are not sent. For a base, the job's pin does this."""
     if not job.model.freezes:
         return ()

@@ -26,8 +26,8 @@ from learner.data.held_out.choosing import choosing
 from learner.data.read_ahead import in_order, portion_size
 from learner.errors import LearnerError
 from learner.job.settings import Job
+from learner.metadata.constant_answer import FEW, is_ahead
 from learner.protocol.messages import Scores
-from learner.protocol.standing import FEW, is_ahead
 from learner.training.objective import Objective
 
 PORTION = 64  # samples whose losses are computed at a time

@@ -32,7 +32,7 @@ from learner.data.dataset import Dataset
 from learner.data.poisson import PoissonBatches
 from learner.errors import LearnerError
 from learner.job import settings as job
-from learner.job.tables.length import round_length
+from learner.job.round_length import round_length
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.training import optimizers

@@ -11,7 +11,7 @@ import pytest
 from cli import gossipd
 from cli.local.run import Line
 from gossipd.printable import escape_output, escaping
-from learner.data import __main__ as data
+from learner.drafts import __main__ as data
 
 HOSTILE = "\x1b[31m\x9b2J\u202e"
 SHOWN = r"\x1b[31m\x9b2J\u202e"

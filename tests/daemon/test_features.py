@@ -8,7 +8,7 @@ import trio
 
 from daemon.job.processes.reach import features_folder, reach_of
 from daemon.job.training import features
-from gossipd.bases import libraries, shelf
+from gossipd.bases import libraries, storage
 from learner.job.bases import feature_folders
 from learner.protocol.messages import Configure, Working
 from tests import tiny_bases
@@ -35,7 +35,7 @@ def base(tmp_path, monkeypatch, seldom_heartbeats):
 
     monkeypatch.setattr(InlineLearner, "call", slowly)
     monkeypatch.setattr(libraries, "is_installed", lambda library: True)
-    monkeypatch.setenv(shelf.FOLDERS_VARIABLE, str(tmp_path / "base"))
+    monkeypatch.setenv(storage.FOLDERS_VARIABLE, str(tmp_path / "base"))
     with counted():
         yield tiny_bases.files_only(tmp_path / "base")
 

@@ -15,7 +15,7 @@ from sklearn.datasets import load_digits
 from daemon.job.state.messages import TrainState
 from daemon.job.training import preparation
 from learner.job.settings import Data, Optimizer, Partition
-from learner.protocol.checkpoint_facts import MEANING, checkpoint_files
+from learner.metadata.checkpoint_facts import MEANING, checkpoint_files
 from learner.protocol.messages import Configure
 
 

@@ -17,8 +17,8 @@ from daemon.storage.store import PrivateSteps
 from gossipd.peer import Privately
 from learner.job.reading import job_from_table
 from learner.job.settings import Model, Optimizer, Privacy, Robust, Training
+from learner.metadata.checkpoint_facts import checkpoint_files
 from learner.privacy import budget
-from learner.protocol.checkpoint_facts import checkpoint_files
 from learner.protocol.messages import RunLocal
 from tests.daemon.method_table import method_table
 from tests.gossipd.conftest import Script

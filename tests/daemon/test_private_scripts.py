@@ -35,7 +35,7 @@ def quick_epsilon(monkeypatch):
     monkeypatch.setattr(
         budget, "_epsilon", lambda history, delta: sum(r / n * count for n, r, count in history)
     )
-    monkeypatch.setattr("gossipd.turns.connection.TELL_S", 0.01)
+    monkeypatch.setattr("gossipd.script.connection.TELL_S", 0.01)
 
 
 def job(privacy=(), **training):

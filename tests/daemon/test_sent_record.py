@@ -60,6 +60,6 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     recorded = {"JobOffer", "Shared", "MergeStep", "Notice"}
     others = {"JobState", "JobRequest", "TrainState", "Announce", "Passed", "Have", "Paired"}
     names = {note.__name__ for note in typing.get_args(messages.Note)}
-    of_sums = {"Terms", "Standing"}  # the state, with an update's key, weight and power of two
+    of_sums = {"GroupTerms", "SumState"}  # the state, with an update's key, weight and power of two
     assert names == recorded | others | of_sums | {"Fetched", "InJob"}
     assert TELLING_TOPICS == (notices.FIGURES, notices.RESULTS, notices.END, notices.RECORDS)

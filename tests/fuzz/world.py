@@ -26,7 +26,7 @@ from daemon.job.state.messages import (
     Proof,
     TrainState,
 )
-from daemon.job.state.sum_notes import Joint, Ready, Standing, Terms
+from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from learner.job.settings import Job
 from overlay.enrolment.messages import (
     Accepted,
@@ -172,8 +172,8 @@ class World:
             JobState(1, "d1"), JobRequest(), JobOffer(1, text, Proof(1, chain, signature)),
             TrainState("1-d1", "training", 1, "layout", "in words", 100),
             Announce("1-d1", 1, "mix", 1), Passed("1-d1", 1, True), Have("1-d1", 1),
-            Paired("1-d1", 1), Terms("1-d1", 1, ("a", "b", "c"), ("a", "b"), ("c",), 3, 3),
-            Standing("1-d1", Joint(1, 0, "d"), True, Ready(bytes(32), 1.0, (-3, 0)), "m", "g"),
+            Paired("1-d1", 1), GroupTerms("1-d1", 1, ("a", "b", "c"), ("a", "b"), ("c",), 3, 3),
+            SumState("1-d1", Joint(1, 0, "d"), True, Ready(bytes(32), 1.0, (-3, 0)), "m", "g"),
         ]  # fmt: skip
 
     def _testimony(

@@ -179,7 +179,7 @@ def test_only_a_script_without_an_error_has_trained_all_that_it_wanted(last, end
     """After an error, the daemon waits for another script."""
     code = f"""
 import sys
-from gossipd.training.attached import remember, take_place
+from gossipd.script.attached import remember, take_place
 
 class Peer:
     def end(self):

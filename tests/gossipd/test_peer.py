@@ -8,8 +8,8 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.line import Line
-from gossipd.tensors import plain
+from gossipd.script.protocol import Line
+from gossipd.script.tensors import plain
 from learner.protocol.messages import (
     AwaitScript,
     Evaluate,

@@ -7,7 +7,7 @@ from torch import nn
 
 import gossipd
 from gossipd import flower
-from gossipd.line import Refused
+from gossipd.script.protocol import Refused
 from learner.protocol import sums
 from learner.protocol.messages import AwaitScript, Failed, Mix, RunLocal, SaveCheckpoint, Snapshot
 from learner.sums import masked_sum

@@ -19,10 +19,10 @@ from gossipd.tasks import metrics
 from gossipd.tasks.scoring import Scoring
 from learner import lab
 from learner.data import dataset
-from learner.data.drafted_job import draft_job
+from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
-from learner.job.tables.columns import Own
 from learner.learner import Learner
 from learner.model.vector import Layout
 from learner.protocol import messages
@@ -165,7 +165,7 @@ def test_a_new_task_takes_the_columns_of_a_table(tmp_path):
     rows = [f"{20 + n % 50},{('no', 'yes')[n % 2]},{1 + n % 30}" for n in range(60)]
     (tmp_path / "ward.csv").write_text("\n".join(["age,died,time", *rows]))
     source = f"csv:{tmp_path}/ward.csv"
-    job = job_from_toml(draft_job(source, ["died", "time"], "", Own(), 2), source="job.toml")
+    job = job_from_toml(draft_job(source, ["died", "time"], "", OwnTable(), 2), source="job.toml")
     assert job.data.target == "rate"
     trained(job_of({"columns": job.data.columns}, training={"rounds": 1}), tmp_path, source)
     row = answered(str(tmp_path / "model"), str(tmp_path / "ward.csv"), {})["rows"][1]

@@ -12,7 +12,7 @@ from PIL import Image
 import gossipd
 from cli import gossipctl
 from cli.results.prediction import about
-from gossipd.bases import shelf
+from gossipd.bases import storage
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
@@ -33,7 +33,7 @@ def exported(folder, base, source, model, data):
     is then only in its author's folder."""
     table = {"model": tiny_bases.model_table(base, **model), "data": data}
     job = job_from_table(table | {"partition": {"kind": "none"}}, source="the job")
-    shelf.take(bases := folder / "peer" / "bases", base, [folder / "author"])
+    storage.take(bases := folder / "peer" / "bases", base, [folder / "author"])
     run = str(folder / "peer" / "3-0123456789abcdef")
     command = Configure(job.to_json(), source, "", 0, run, False, 1, bases=str(bases))
     session = Session(command, lambda working: None)

@@ -9,7 +9,7 @@ import torch
 from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
 from learner.errors import LearnerError
-from learner.job.clock import pace
+from learner.job import pace
 from learner.job.reading import job_from_table
 from learner.job.settings import Job, Optimizer, Training
 from learner.lab.conditions import Conditions

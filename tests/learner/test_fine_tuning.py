@@ -9,7 +9,7 @@ import torch
 from PIL import Image
 
 import gossipd
-from gossipd.bases import shelf
+from gossipd.bases import storage
 from learner import lab
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
@@ -53,7 +53,7 @@ def case(request, tmp_path):
             writer.writeheader()
             writer.writerows(records)
         data = {"source": f"csv:{tmp_path}/notes.csv", "columns": COLUMNS}
-    shelf.take(shelf.user_shelf(), base, [tmp_path / "net"])
+    storage.take(storage.user_bases_dir(), base, [tmp_path / "net"])
     return base, data, records
 
 
@@ -152,7 +152,7 @@ def test_the_laboratory_trains_adapters_privately(case, monkeypatch):
 def test_a_model_of_another_base_is_not_imported(case, tmp_path):
     file, other = str(tmp_path / "model.safetensors"), tiny_bases.of_timm(tmp_path / "b", seed=1)
     session_of(job_of(case, "adapters"), tmp_path).export(Export(file), b"")
-    shelf.take(shelf.user_shelf(), other, [tmp_path / "b"])
+    storage.take(storage.user_bases_dir(), other, [tmp_path / "b"])
     session = session_of(job_of((other, *case[1:]), "adapters"), tmp_path)
     with pytest.raises(LearnerError, match="other files of a base"):
         session.import_model(Import(file), b"")

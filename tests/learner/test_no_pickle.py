@@ -16,9 +16,9 @@ from learner.data import sources
 from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.learner import Learner
+from learner.metadata.checkpoint_facts import Facts
 from learner.model import checkpoint, model_file
 from learner.protocol import messages
-from learner.protocol.checkpoint_facts import Facts
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("daemon", "overlay", "learner", "cli")

@@ -12,19 +12,19 @@ from torch import nn
 import gossipd
 from cli.results.prediction import answers, write_csv
 from cli.results.verdict import comparison
+from gossipd.script.evaluations import packed
 from gossipd.tasks.scoring import Predictions
-from gossipd.training.evaluations import packed
 from learner import algorithms, lab
 from learner.data.dataset import Dataset, load
-from learner.data.drafted_job import draft_job
 from learner.data.held_out.choosing import choosing
+from learner.drafts.drafted_job import draft_job
 from learner.exchange.influence import Influence
 from learner.exchange.peer import GossipExchange
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table, job_from_toml
-from learner.job.tables.columns import Own
 from learner.learner import Learner
+from learner.metadata.constant_answer import is_ahead, shortfall
 from learner.protocol import messages
-from learner.protocol.standing import is_ahead, shortfall
 from learner.results.comparison import compared
 from learner.results.prediction import answered
 from learner.script.answers import evaluation_of
@@ -55,7 +55,7 @@ def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
     lines = [f"{60 + 10 * s:.1f},{('alive', 'dead')[int(e)]},{t:g}" for s, t, e in rows]
     table, file = tmp_path / "cohort.csv", tmp_path / "model"
     table.write_text("\n".join(["age,state,time (days)", *lines]))
-    text = draft_job(f"csv:{table}", ["state"], "", Own(), 1, time="time (days)")
+    text = draft_job(f"csv:{table}", ["state"], "", OwnTable(), 1, time="time (days)")
     job = job_from_toml(text.replace("passes = 30", "rounds = 8"), source="the draft")
     learner, run = Learner(), str(tmp_path / "3-0123456789abcdef")
     commands = [messages.Configure(job.to_json(), f"csv:{table}", "", 0, run, False, 1)]

@@ -8,8 +8,8 @@ import re
 import textwrap
 
 from learner.job.algorithms import ALGORITHMS
-from learner.job.liars.aggregators import AGGREGATORS, PRE_AGGREGATORS
-from learner.job.liars.attacks import ATTACKS
+from learner.job.byzantine.aggregators import AGGREGATORS, PRE_AGGREGATORS
+from learner.job.byzantine.attacks import ATTACKS
 from learner.job.settings import RULES, TOPOLOGIES
 from tests.releases.programs import source_of
 

@@ -10,7 +10,7 @@ import pytest
 from PIL import Image
 
 from benchmarks.helpers.routers import run
-from gossipd.bases import libraries, shelf
+from gossipd.bases import libraries, storage
 from gossipd.bases.pinning import described
 from tests import tiny_bases
 from tests.system.namespaces import open_internet, split_network
@@ -77,7 +77,7 @@ def job_on(base, **model):
 
 def with_copy(swarm, name, base):
     """Put the base into a peer's data directory before its start, as an owner may."""
-    shelf.take(swarm.folder / name / "bases", base, [swarm.folder / "tiny"])
+    storage.take(swarm.folder / name / "bases", base, [swarm.folder / "tiny"])
 
 
 def received(peer):
@@ -132,7 +132,7 @@ def test_other_bytes_are_refused_and_the_base_comes_from_another_peer_over_a_rel
         mallory = swarm.start("mallory", "--no-learner", prefix=internet.public().prefix)
         mallory.call("job.submit", job=job_on(base))
         wait_until(lambda: mallory.events("base.ready"), START_S, "its copy is checked")
-        weights = shelf.folder_of(mallory.data_dir / "bases", base) / WEIGHTS
+        weights = storage.folder_of(mallory.data_dir / "bases", base) / WEIGHTS
         weights.write_bytes(weights.read_bytes()[:-1] + b"?")
 
         join = ("--join", mallory.ticket)
@@ -150,4 +150,4 @@ def test_other_bytes_are_refused_and_the_base_comes_from_another_peer_over_a_rel
         status = ward.call("node.status")
         assert (status["base"]["source"], status["base"]["refused"]) == ("bob", ["mallory"])
         assert status["connections"][bob.peer_id]["way"] == "relayed"
-        assert not shelf.wrong_files(shelf.folder_of(ward.data_dir / "bases", base), base)
+        assert not storage.wrong_files(storage.folder_of(ward.data_dir / "bases", base), base)

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from gossipd.client import ControlError
-from learner.protocol.confinement import not_prevented
+from learner.sandbox.confinement import not_prevented
 from tests.system.waiting import wait_until
 
 # It fails if it can read the key of the peer that runs it, or connect to anything.

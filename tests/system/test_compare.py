@@ -10,8 +10,8 @@ from safetensors.numpy import load_file
 
 import gossipd
 from benchmarks.honesty.scenarios import TARGET, Scenario, save
-from learner.data.drafted_job import draft_job
-from learner.job.tables.columns import Own
+from learner.drafts.drafted_job import draft_job
+from learner.job.columns import OwnTable
 from tests.system.waiting import wait_until
 
 # `compare` trains at low priority: it would wait for every other test.
@@ -30,7 +30,7 @@ def test_each_figure_is_that_of_a_model_that_can_be_exported(network, tmp_path, 
     ward, random = Scenario("ward", rows=2, signal=2.0), numpy.random.default_rng(0)
     own, other = (save(ward.table(500, random), tmp_path / f"{n}.parquet") for n in "ab")
     job = network.job()
-    text = draft_job(own, [TARGET], "", Own(), 2)
+    text = draft_job(own, [TARGET], "", OwnTable(), 2)
     job.write_text(text.replace("[training]\n", "[training]\nrounds = 10\nevaluate_every = 1\n"))
     north = network.start("north", "--job", str(job), "--data", own)
     south = network.start("south", "--data", other)

@@ -8,7 +8,7 @@ import pytest
 
 from cli.local.daemons import is_finished
 from gossipd.bases import libraries
-from gossipd.bases.shelf import FOLDERS_VARIABLE
+from gossipd.bases.storage import FOLDERS_VARIABLE
 from learner.schema import toml_value
 from tests import tiny_bases
 from tests.counted_bases import save_pictures

@@ -17,10 +17,10 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import FIGURES
 from daemon.job.state.messages import MAX_NOTICE
+from learner.job import columns
+from learner.job.columns import Column
+from learner.job.scales import LEAST_ROWS, Figures, agreed, as_table, read
 from learner.job.settings import Job
-from learner.job.tables import columns
-from learner.job.tables.columns import Column
-from learner.job.tables.scales import LEAST_ROWS, Figures, agreed, as_table, read
 from learner.schema import SchemaError
 
 NO_COLUMNS = "the network's job does not say what columns mean (data.columns)"
@@ -41,7 +41,7 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
         "least": job.config.share.least_records,
     }  # fmt: skip
     done = await trio.run_process(
-        [sys.executable, "-P", "-m", "learner.data"],
+        [sys.executable, "-P", "-m", "learner.drafts"],
         stdin=json.dumps(asked).encode(),
         capture_stdout=True,
         capture_stderr=True,

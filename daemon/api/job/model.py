@@ -30,15 +30,15 @@ from daemon.job.training.run import Run
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
 from daemon.unused_bases import remove_unused_bases
-from learner.protocol.checkpoint_facts import RECORDS
-from learner.protocol.confinement import not_prevented
+from learner.metadata.checkpoint_facts import RECORDS
+from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
     Evaluate,
     Evaluated,
     Snapshot,
     SnapshotTaken,
 )  # fmt: skip
-from learner.protocol.model_figures import BEST, LAST, about_export
+from learner.sandbox.confinement import not_prevented
 from overlay.identity.ids import short
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer

@@ -24,13 +24,13 @@ from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
+from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
-from learner.job.files.brought_code import code_hash
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import LEAST_MEMBERS
 from learner.job.settings import Job
-from learner.protocol.confinement import environment, not_prevented, program, readable_places
+from learner.sandbox.confinement import environment, not_prevented, program, readable_places
 from learner.schema import SchemaError, as_table
 
 NO_ORDERS = (
@@ -168,7 +168,7 @@ async def approve(
 
 def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
     """The members that an approval names. Raises RpcError."""
-    shown = job.circle.shown()
+    shown = job.approval_keeper.shown()
     if members is None:
         return shown
     for peer in members:  # one that has gone away since it was shown may return
@@ -219,7 +219,7 @@ def check_company(job: LocalJob, settings: Job) -> None:
     are too few. Older members are named when the job is posted."""
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
-    if (count := len(job.circle.possible() | job.circle.older())) < LEAST_MEMBERS:
+    if (count := len(job.approval_keeper.possible() | job.approval_keeper.older())) < LEAST_MEMBERS:
         raise job_invalid(
             f"secure aggregation needs at least {LEAST_MEMBERS} members, and {count} can train now:"
             " of two, each could subtract its own update from the sum. Invite more (gossipctl"
@@ -239,12 +239,12 @@ async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | No
     return parsed
 
 
-def _parse_job(table: dict[str, Any] | None, toml: str | None, shelf: Path) -> Job:
+def _parse_job(table: dict[str, Any] | None, toml: str | None, bases_dir: Path) -> Job:
     try:
         if toml is not None and table is None:
-            return job_from_toml(toml, source="job", shelf=shelf)
+            return job_from_toml(toml, source="job", bases_dir=bases_dir)
         if table is not None and toml is None:
-            return job_from_table(table, source="job", shelf=shelf)
+            return job_from_table(table, source="job", bases_dir=bases_dir)
     except SchemaError as error:
         raise job_invalid(str(error), *map(str, error.problems)) from None
     message = "give either job (an object) or toml (a string)"

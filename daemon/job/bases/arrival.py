@@ -22,7 +22,7 @@ from daemon.job.bases.from_hub import cache_of, from_hub
 from daemon.job.bases.neighbours import FromNeighbours
 from daemon.job.bases.pieces import COMING
 from daemon.job.state.local_peer import LocalPeer
-from gossipd.bases import hub, libraries, shelf
+from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, BaseError, megabytes
 
 NEIGHBOURS_S = 15.0
@@ -44,7 +44,7 @@ class Arrival:
         """`folder`: the peer's directory of bases."""
         self.base, self._folder = base, folder
         self.lock = trio.Lock()
-        self.neighbours = FromNeighbours(base, shelf.partial_of(folder, base))
+        self.neighbours = FromNeighbours(base, storage.partial_of(folder, base))
         self.is_whole = False
         self.source, self.received = "", 0
         self.problem, self.needs_owner = "", False
@@ -78,7 +78,7 @@ class Arrival:
             return
         try:
             if await self._from_machine(config) or await self._from_others(local, config, is_own):
-                for leftover in (shelf.partial_of, cache_of):
+                for leftover in (storage.partial_of, cache_of):
                     path = leftover(self._folder, self.base)
                     await trio.to_thread.run_sync(shutil.rmtree, path, True)
                 self.is_whole, self.received, self.problem = True, self.base.size, ""
@@ -93,9 +93,9 @@ class Arrival:
     async def _from_machine(self, config: Config) -> bool:
         if trio.current_time() < self._machine_at + MACHINE_AGAIN_S:
             return False
-        if not shelf.is_whole(self._folder, self.base):
+        if not storage.is_whole(self._folder, self.base):
             await self._look_at_disk()
-        take = partial(shelf.take, self._folder, self.base, map(Path, config.bases.folders))
+        take = partial(storage.take, self._folder, self.base, map(Path, config.bases.folders))
         try:
             await trio.to_thread.run_sync(take, abandon_on_cancel=True)
         except BaseError:
@@ -120,7 +120,7 @@ class Arrival:
 
         if await neighbours.attempt(local, on_piece):
             try:
-                await trio.to_thread.run_sync(shelf.finish, self._folder, self.base)
+                await trio.to_thread.run_sync(storage.finish, self._folder, self.base)
             except BaseError:  # a file was changed after its check, and is fetched again
                 return False
             self.source = self.source or HERE

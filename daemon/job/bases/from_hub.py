@@ -16,7 +16,7 @@ from pathlib import Path
 import trio
 
 from gossipd.bases.pin import Base, BaseError
-from learner.protocol.confinement import program
+from learner.sandbox.confinement import program
 
 LOOK_S = 1.0
 STALLED_S = 120.0  # the client writes in bursts of up to 64 MB

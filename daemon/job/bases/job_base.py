@@ -20,7 +20,7 @@ from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.pieces import COMING, LACKS, read_piece
 from daemon.job.posting.board import JobBoard
 from daemon.job.state.local_peer import LocalPeer
-from gossipd.bases import hub, libraries, shelf
+from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, megabytes
 from learner.job import reasons
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -76,7 +76,7 @@ class JobBase:
             return None
         arrival = self._directory.arrival(base)
         if arrival.is_whole:
-            if shelf.is_whole(self._directory.folder, base):
+            if storage.is_whole(self._directory.folder, base):
                 return None
             self._directory.forget(self.digest)  # the owner has deleted it
             self._local.touch()
@@ -168,12 +168,12 @@ class JobBase:
             raise FetchFailed(LACKS)
         if (arrival := self.arrival) is not None and not arrival.is_whole:
             raise FetchFailed(COMING if arrival.is_coming else LACKS)
-        if arrival is None and not shelf.is_whole(folder, base):
+        if arrival is None and not storage.is_whole(folder, base):
             raise FetchFailed(LACKS)
         run, file = local.progress.run, next(one for one in base.files if one.sha256 == want.scope)
         if in_turn:
             await self._directory.turns.wait(peer)
-        blob = await read_piece(shelf.folder_of(folder, base) / file.name, file.size, want)
+        blob = await read_piece(storage.folder_of(folder, base) / file.name, file.size, want)
         local.record_blob(peer, run, want.stream, blob)
         return blob
 
@@ -195,7 +195,7 @@ def described(base: Base | None, config: Config) -> dict[str, Any] | None:
     if base is None:
         return None
     of_hub = [hub.address()] if config.bases.hub and base.revision else []
-    is_here = shelf.is_whole(config.bases_dir, base)
+    is_here = storage.is_whole(config.bases_dir, base)
     return {
         "name": base.name,
         "size_bytes": base.size,

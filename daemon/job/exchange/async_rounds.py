@@ -30,7 +30,7 @@ from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
 from daemon.job.exchange.outbox import Outbox, Outgoing
-from daemon.job.state.gate import Ways
+from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
 from daemon.job.state.neighbours import tolerated_lead
 from learner.job.sizes import weighs_records
@@ -48,7 +48,9 @@ class AsyncExchange:
 
     lockstep: ClassVar[bool] = False
     is_joint: ClassVar[bool] = False
-    ways: ClassVar[Ways] = Ways((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have))
+    ways: ClassVar[AllowedMessages] = AllowedMessages(
+        (STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)
+    )
 
     def __init__(self, setup: Setup) -> None:
         local, nursery, run, ready = setup.local, setup.nursery, setup.run, setup.ready

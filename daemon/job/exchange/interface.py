@@ -27,7 +27,7 @@ import trio
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.outbox import Outgoing, TakeModel
 from daemon.job.processes.learner_process import Learner
-from daemon.job.state.gate import Ways
+from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
 from learner.job.settings import Job
@@ -97,7 +97,7 @@ class Exchange(Protocol):
     # peer that was away then takes one donor's model and never keeps its own, and no merge runs.
     is_joint: ClassVar[bool]
     # The streams, notes and notices that its runs send. All others are closed (`state.gate`).
-    ways: ClassVar[Ways]
+    ways: ClassVar[AllowedMessages]
     epoch: int  # a digest of the participating peers, set by `before_training`
 
     def __init__(self, setup: Setup) -> None: ...

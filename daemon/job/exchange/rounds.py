@@ -32,7 +32,7 @@ from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import mixing_row, participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
 from daemon.job.exchange.slow_lines import SlowLines
-from daemon.job.state.gate import Ways
+from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
     MIX,
     NOTHING,
@@ -57,7 +57,7 @@ from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
 # are requested when their round begins.
 EARLY_BYTES = CHUNK_BYTES
 # The merge after the last round (`daemon.job.merging`), with its sketches and its order.
-MERGING = Ways(streams=("merge",), notes=(MergeStep, Fetched), topics=("merge",))
+MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=("merge",))
 
 
 class RoundExchange:
@@ -65,7 +65,9 @@ class RoundExchange:
 
     lockstep: ClassVar[bool] = True
     is_joint: ClassVar[bool] = False
-    ways: ClassVar[Ways] = Ways((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Have)) + MERGING
+    ways: ClassVar[AllowedMessages] = (
+        AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Have)) + MERGING
+    )
 
     def __init__(self, setup: Setup) -> None:
         local, nursery, run = setup.local, setup.nursery, setup.run

@@ -24,8 +24,8 @@ from daemon.job.monitors.choice import Choice
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
+from learner.metadata.model_figures import SAME, Figures, model_figures
 from learner.protocol.messages import Evaluated, Export, Exported
-from learner.protocol.model_figures import SAME, Figures, model_figures
 
 FILE, STORED = "best.safetensors", "best_model"
 SET_ASIDE = "best-on-earlier-data.safetensors"

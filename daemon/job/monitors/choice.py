@@ -1,7 +1,7 @@
 """How good a round's model is by the job's `training.best_by`, and on which records.
 
 Without I/O. The best model and patience choose on one half of the held-out records, so that the
-other half can report the result (`learner.protocol.model_figures`).
+other half can report the result (`learner.metadata.model_figures`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import math
 
 from daemon.job.state.round_result import RoundResult
 from gossipd.tasks.metrics import is_larger_better
-from learner.protocol.model_figures import OTHER, SAME
+from learner.metadata.model_figures import OTHER, SAME
 
 
 def score(result: RoundResult, by: str, on: str = SAME) -> float | None:

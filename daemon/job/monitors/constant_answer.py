@@ -1,4 +1,4 @@
-"""Whether the model beats the constant answer (`learner.protocol.standing`), over the rounds.
+"""Whether the model beats the constant answer (`learner.metadata`), over the rounds.
 
 Without I/O. A healthy model starts behind, so there are three steps: training does not "go well"
 until the model is ahead; the owner is warned once it has had its time; and at the end, the last
@@ -15,8 +15,8 @@ from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.progress import Standing
 from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Job
+from learner.metadata.constant_answer import DEAD, is_ahead, is_unclear, shortfall
 from learner.protocol.messages import Scores
-from learner.protocol.standing import DEAD, is_ahead, is_unclear, shortfall
 
 NO_BETTER = "no better"  # the kind of the warning
 SUCCESSIVE = 3  # evaluations that warn: the model of a single round may be an outlier

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
-from learner.protocol.model_figures import OTHER, SAME
+from learner.metadata.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
 WINDOW = 5

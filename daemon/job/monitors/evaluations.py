@@ -6,8 +6,8 @@ does not use the results, so by default evaluation takes at most 5 % of the time
 
 from __future__ import annotations
 
+from learner.job.round_length import round_length
 from learner.job.settings import Training
-from learner.job.tables.length import round_length
 
 # The maximum share of the training time that evaluation takes.
 SHARE = 0.05

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
-from learner.job.clock.pace import MOST_SCALE
+from learner.job.pace import MOST_SCALE
 from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several

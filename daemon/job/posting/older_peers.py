@@ -12,12 +12,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from daemon.job.state.circle import SUMS_SINCE
+from daemon.job.state.approved_members import SUMS_SINCE
 from daemon.job.state.messages import MERGES_SINCE, PREPARATION_SINCE, JobOffer
 from gossipd.tasks.metrics import METRICS
+from learner.job.columns import group_column, later_keys
 from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
-from learner.job.tables.columns import group_column, later_keys
 from learner.schema import as_table
 
 GROUPS_SINCE = 18

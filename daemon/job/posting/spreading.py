@@ -13,10 +13,10 @@ import json
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
+from daemon.job.posting.approval_keeper import ApprovalKeeper
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors, NotAnAuthor
 from daemon.job.posting.board import Approval, JobBoard, JobRejected, PostedJob, kind_of
-from daemon.job.posting.circle_keeper import CircleKeeper
 from daemon.job.posting.older_peers import offer_to, unknown_to
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
@@ -45,7 +45,7 @@ class JobSpreader:
     ) -> None:
         """`allowed`: the setting learner.allow. `first` as in LocalJob."""
         self.board = board
-        self.circle = CircleKeeper(local, board, first or local)
+        self.approval_keeper = ApprovalKeeper(local, board, first or local)
         self._attachments = attachments
         self._authors = authors
         self._local = local
@@ -89,7 +89,7 @@ class JobSpreader:
             raise StoreFailed(reason) from None
         self.check_author()
         self._check_neighbours(job)
-        job = self.circle.settled(job)
+        job = self.approval_keeper.settled(job)
         posted = await self._sign_and_store(job)
         while not self.board.post(posted):  # a neighbour's job arrived meanwhile
             posted = await self._sign_and_store(job)
@@ -118,7 +118,7 @@ class JobSpreader:
         unsigned = self.board.proposal(job)
         proof = self._authors.sign(unsigned.version, unsigned.text)
         posted = replace(unsigned, proof=proof)
-        values = _stored(posted, own=True) | self.circle.of_submission(posted)
+        values = _stored(posted, own=True) | self.approval_keeper.of_submission(posted)
         await self._store.in_thread(self._store.put, values)
         return posted
 
@@ -126,19 +126,21 @@ class JobSpreader:
         self, posted: PostedJob, *, later: bool = False, members: Collection[str] | None = ()
     ) -> None:
         """The owner approves a job; `later`: also later ones with the same model, data and privacy.
-        `members` count in a job with secure aggregation; None leaves its circle open. Raises
+        `members` count in a job with secure aggregation; None leaves the approval open. Raises
         StoreFailed."""
         approval = Approval(posted.run, posted.text, kind_of(posted.job) if later else "")
-        values = _approved(approval) | self.circle.of_approval(posted, members)
+        values = _approved(approval) | self.approval_keeper.of_approval(posted, members)
         await self._store.in_thread(self._store.put, values)
         self.board.approval = approval
-        self.circle.load()
+        self.approval_keeper.load()
         self._local.report("job.approved", {"run": posted.run, "later": later})
 
     async def approve_members(self, posted: PostedJob, members: Collection[str] | None) -> None:
         """The same for a job that needs no approval, or has one, which stays as it is."""
-        await self._store.in_thread(self._store.put, self.circle.of_approval(posted, members))
-        self.circle.load()
+        await self._store.in_thread(
+            self._store.put, self.approval_keeper.of_approval(posted, members)
+        )
+        self.approval_keeper.load()
         self._local.report("circle.approved", {"run": posted.run, "peers": sorted(members or ())})
 
     async def permit(self, names: Iterable[str], *, allowed: bool) -> list[str]:

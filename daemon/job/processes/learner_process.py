@@ -24,10 +24,10 @@ from outcome import Error, Outcome, Value
 
 from daemon.job.processes.process_log import bound_log, shorten
 from learner.protocol.channel import PREFIX, Buffer, as_parts, body_bytes, pack, unpack
-from learner.protocol.confinement import Reach, environment, program, with_home
 from learner.protocol.loans import Loans
 from learner.protocol.messages import Command, Failed, GoOn, Reply, Working
 from learner.protocol.shared_memory import Payload, Pool, close_all
+from learner.sandbox.confinement import Reach, environment, program, with_home
 from overlay.transport.websocket import open_unwrapping_nursery
 
 R = TypeVar("R", bound=Reply)

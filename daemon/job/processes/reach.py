@@ -12,11 +12,11 @@ from pathlib import Path
 import trio
 
 from daemon.config.settings import Config
-from gossipd.bases.shelf import folder_of
+from gossipd.bases.storage import folder_of
 from learner.job.bases import feature_folders
 from learner.job.data_sources import path_of
 from learner.job.settings import Job
-from learner.protocol.confinement import Reach
+from learner.sandbox.confinement import Reach
 
 
 def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:

@@ -11,8 +11,8 @@ import trio
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.settings import Job
+from learner.metadata.model_figures import Figures
 from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
-from learner.protocol.model_figures import Figures
 
 # If the learner crashes, at most this much training is lost, whatever the job says; or SAVE_FACTOR
 # times the duration of a save, so that saving a large model takes at most 5 % of the time.

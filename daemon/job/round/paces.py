@@ -1,5 +1,5 @@
 """Rounds by the clock: tell all members how many steps this site manages, and find from all sites'
-paces as how many steps a round counts (`learner.job.clock.pace`).
+paces as how many steps a round counts (`learner.job.pace`).
 
 Rules kept here:
 - blocked and revoked members do not count, nor does a claim that is no possible pace;
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from daemon.job.posting.notices import PACE, Notices
 from daemon.job.state.local_peer import LocalPeer
-from learner.job.clock.pace import OwnPace, Pace, effective_steps
+from learner.job.pace import OwnPace, Pace, effective_steps
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 

@@ -25,21 +25,21 @@ from daemon.job.state.messages import (
 
 
 @dataclass(frozen=True, slots=True)
-class Ways:
+class AllowedMessages:
     """Ways out of a peer. A stream is named by its first word."""
 
     streams: tuple[str, ...] = ()
     notes: tuple[type[Note], ...] = ()
     topics: tuple[str, ...] = ()  # see `daemon.job.posting.notices`
 
-    def __add__(self, other: Ways) -> Ways:
-        return Ways(
+    def __add__(self, other: AllowedMessages) -> AllowedMessages:
+        return AllowedMessages(
             self.streams + other.streams, self.notes + other.notes, self.topics + other.topics
         )
 
 
 # Nothing in these is computed from the values of a peer's own model or update.
-WITHOUT_MODEL = Ways(
+WITHOUT_MODEL = AllowedMessages(
     # The job's columns, its pretrained base, and the names and shapes of tensors.
     streams=("columns", "base", "tensors"),
     notes=(JobState, JobRequest, JobOffer, TrainState),
@@ -47,7 +47,7 @@ WITHOUT_MODEL = Ways(
 )
 # Figures of a peer's model or records, within its owner's limits: `share.metrics`, `data share`,
 # `sites --show`, and the round in which the mixed model has stopped improving.
-FIGURES = Ways(notes=(Shared,), topics=("figures", "results", "end"))
+FIGURES = AllowedMessages(notes=(Shared,), topics=("figures", "results", "end"))
 ANY_JOB = WITHOUT_MODEL + FIGURES
 
 
@@ -57,7 +57,7 @@ class Gate:
     def __init__(self) -> None:
         self._run, self._ways = "", ANY_JOB
 
-    def begin_run(self, run: str, ways: Ways) -> None:
+    def begin_run(self, run: str, ways: AllowedMessages) -> None:
         """Open the `ways` of this run's exchange, and close those of the run before."""
         self._run, self._ways = run, ANY_JOB + ways
 
@@ -76,5 +76,5 @@ class Gate:
         """Whether a message belongs to an earlier run. One that is ending still has a few."""
         return getattr(note, "run", "") not in ("", self._run)
 
-    def _open_in(self, run: str) -> Ways:
+    def _open_in(self, run: str) -> AllowedMessages:
         return self._ways if run == self._run else ANY_JOB

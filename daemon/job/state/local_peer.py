@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from daemon.events import EventLog
-from daemon.job.state.circle import SUMS_SINCE, Circles
+from daemon.job.state.approved_members import SUMS_SINCE, MemberApprovals
 from daemon.job.state.gate import Gate
 from daemon.job.state.group import Group
 from daemon.job.state.messages import (
@@ -75,7 +75,7 @@ class LocalPeer:
         self.view = View(self.trust.blocks, trio.current_time)
         self.progress = Progress()
         self.gate = Gate()
-        self.circles = Circles(store, self.able_to_sum)
+        self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
         self.sent, self.planned_steps = sent, planned_steps
         self.paused = False  # the owner has paused training

@@ -13,9 +13,9 @@ from typing import Annotated
 
 import msgspec
 
-from daemon.job.state.sum_notes import Standing, Terms
+from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS
-from gossipd.training.frozen import agree
+from gossipd.script.frozen import agree
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
@@ -89,7 +89,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     begins with LENIENT in runs that started before peers compared this digest. `preparation` is the
     version of the sender's data preprocessing, 0 while it is not known; `depends_on_preparation`
     says whether another version would give other inputs, None if the sender does not send it.
-    `frozen` is the digest of its frozen weights (`gossipd.training.frozen`), '' if it tells none,
+    `frozen` is the digest of its frozen weights (`gossipd.script.frozen`), '' if it tells none,
     and `freezing` the run's version of `model.freezing`, 0 where that makes no difference.
     `changes_in_version_3`: versions 2 and 3 of the preparation give other pixels.
     `meaning` has a script's facts one by one (`learner.protocol.tensors`), or is ''.
@@ -329,7 +329,7 @@ class InJob(Packed, frozen=True, tag="in"):
 
 Note = (
     JobState | JobRequest | JobOffer | TrainState | Announce | Passed | Have | Paired | Shared
-    | Notice | MergeStep | Fetched | InJob | Terms | Standing
+    | Notice | MergeStep | Fetched | InJob | GroupTerms | SumState
 )  # fmt: skip
 
 NOTES = Codec(Note, max_bytes=MAX_NOTE_BYTES)

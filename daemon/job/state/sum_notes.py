@@ -1,8 +1,8 @@
-"""What members tell each other in a job with secure aggregation (`daemon.job.sums.group`).
+"""What members tell each other in a job with secure aggregation (`daemon.job.sums.agreement`).
 
 Each note tells a state, not a change, and replaces the sender's last note of its kind. So a note
-that was lost with a link is simply sent again. `Terms` change rarely; a `Standing` changes with
-each step of a round, and is small. Both exist since protocol version 18.
+that was lost with a link is simply sent again. `GroupTerms` change rarely; a `SumState` changes
+with each step of a round, and is small. Both exist since protocol version 18.
 """
 
 from __future__ import annotations
@@ -55,10 +55,10 @@ class Ready(Packed, frozen=True):
             raise ValueError("number out of range")
 
 
-class Terms(Packed, frozen=True, tag="terms"):
+class GroupTerms(Packed, frozen=True, tag="terms"):
     """With whom the sender can sum. It `hears` these members, itself included. Of them, it has
-    `approved` some (its circle), and wants some to `sit_out`. A group needs `smallest` approved
-    members. If `whole` is not 0, it accepts only its whole circle, which has so many members.
+    `approved` some, and wants some to `sit_out`. A group needs `smallest` approved
+    members. If `whole` is not 0, it accepts only all its approved members, which are so many.
     `session` is random, and changes when the sender's learner restarts."""
 
     run: str
@@ -78,7 +78,7 @@ class Terms(Packed, frozen=True, tag="terms"):
             raise ValueError("names a member that it does not hear")
 
 
-class Standing(Packed, frozen=True, tag="standing"):
+class SumState(Packed, frozen=True, tag="standing"):
     """Where the sender is in a round. It has the model `joint`, and unless it `takes_part`, it only
     gives that model to others. `ready` is None while it trains.
 

@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from daemon.storage.job_store import JobStore
-from learner.job.liars.tolerance import advice
+from learner.job.byzantine.tolerance import advice
 
 Report = Callable[[str, dict[str, Any]], None]
 

@@ -1,14 +1,14 @@
-"""Which group the members of a secure sum choose, as a pure function of their `Terms`.
+"""Which group the members of a secure sum choose, as a pure function of their `GroupTerms`.
 
 No member leads. Each finds the best group that has itself in it. A group's rank depends only on
 the terms of its own members, who all hear each other. So the members of the best group of all
 find that same group, and each other member sees that they do not follow it.
 
-A group is possible if its members all hear each other, and each finds enough of its circle in it.
+A group is possible if its members all hear each other, and each has approved enough of them.
 The best one is that in which, by this order:
 1. no member wants another one to sit out. So sitting out never stops the training;
-2. most members are in the circles of all. So newcomers do not displace a member that needs its
-   whole circle;
+2. most members are approved by all. So newcomers do not displace a member that needs all
+   its approved members;
 3. most members are;
 4. the members have excluded most others. If one member no longer hears another, or wants it to sit
    out, then the other one stays out, and not the one that noticed;
@@ -20,14 +20,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Set
 from itertools import islice
 
-from daemon.job.state.sum_notes import MAX_GROUP, Terms
+from daemon.job.state.sum_notes import MAX_GROUP, GroupTerms
 
 # Members that cannot reach each other multiply the cliques. 16 members have at most 324 (Moon and
 # Moser, 1965); the limit keeps more members with false terms from occupying the daemon.
 MAX_CLIQUES = 324
 
 
-def best_group(me: str, terms: Mapping[str, Terms], idle: Set[str]) -> tuple[str, ...]:
+def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tuple[str, ...]:
     """The sorted ids of the best group with `me` in it, () if there is none. `terms` are those of
     the members that take part, `me` included. The `idle` ones add only zeros."""
     for sits_out in (True, False) if any(its.sit_out for its in terms.values()) else (False,):
@@ -39,9 +39,9 @@ def best_group(me: str, terms: Mapping[str, Terms], idle: Set[str]) -> tuple[str
     return ()
 
 
-def accepts(terms: Terms, group: Set[str], idle: Set[str]) -> bool:
-    """Whether a member with these terms masks its update for a group, as `Circle.admits`. A sum of
-    only zeros reveals nothing, and lets a round pass in which all members rest."""
+def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
+    """Whether a member with these terms masks its update for a group, as `ApprovedMembers.admits`.
+    A sum of only zeros reveals nothing, and lets a round pass in which all members rest."""
     if group <= idle:
         return len(group) >= terms.smallest
     counted = len((group - idle) & set(terms.approved))
@@ -50,7 +50,7 @@ def accepts(terms: Terms, group: Set[str], idle: Set[str]) -> bool:
     return counted >= terms.smallest
 
 
-def _links(terms: Mapping[str, Terms], *, sits_out: bool) -> dict[str, frozenset[str]]:
+def _links(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[str, frozenset[str]]:
     """For each member, the others that it wants to sum with, and that want to sum with it."""
     wanted = {
         peer: set(its.hears).difference(its.sit_out if sits_out else (), [peer])
@@ -80,11 +80,11 @@ def _cliques(
 
 
 def _groups(
-    clique: frozenset[str], terms: Mapping[str, Terms], idle: Set[str]
+    clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> Iterator[frozenset[str]]:
-    """The possible groups in a clique: all that accept it, and each circle that is needed whole."""
-    circles = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
-    for group in {clique, *(circle for circle in circles if circle <= clique)}:
+    """The possible groups in a clique: all that accept it, and each approval needed whole."""
+    approvals = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
+    for group in {clique, *(approved for approved in approvals if approved <= clique)}:
         if len(group) > MAX_GROUP:
             group = _best_known(group, terms, idle)
         is_idle = group <= idle
@@ -96,18 +96,18 @@ def _groups(
 
 
 def _best_known(
-    clique: frozenset[str], terms: Mapping[str, Terms], idle: Set[str]
+    clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> frozenset[str]:
-    """The MAX_GROUP members that add updates and are in most circles."""
-    circles = [set(terms[peer].approved) for peer in clique]
+    """The MAX_GROUP members that add updates and that most members have approved."""
+    approvals = [set(terms[peer].approved) for peer in clique]
 
     def order(peer: str) -> tuple[bool, int, str]:
-        return peer in idle, sum(peer not in circle for circle in circles), peer
+        return peer in idle, sum(peer not in approved for approved in approvals), peer
 
     return frozenset(sorted(clique, key=order)[:MAX_GROUP])
 
 
-def _rank(group: frozenset[str], terms: Mapping[str, Terms]) -> tuple[int, int, int]:
+def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, int, int]:
     """Lower is better."""
     known_to_all = group.intersection(*(terms[peer].approved for peer in group))
     wanted = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)

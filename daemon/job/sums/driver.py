@@ -20,12 +20,12 @@ import trio
 
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.neighbours import ACTIVE_STATES
-from daemon.job.state.sum_notes import Ready, Standing, Terms
+from daemon.job.state.sum_notes import GroupTerms, Ready, SumState
 from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import SILENT_S, STUCK_S
 from daemon.job.sums import events
+from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.events import Event, GiveUp, Mask, Tell
-from daemon.job.sums.group import Agreement
 from learner.protocol.sums import LEAST_EXPONENT, MOST_EXPONENT, MOST_WEIGHT
 
 
@@ -34,21 +34,21 @@ class Driver:
     offered update."""
 
     def __init__(self, local: LocalPeer, *, run: str, rounds: int) -> None:
-        self._local, self._run, self._circle = local, run, local.circles.current
+        self._local, self._run, self._approved = local, run, local.approvals.current
         self.agreement = Agreement(
             local.overlay.my_id,
             run=run,
             rounds=rounds,
             session=secrets.randbits(53),
-            circle=self._circle,
+            approved=self._approved,
         )
         self.mask: Mask | None = None
         self.given_up: GiveUp | None = None
         self.has_rounds = False  # whether this peer has a model, and will train it
         self.waits = False  # for other members, while the learner is idle
         self._takes_part = self._is_summing = False
-        self._terms: dict[str, Terms] = {}
-        self._standings: dict[str, tuple[Standing, float]] = {}  # and when each arrived
+        self._terms: dict[str, GroupTerms] = {}
+        self._standings: dict[str, tuple[SumState, float]] = {}  # and when each arrived
         self._ready_at: dict[str, float] = {}  # when each member's newest key arrived
         self._fitting: set[str] = set()  # the members whose notes the agreement gets
         self._listeners: set[str] = set()  # the members that get this peer's
@@ -107,9 +107,9 @@ class Driver:
         for peer in sorted(self._listeners - before):
             self.handle(events.Linked(peer))
         self._follow_states(linked)
-        if (circle := local.circles.current) != self._circle:
-            self._circle = circle
-            self.handle(events.Approved(circle))
+        if (approved := local.approvals.current) != self._approved:
+            self._approved = approved
+            self.handle(events.Approved(approved))
         is_active = state in (*ACTIVE_STATES, "bootstrapping") and not local.pause
         takes_part = self.has_rounds and (is_active or self._is_summing)
         if takes_part != self._takes_part:
@@ -128,10 +128,10 @@ class Driver:
 
     # Other members.
 
-    def on_note(self, peer: str, note: Terms | Standing) -> None:
+    def on_note(self, peer: str, note: GroupTerms | SumState) -> None:
         """A member's note of this run."""
         now = trio.current_time()
-        if isinstance(note, Terms):
+        if isinstance(note, GroupTerms):
             self._terms[peer] = note
         elif note.ready is not None and not _can_be_masked(note.ready):
             self._local.trust.refuse(peer, SIZE, "its weight or its exponents are out of range")

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from daemon.job.state.circle import Circle
-from daemon.job.state.sum_notes import Joint, Ready, Standing, Terms
+from daemon.job.state.approved_members import ApprovedMembers
+from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 
 # Events at this peer.
 
@@ -30,9 +30,9 @@ class TakesPart:
 
 @dataclass(frozen=True, slots=True)
 class Approved:
-    """This peer's circle has changed."""
+    """This peer's approved members have changed."""
 
-    circle: Circle
+    approved: ApprovedMembers
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class Received:
     """A note of this run, from a member whose model fits this peer's."""
 
     peer: str
-    note: Terms | Standing
+    note: GroupTerms | SumState
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +147,7 @@ Event = (
 class Tell:
     """Send a note to one member, or to all linked ones."""
 
-    note: Terms | Standing
+    note: GroupTerms | SumState
     to: str | None = None
 
 

@@ -24,9 +24,9 @@ import trio
 from daemon.job.exchange.inbox import MODEL, Gathered
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.outbox import Outbox
-from daemon.job.state.gate import Ways
+from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Note
-from daemon.job.state.sum_notes import Joint, Ready, Standing, Terms
+from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.sums import events
 from daemon.job.sums.driver import Driver
 from daemon.job.sums.events import Cause, Mask, Waiting
@@ -58,7 +58,7 @@ class SumExchange:
 
     lockstep: ClassVar[bool] = True
     is_joint: ClassVar[bool] = True
-    ways: ClassVar[Ways] = Ways((SHARE, SLICE, MODEL), (Terms, Standing))
+    ways: ClassVar[AllowedMessages] = AllowedMessages((SHARE, SLICE, MODEL), (GroupTerms, SumState))
     lead = 0  # a member that is a round ahead has another model
 
     def __init__(self, setup: Setup) -> None:
@@ -108,7 +108,7 @@ class SumExchange:
 
     def on_note(self, peer: str, note: Note) -> None:
         """A member's note for the agreement."""
-        if isinstance(note, (Terms, Standing)):
+        if isinstance(note, (GroupTerms, SumState)):
             self._driver.on_note(peer, note)
 
     def on_linked(self, peer: str) -> None:
@@ -201,7 +201,7 @@ class SumExchange:
             driver.withdraw()
         if (mask := driver.mask) is None or driver.given_up:
             return ""
-        if problem := self._close_circle(mask, repeats=repeats):
+        if problem := self._close_approval(mask, repeats=repeats):
             return problem
         incoming.on_group(mask)
 
@@ -229,14 +229,15 @@ class SumExchange:
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
         return opened.problem
 
-    def _close_circle(self, mask: Mask, *, repeats: bool) -> str:
-        """Store an open circle before the first mask. Returns why this peer may not mask, or ''."""
+    def _close_approval(self, mask: Mask, *, repeats: bool) -> str:
+        """Store an open approval before the first mask. Returns why this peer may not mask, or
+        ''"""
         try:
-            circle = self._local.circles.close()
+            approved = self._local.approvals.close()
         except StoreFailed as error:
             return f"the approved members cannot be stored: {error}"
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
-        if counting and not circle.admits(mask.members, counting, repeats=repeats):
+        if counting and not approved.admits(mask.members, counting, repeats=repeats):
             return "the approved members have changed meanwhile"
         return ""
 

@@ -33,7 +33,7 @@ class Facts:
         """A sum is complete."""
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         self.sums.group, self.sums.slow = tuple(mask.members), slow
-        self.sums.counting = len(self._local.circles.current.counted(counting))
+        self.sums.counting = len(self._local.approvals.current.counted(counting))
 
     def on_discarded(self, number: int, given_up: GiveUp, problem: str) -> None:
         """The work of round `number` is lost. `problem`: what this peer has found wrong, or ''.

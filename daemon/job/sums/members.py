@@ -10,7 +10,7 @@ import math
 from dataclasses import dataclass
 
 from daemon.job.state.neighbours import RETURN_S
-from daemon.job.state.sum_notes import Joint, Standing, Terms
+from daemon.job.state.sum_notes import GroupTerms, Joint, SumState
 from daemon.job.state.waiting import SILENT_S
 
 # A donor that did not give its model is avoided for RETURN_S, and each further time twice as long.
@@ -21,18 +21,18 @@ MAX_AVOIDED_S = 300.0
 class Member:
     """Another member, since its learner last started."""
 
-    terms: Terms
-    standing: Standing | None = None
+    terms: GroupTerms
+    standing: SumState | None = None
     heard_until: float = -math.inf
     is_linked: bool = True  # and its standing has come over this link
     avoided_s: float = 0.0
     avoided_until: float = -math.inf
 
-    def on_standing(self, standing: Standing, now: float) -> None:
+    def on_standing(self, standing: SumState, now: float) -> None:
         """It tells where it is."""
         self.standing, self.is_linked, self.heard_until = standing, True, now + SILENT_S
 
-    def take_report(self, note: Terms | Standing, now: float) -> bool:
+    def take_report(self, note: GroupTerms | SumState, now: float) -> bool:
         """Whether a note only says again what is known, as most notes of a long round do. If so, it
         is recorded."""
         if not self.is_linked or not self.is_heard(now):

@@ -7,7 +7,7 @@ Rules kept here:
   algorithm can mix models that have trained apart, the peer keeps its own model. Then no model is
   fetched, and what each peer has learnt counts as much as before.
 
-Where all members have one model, `daemon.job.round.joint_model` does this instead.
+Where all members have one model, `daemon.job.training.joint_model` does this instead.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import trio
 
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.round.counter import RoundCounter
-from daemon.job.round.first_weights import FirstWeights
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import ACTIVE_STATES
 from daemon.job.training.bootstrap import Bootstrapper
+from daemon.job.training.first_weights import FirstWeights
 
 # A peer that failed to catch up with its neighbours trains on its own model this long, then
 # retries.

@@ -20,7 +20,7 @@ from daemon.job.posting.board import is_run_name
 from daemon.job.round.modes import exchange_of
 from learner.job.reading import job_from_json
 from learner.job.settings import Job
-from learner.protocol.checkpoint_facts import Facts, NoCheckpoint, checkpoint_files, read_facts
+from learner.metadata.checkpoint_facts import Facts, NoCheckpoint, checkpoint_files, read_facts
 from learner.schema import SchemaError
 
 OWN_MODEL = (

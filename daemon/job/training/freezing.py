@@ -20,7 +20,7 @@ from daemon.job.state.messages import FREEZING_SINCE
 from daemon.job.training.bootstrap import STATES_S, all_states_known
 from daemon.job.training.checkpoint_folders import SavedRun
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Model
-from learner.protocol.checkpoint_facts import FREEZING, NoCheckpoint, read_meaning
+from learner.metadata.checkpoint_facts import FREEZING, NoCheckpoint, read_meaning
 
 
 async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) -> int:

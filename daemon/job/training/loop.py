@@ -32,9 +32,6 @@ from daemon.job.processes.learner_process import (
 )
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
-from daemon.job.round.ending import Ending
-from daemon.job.round.first_weights import FirstWeights
-from daemon.job.round.joint_model import JointModel
 from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
@@ -45,7 +42,10 @@ from daemon.job.training.bootstrap import (
     of_other_layout,
 )
 from daemon.job.training.catch_up import CatchUp
+from daemon.job.training.ending import Ending
 from daemon.job.training.features import FirstRound
+from daemon.job.training.first_weights import FirstWeights
+from daemon.job.training.joint_model import JointModel
 from learner.job.reasons import ENDED
 from learner.protocol.messages import (
     AwaitScript,

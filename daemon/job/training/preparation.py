@@ -23,7 +23,7 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, UNNAMED, VERSIONS
 from learner.job import reasons
-from learner.protocol.checkpoint_facts import NoCheckpoint, read_meaning
+from learner.metadata.checkpoint_facts import NoCheckpoint, read_meaning
 from learner.protocol.messages import Configured
 
 UNKNOWN = 0

@@ -40,8 +40,8 @@ from daemon.job.training.places import Places
 from daemon.job.training.preparation import Choice
 from daemon.job.training.run import Run
 from learner.job import reasons
-from learner.protocol.confinement import Reach
 from learner.protocol.messages import Configured, ScriptTold, TellScript, Working
+from learner.sandbox.confinement import Reach
 
 StartLearner = Callable[[str, Reach | None], AbstractAsyncContextManager[Learner]]
 

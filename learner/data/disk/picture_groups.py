@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import PurePath
 
 from gossipd.inputs.picture_files.dicom import Ids
-from learner.job.files.name_patterns import GROUP, ids_in
+from learner.job.name_patterns import GROUP, ids_in
 from learner.schema import toml_value
 
 SEPARATORS = "_-. "

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import torch
 
-from gossipd.bases import shelf as shelves
+from gossipd.bases import storage
 from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import PICTURES, Base
 from gossipd.inputs.columns import text_columns
@@ -27,10 +27,10 @@ from learner.job.settings import Job
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """Where and how a base runs. `shelf`: a peer's folder of bases, beside which features are kept;
-    '' for this user's. `device` is asked only if the base has to run."""
+    """Where and how a base runs. `bases_dir`: a peer's folder of bases, beside which features are
+    kept; '' for this user's. `device` is asked only if the base has to run."""
 
-    shelf: str = ""
+    bases_dir: str = ""
     device: Callable[[], torch.device] = lambda: torch.device("cpu")
     report: Report = lambda done, total, left_s: None
 
@@ -45,17 +45,17 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding | None:
     source, model = source or job.data.source, job.model
     check_kind(base, job, source)
     if model.tunes_base:
-        return Prepared(encoder_of(base, setting.shelf), setting.report)
-    is_peers = bool(setting.shelf) and os.path.isdir(setting.shelf)
-    shelf = Path(setting.shelf) if is_peers else shelves.user_shelf()
+        return Prepared(encoder_of(base, setting.bases_dir), setting.report)
+    is_peers = bool(setting.bases_dir) and os.path.isdir(setting.bases_dir)
+    bases_dir = Path(setting.bases_dir) if is_peers else storage.user_bases_dir()
     folder = feature_folders.folder_for(
-        shelf, base, code=model.code, attached=model.attached, source=source
+        bases_dir, base, code=model.code, attached=model.attached, source=source
     )
     if not is_peers:  # a daemon does this for its own
-        feature_folders.delete_unused(shelf)
+        feature_folders.delete_unused(bases_dir)
 
     def load() -> Encoder:
-        encoder = new_encoder(base, setting.shelf)
+        encoder = new_encoder(base, setting.bases_dir)
         encoder.body.to(setting.device())
         return encoder
 

@@ -20,7 +20,7 @@ from gossipd.inputs.preparation import BY_RECORD
 from learner.data.held_out.digests import Digests
 from learner.job.data_sources import BUILT_IN
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.protocol.checkpoint_facts import (
+from learner.metadata.checkpoint_facts import (
     RECORDS,
     NoCheckpoint,
     checkpoint_files,

@@ -26,7 +26,7 @@ from learner.data.tables.files.notation import MOSTLY, named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import date_text, in_jobs_words
 from learner.job import reasons
-from learner.job.tables.columns import DATE_NUMBERS, SPREADSHEET, YES_OR_NO, Column, Own
+from learner.job.columns import DATE_NUMBERS, SPREADSHEET, YES_OR_NO, Column, OwnTable
 from learner.schema import toml_value
 
 MOST_HINTED = 20  # values in a hint
@@ -55,7 +55,7 @@ class Conversion:
     name: str
     here: str
     column: Column
-    own: Own
+    own: OwnTable
     problems: list[Problem] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 

@@ -16,7 +16,7 @@ from gossipd.inputs import columns as rules
 from gossipd.inputs.words import buckets_of
 from learner.data.disk.encoding import Encoding
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
-from learner.job.tables.columns import Column
+from learner.job.columns import Column
 
 ROWS_AT_ONCE = 100_000
 

@@ -15,7 +15,7 @@ import numpy
 from learner.data.tables.files.cells import Numbers
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import Table
-from learner.job.tables.columns import Column
+from learner.job.columns import Column
 
 
 def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:

@@ -9,7 +9,7 @@ import numpy
 from gossipd.inputs.columns import folded, is_missing, number, yes_or_no
 from learner.data.tables.files.cells import Cells, joined
 from learner.data.tables.files.notation import MOSTLY
-from learner.job.tables.columns import Column
+from learner.job.columns import Column
 
 SQL_NULL = "\\N"  # a job of an earlier release may have it among the values of a category
 

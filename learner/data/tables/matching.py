@@ -34,7 +34,7 @@ from learner.data.tables.forms import for_column
 from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.errors import LearnerError
 from learner.job import reasons
-from learner.job.tables.columns import Column, Own
+from learner.job.columns import Column, OwnTable
 from learner.schema import toml_value
 
 ABSENT, WITHOUT = "there is no such column", "the model does without it"
@@ -71,11 +71,15 @@ class Samples:
 
 
 def fit(
-    table: Table, columns: Mapping[str, Column], own: Own | None = None, *, is_split: bool = True
+    table: Table,
+    columns: Mapping[str, Column],
+    own: OwnTable | None = None,
+    *,
+    is_split: bool = True,
 ) -> Fit:
     """How the table fits the columns. It takes the cells out of the table, to need less memory.
     Groups matter only if it `is_split` for training."""
-    own = own or Own()
+    own = own or OwnTable()
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     found = Fit(columns)
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
@@ -123,7 +127,7 @@ def fit(
     return found
 
 
-def _read_group(found: Fit, table: Table, pairs: Mapping[str, str], own: Own) -> None:
+def _read_group(found: Fit, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
     """Read the ids of the job's group. A table can do without them: its rows may all be of
     different patients. Without a group, a column that should be one is noted."""
     name = next((name for name, column in found.columns.items() if column.kind == "group"), "")
@@ -173,7 +177,7 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
     return Problem(name, ABSENT + hint, code)
 
 
-def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: Own) -> None:
+def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: OwnTable) -> None:
     """Convert one column and note what is wrong with it."""
     words = [*map(str, own.values.get(name, {}).values())]
     cells, note = for_column(table.columns.pop(here), column, words)

@@ -12,19 +12,19 @@ import numpy
 
 from gossipd.inputs.columns import ORIGIN, folded, matched, number
 from learner.data.tables.files.cells import Cells, Mask, Numbers, of_places
-from learner.job.tables.columns import ALL_COLUMNS, DATE_NUMBERS, Own
+from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, OwnTable
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
 
 
-def by_column(setting: Mapping[str, Any], names: Iterable[str], own: Own) -> dict[str, Any]:
+def by_column(setting: Mapping[str, Any], names: Iterable[str], own: OwnTable) -> dict[str, Any]:
     """A setting by the table's `names`. It may name a column as the job or as the table does."""
     pairs = matched([own.names.get(key, key) for key in setting], names)
     chosen = {own.names.get(key, key): value for key, value in setting.items()}
     return {here: chosen[key] for key, here in pairs.items()}
 
 
-def unknown_columns(names: Iterable[str], own: Own) -> list[str]:
+def unknown_columns(names: Iterable[str], own: OwnTable) -> list[str]:
     """The settings for columns that the table does not have, as 'data.missing.chol'."""
     found, names = [], list(names)
     for title, setting in (("missing", own.missing), ("date_numbers", own.date_numbers)):
@@ -37,7 +37,7 @@ def unknown_columns(names: Iterable[str], own: Own) -> list[str]:
     return found
 
 
-def as_meant(columns: Mapping[str, Cells], own: Own) -> dict[str, Cells]:
+def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     """The columns without the owner's codes for missing values, and with dates for counted days."""
     found, codes = dict(columns), by_column(own.missing, columns, own)
     for name, cells in columns.items() if own.missing else ():

@@ -19,10 +19,10 @@ from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
 from learner.data.tables.matching import Fit, Samples, fit, samples
 from learner.errors import LearnerError
+from learner.job import columns as meaning
+from learner.job.columns import OwnTable
 from learner.job.reasons import UNREADABLE, joined, reason
 from learner.job.settings import Data
-from learner.job.tables import columns as meaning
-from learner.job.tables.columns import Own
 from learner.schema import suggestion
 
 SHOWN_PROBLEMS = 4
@@ -46,7 +46,7 @@ class TableSamples:
 
 
 def by_columns(
-    source: str, columns: Mapping[str, Any], own: Own, encoding: Encoding | None = None
+    source: str, columns: Mapping[str, Any], own: OwnTable, encoding: Encoding | None = None
 ) -> TableSamples:
     """The samples of a table that fits the job's `data.columns`. Raises LearnerError (data)."""
     wanted = meaning.read(columns)
@@ -63,7 +63,7 @@ def by_columns(
     return TableSamples(made.x, made.y, classes, notes=_notes(table, found), by_columns=made)
 
 
-def does_not_fit(source: str, problems: Sequence[Problem], own: Own) -> LearnerError:
+def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> LearnerError:
     """The error that says why a table cannot be used."""
     more = len(problems) - SHOWN_PROBLEMS
     shown = "; ".join(map(str, problems[:SHOWN_PROBLEMS])) + f"; and {more} more" * (more > 0)
@@ -71,7 +71,7 @@ def does_not_fit(source: str, problems: Sequence[Problem], own: Own) -> LearnerE
     return LearnerError("data", f"{source} does not fit the job. {_with_place(shown, own)}", told)
 
 
-def _with_place(text: str, own: Own) -> str:
+def _with_place(text: str, own: OwnTable) -> str:
     """A text, and where the settings go that it asks for."""
     place = f" (in {own.file}, which you may have to create with its folder; then restart gossipd)"
     return text + place * (OWN_SETTINGS in text)
@@ -81,7 +81,7 @@ def _notes(table: Table, found: Fit) -> tuple[str, ...]:
     return (*table.notes, *found.notes)
 
 
-def opened(source: str, own: Own) -> Table:
+def opened(source: str, own: OwnTable) -> Table:
     """The table in a file. Raises LearnerError (data)."""
     try:
         return read(source, own)
@@ -94,7 +94,7 @@ def opened(source: str, own: Own) -> Table:
         raise LearnerError("data", _with_place(f"{source}: {error}", own), UNREADABLE) from error
 
 
-def of_numbers(source: str, data: Data, own: Own) -> TableSamples:
+def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     """The samples of a table of plain numbers. The columns in the option `target` are y, the others
     x, in the file's order. Raises LearnerError (data).
 
@@ -122,7 +122,7 @@ def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
     return TableSamples(found.x, y, (), _compared(inputs))
 
 
-def _interpreted(source: str, names: Sequence[str], task: Task, own: Own) -> TableSamples:
+def _interpreted(source: str, names: Sequence[str], task: Task, own: OwnTable) -> TableSamples:
     table = opened(source, own)
     if not names or not set(names) < table.columns.keys():
         wrong = next((name for name in names if name and name not in table.columns), "")

@@ -16,7 +16,7 @@ import numpy
 from gossipd.inputs.columns import UNUSUAL
 from learner.data.tables.files.cells import Numbers, Places, number_text
 from learner.data.tables.own_codes import FIRST_DAY, LAST_DAY, counted_days
-from learner.job.tables.columns import DATE_NUMBERS, Column
+from learner.job.columns import DATE_NUMBERS, Column
 
 # An owner's numbers have another unit if their median is so many spreads and a factor of 2 from
 # what is typical, or if both their mean and their spread are so many times those of the job. A ward

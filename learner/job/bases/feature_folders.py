@@ -1,8 +1,8 @@
 """Where the features of a frozen base are kept, and when they are deleted.
 
-They lie beside the shelf of bases, in `features/`. All jobs with one base share a folder. Code that
-a job brings could read or forge the features of other data there, so it has a folder of its own for
-each code and data source.
+They lie beside the folder of bases, in `features/`. All jobs with one base share a folder. Code
+that a job brings could read or forge the features of other data there, so it has a folder of its
+own for each code and data source.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ FEATURES = "features"
 UNUSED_S = 30 * 86_400  # features that nothing has used for so long are deleted
 
 
-def folder_for(shelf: Path, base: Base, *, code: str, attached: str, source: str) -> Path:
+def folder_for(bases_dir: Path, base: Base, *, code: str, attached: str, source: str) -> Path:
     """The folder for a job with this `model.code`, or else its hash in `model.attached`, and this
     peer's data source."""
     if not code and not attached:
-        return shelf.parent / FEATURES / base.digest
+        return bases_dir.parent / FEATURES / base.digest
     own = _digest([attached or _digest(code), source])
-    return shelf.parent / FEATURES / f"{base.digest}-{own[:32]}"
+    return bases_dir.parent / FEATURES / f"{base.digest}-{own[:32]}"
 
 
 def keep(folder: Path) -> None:
@@ -40,10 +40,10 @@ def keep(folder: Path) -> None:
         os.utime(folder)
 
 
-def delete_unused(shelf: Path) -> None:
-    """Delete the folders beside a shelf that nothing has used for UNUSED_S."""
+def delete_unused(bases_dir: Path) -> None:
+    """Delete the folders beside `bases_dir` that nothing has used for UNUSED_S."""
     with contextlib.suppress(OSError):
-        for folder in (shelf.parent / FEATURES).iterdir():
+        for folder in (bases_dir.parent / FEATURES).iterdir():
             if time.time() - folder.stat().st_mtime > UNUSED_S:
                 shutil.rmtree(folder, ignore_errors=True)
 

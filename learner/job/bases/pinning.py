@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from gossipd.bases.pin import Base, BaseError, is_folder
-from gossipd.bases.shelf import find, take, wrong_files
+from gossipd.bases.storage import find, take, wrong_files
 from learner.job.bases.checks import ANEW
 from learner.schema import Problem, SchemaError
 
@@ -42,25 +42,25 @@ def located(table: dict[str, Any], folder: Path) -> dict[str, Any]:
     return {**table, "model": {**table["model"], "base": written}}
 
 
-def base_for(written: str, pinned: dict[str, Any], source: str, shelf: Path | None) -> Base:
+def base_for(written: str, pinned: dict[str, Any], source: str, bases_dir: Path | None) -> Base:
     """The base of a checked job, pinned now unless it is `pinned` already. A new one and one from a
-    folder are put on the `shelf`, by default the user's. This can take minutes, and shows a
+    folder are put into `bases_dir`, by default the user's. This can take minutes, and shows a
     download on standard error. Raises SchemaError."""
     folder = Path(os.path.abspath(os.path.expanduser(written))) if is_folder(written) else None
     try:
-        if shelf is not None:
-            shelf.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # a new data directory
+        if bases_dir is not None:
+            bases_dir.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # a new data directory
         if not pinned:
-            return _pinned_apart(str(folder or written), shelf)
+            return _pinned_apart(str(folder or written), bases_dir)
         base = Base.read(pinned)
         if folder is not None:
-            _keep(base, folder, shelf)
+            _keep(base, folder, bases_dir)
         return base
     except (BaseError, OSError) as error:
         raise SchemaError([Problem(source, "model.base", str(error))]) from None
 
 
-def _keep(base: Base, folder: Path, shelf: Path | None) -> None:
+def _keep(base: Base, folder: Path, bases_dir: Path | None) -> None:
     """Copy the author's files, from which the other peers get theirs. Raises BaseError, OSError."""
     is_readable = os.access(folder, os.R_OK | os.X_OK)
     if is_readable and (wrong := wrong_files(folder, base)):
@@ -69,19 +69,19 @@ def _keep(base: Base, folder: Path, shelf: Path | None) -> None:
             f" it is now, {ANEW}"
         )
     try:
-        find(base, [folder]) if shelf is None else take(shelf, base, [folder])
+        find(base, [folder]) if bases_dir is None else take(bases_dir, base, [folder])
     except BaseError as error:
         if is_readable:
             raise
-        who = "this user" if shelf is None else "the daemon"
+        who = "this user" if bases_dir is None else "the daemon"
         raise BaseError(
             f"{who} cannot read the folder {folder}; copy it to a place that {who} can read, and"
             f' name that. If other peers have the base already, write base = "{base.name}"'
         ) from error
 
 
-def _pinned_apart(written: str, shelf: Path | None) -> Base:
-    options = [] if shelf is None else ["--shelf", str(shelf)]
+def _pinned_apart(written: str, bases_dir: Path | None) -> Base:
+    options = [] if bases_dir is None else ["--bases-dir", str(bases_dir)]
     command = [sys.executable, "-P", "-m", "gossipd.bases", "pin", *options, "--", written]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
     try:

@@ -10,8 +10,8 @@ import math
 from dataclasses import dataclass, replace
 
 from learner.data.dataset import Dataset
+from learner.job.round_length import round_length
 from learner.job.settings import Algorithm, Gossip, Job, Model, Optimizer
-from learner.job.tables.length import round_length
 
 # L2 penalties times the number of records: a prior on the weights. scikit-learn's default is 1.
 PENALTIES = (0.0, 3.0, 15.0, 75.0)

@@ -26,7 +26,7 @@ from gossipd.tasks.intervals import (
 )
 from gossipd.tasks.metrics import bounds_of, is_larger_better, metrics_of
 from gossipd.tasks.scoring import Predictions, Scoring
-from learner.protocol.model_figures import BEST, LAST, OTHER
+from learner.metadata.model_figures import BEST, LAST, OTHER
 
 CONSTANT, ALONE, AT_HOME = "constant", "alone", "at home"
 EARLIER_NAMES = {ALONE: "alone", LAST: "together", AT_HOME: "at home"}

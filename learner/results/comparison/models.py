@@ -19,13 +19,13 @@ from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job, Privacy
-from learner.job.tables.columns import Own
+from learner.metadata.model_figures import BEST, LAST, OTHER, SAME
 from learner.model import checkpoint, model_file
 from learner.model.model_file import Found
 from learner.model.origin import origin
-from learner.protocol.model_figures import BEST, LAST, OTHER, SAME
 from learner.results.comparison import candidates
 from learner.results.comparison.figures import ALONE, AT_HOME, CONSTANT, counts, result
 from learner.results.comparison.tuning import Tuned, tuned
@@ -146,8 +146,10 @@ def is_chosen_apart(facts: dict[str, Any]) -> bool:
 
 def _own_data(job: Job, about: dict[str, Any], folder: Path) -> Dataset:
     """This peer's training records, and the held-out ones."""
-    source, own = about["source"], Own(**about["own"])
-    whole = data.load_job(job, source, about["data_dir"], own, folder, shelf=about.get("bases", ""))
+    source, own = about["source"], OwnTable(**about["own"])
+    whole = data.load_job(
+        job, source, about["data_dir"], own, folder, bases_dir=about.get("bases", "")
+    )
     if about.get("fingerprint") not in (None, "", whole.fingerprint) and not whole.changed:
         raise LearnerError("data", OTHER_SPLIT)
     if not len(whole.y_test):

@@ -1,5 +1,5 @@
 """The comparison of a training script's models, from the outputs that its `evaluate` gave for each
-(`gossipd.training.compared`).
+(`gossipd.script.compared`).
 
 gossipd cannot see which records a script holds out. So it checks what it can: the script must give
 the same targets for all models, and for the joint model the figures that it gave in the network.
@@ -19,7 +19,7 @@ from learner.data import dataset as data
 from learner.data.held_out.choosing import choosing
 from learner.errors import LearnerError
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.protocol.model_figures import BEST, LAST
+from learner.metadata.model_figures import BEST, LAST
 from learner.results.comparison.figures import ALONE, CONSTANT, result
 from learner.results.comparison.models import facts_in, is_chosen_apart
 from learner.script.answers import evaluation_of

@@ -17,7 +17,7 @@ from typing import Any
 
 from gossipd.printable import unescaped
 from gossipd.tasks.metrics import title_of
-from learner.job.files.toml_files import read_text
+from learner.job.toml_files import read_text
 from learner.lab.experiment import Experiment, Line, Spec, load, run_spec, specs, table
 from learner.lab.queue import Engine, completed
 from learner.lab.run import Outcome, Snapshot, torch_threads

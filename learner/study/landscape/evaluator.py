@@ -13,8 +13,8 @@ from learner import seeds
 from learner.data import dataset as data
 from learner.data.disk.readers import select
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.settings import Job
-from learner.job.tables.columns import Own
 from learner.lab.run import peer_samples
 from learner.model import networks
 from learner.training.assembly import model_for
@@ -38,13 +38,16 @@ class Evaluator:
         data_dir: str = "",
         *,
         source: str = "",
-        own: Own | None = None,
+        own: OwnTable | None = None,
         run: Path | None = None,
-        shelf: str = "",
+        bases_dir: str = "",
     ) -> None:
-        """`source`: of the data, instead of the job's; `own`, `run` and `shelf` as in
+        """`source`: of the data, instead of the job's; `own`, `run` and `bases_dir` as in
         `dataset.load_job`. Raises LearnerError for data or a model that cannot be used."""
-        self.job, self.dataset = job, data.load_job(job, source, data_dir, own, run, shelf=shelf)
+        self.job, self.dataset = (
+            job,
+            data.load_job(job, source, data_dir, own, run, bases_dir=bases_dir),
+        )
         if not len(self.dataset.y_test):
             raise LearnerError("job", "this job has no data, so its models have no loss")
         self.parts = peer_samples(job, self.dataset)

@@ -6,7 +6,7 @@ import pytest
 
 from cli.control.study import study
 from gossipd.client import ControlError
-from learner.protocol import confinement
+from learner.sandbox import confinement
 
 
 def test_code_does_not_run_with_less_protection_than_was_approved(tmp_path, monkeypatch):

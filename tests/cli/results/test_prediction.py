@@ -12,8 +12,8 @@ from cli import gossipctl
 from cli.results.model_code import chosen_network
 from cli.results.prediction import about, answers, as_text, write_csv
 from gossipd.client import ControlError
-from learner.job.files.brought_code import code_hash
-from learner.protocol.confinement import not_prevented
+from learner.job.brought_code import code_hash
+from learner.sandbox.confinement import not_prevented
 
 ROW = {"record": "line 2", "kept": {"patient": "=cmd()"}, "answer": "größer", "right": "kleiner",
        "values": {"größer": 0.75, "kleiner": 0.25}}  # fmt: skip

@@ -2,7 +2,7 @@ import json
 
 import pytest
 
-from gossipd.bases import hub, shelf
+from gossipd.bases import hub, storage
 from gossipd.bases.pin import BaseError
 from gossipd.bases.pinning import described
 
@@ -72,7 +72,7 @@ def test_a_snapshot_of_links_is_the_hubs_model_and_is_found_again(tmp_path):
     base = described(snapshot, width=1)
     assert (base.name, base.revision) == ("intfloat/e5-small-v2", "a" * 40)
     assert (base.licence, base.prefix) == ("apache-2.0", "query: ")
-    copied = described(shelf.find(base), width=1)  # as when a peer's folder is carried elsewhere
+    copied = described(storage.find(base), width=1)  # as when a peer's folder is carried elsewhere
     assert (copied.digest, copied.licence) == (base.digest, base.licence)
 
 

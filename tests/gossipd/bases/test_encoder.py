@@ -12,7 +12,7 @@ from gossipd.bases.bodies import LENGTH
 from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import BaseError
 from gossipd.bases.pinning import pin
-from gossipd.bases.shelf import find
+from gossipd.bases.storage import find
 from tests import tiny_bases
 from tests.gossipd.bases.test_contents import written
 

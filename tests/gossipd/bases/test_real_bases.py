@@ -14,7 +14,7 @@ NO_HUB = 77
 PROGRAM = f"""
 import sys, torch
 from PIL import Image
-from gossipd.bases import encoder, hub, libraries, pinning, shelf
+from gossipd.bases import encoder, hub, libraries, pinning, storage
 
 PICTURES, TEXTS = "timm/resnet18.a1_in1k", "sentence-transformers/all-MiniLM-L6-v2"
 try:
@@ -26,7 +26,7 @@ except ValueError as error:
 def check(name, records, expected):
     base = pinning.pin(name)
     assert (base.licence, base.width) == ("apache-2.0", expected.shape[1]), base
-    features = encoder.Encoder.of(shelf.find(base)).features(records)
+    features = encoder.Encoder.of(storage.find(base)).features(records)
     torch.testing.assert_close(features, 5 * torch.nn.functional.normalize(expected.detach()))
 
 timm, transformers = libraries.imported("timm"), libraries.imported("transformers")

@@ -12,7 +12,7 @@ from learner.aggregation import order, selecting
 from learner.aggregation.byzfl import RULES
 from learner.aggregation.preaggregators import ARC, NNM, Bucketing
 from learner.errors import LearnerError
-from learner.job.liars.aggregators import AGGREGATORS
+from learner.job.byzantine.aggregators import AGGREGATORS
 
 N, F, D = 9, 2, 23
 

@@ -7,12 +7,12 @@ import pytest
 
 from gossipd.inputs.picture_files.dicom import Ids
 from learner.data import dataset
-from learner.data.check import check
 from learner.data.disk import folders
 from learner.data.disk.picture_groups import groups_of
+from learner.drafts.check import check
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.settings import Data
-from learner.job.tables.columns import Own
 from tests.dicom_files import write
 
 PATIENTS = 10
@@ -50,7 +50,7 @@ def test_only_data_check_names_a_damaged_file(scans):
     with pytest.raises(LearnerError, match="1 DICOM file") as refused:
         load(scans)
     assert "Smith" not in refused.value.message
-    fits, lines = check(f"folder:{scans}", None, Own())
+    fits, lines = check(f"folder:{scans}", None, OwnTable())
     assert not fits
     assert lines[-1].startswith("  NOT READABLE: b/Smith1/IM0001")
     assert "  groups: 10 by DICOM's PatientID, each held out as a whole" in lines

@@ -5,7 +5,7 @@ import pytest
 
 from cli.job_files import job_in
 from daemon.job.posting.older_peers import unknown_to
-from gossipd.bases import libraries, shelf
+from gossipd.bases import libraries, storage
 from learner.job.bases import pinning
 from learner.job.reading import job_from_file, job_from_json, job_from_table
 from learner.job.settings import Job
@@ -27,7 +27,7 @@ def pinned(monkeypatch, tmp_path):
     def apart(written, to):
         asked.append(written)
         found = files_only(folder := tmp_path / written, seed=len(asked))
-        shelf.take(to or shelf.user_shelf(), found, [folder])
+        storage.take(to or storage.user_bases_dir(), found, [folder])
         return found
 
     monkeypatch.setattr(pinning, "_pinned_apart", apart)
@@ -39,11 +39,11 @@ def test_a_folder_beside_the_job_is_pinned_and_its_path_stays_private(
     base, pinned, tmp_path, written
 ):
     (tmp_path / "job.toml").write_text(f'[model]\nbase = "{written.format(folder=tmp_path)}"')
-    job = job_from_file(tmp_path / "job.toml", shelf=tmp_path / "peer" / "bases")
+    job = job_from_file(tmp_path / "job.toml", bases_dir=tmp_path / "peer" / "bases")
     assert pinned == [str(tmp_path / "net")]
     assert (job.model.base, job.model.name, job.model.trained) == ("net", "linear", "head")
     assert str(tmp_path) not in job.to_json()
-    assert shelf.is_whole(tmp_path / "peer" / "bases", job.base)
+    assert storage.is_whole(tmp_path / "peer" / "bases", job.base)
     assert (tmp_path / "peer").stat().st_mode & 0o777 == 0o700
     assert job_from_json(job.to_json(), source="a peer") == job
 
@@ -54,12 +54,12 @@ def test_gossipctl_pins_and_a_daemon_of_another_user_copies_the_folder(
     (tmp_path / "job.toml").write_text('[model]\nbase = "./net"')
     sent = job_in(tmp_path / "job.toml")["job"]
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "another user"))
-    job = job_from_table(sent, source="job", shelf=tmp_path / "bases")
+    job = job_from_table(sent, source="job", bases_dir=tmp_path / "bases")
     assert len(pinned) == 1
-    assert shelf.is_whole(tmp_path / "bases", job.base)
+    assert storage.is_whole(tmp_path / "bases", job.base)
     (tmp_path / "net").rename(tmp_path / "hidden")
     with pytest.raises(SchemaError, match="the daemon cannot read the folder"):
-        job_from_table(sent, source="job", shelf=tmp_path / "others")
+        job_from_table(sent, source="job", bases_dir=tmp_path / "others")
 
 
 def test_a_pinned_job_is_never_pinned_anew(base, pinned, tmp_path):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from learner.job.clock.pace import (
+from learner.job.pace import (
     MOST_SCALE,
     MOST_STEPS,
     PLANNED_SCALE,

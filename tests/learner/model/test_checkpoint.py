@@ -9,9 +9,9 @@ import torch
 from torch import nn
 
 from learner.errors import LearnerError
+from learner.metadata.checkpoint_facts import Facts
 from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
-from learner.protocol.checkpoint_facts import Facts
 
 
 def make(round=1):

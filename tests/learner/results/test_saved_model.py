@@ -8,10 +8,10 @@ from torch import nn
 import gossipd
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Partition
+from learner.metadata.checkpoint_facts import Facts
 from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
 from learner.protocol import messages
-from learner.protocol.checkpoint_facts import Facts
 from learner.results.saved_model import Question, answer
 from learner.script.shared_model import SharedModel, layout_of
 

@@ -303,7 +303,7 @@ def test_padding_weighs_each_batch_to_one():
         (lambda: sequence(nn.BatchNorm1d(5)), False),
         (lambda: sequence(nn.LayerNorm(5)), False),
         (lambda: sequence(Double(5, 5)), False),
-        (lambda: type("Own", (nn.Sequential,), {})(nn.Linear(4, 3)), False),
+        (lambda: type("OwnTable", (nn.Sequential,), {})(nn.Linear(4, 3)), False),
         (lambda: nn.Sequential(nn.Flatten(0), nn.Linear(4, 3)), False),
         (lambda: sequence().double(), False),
         (frozen, False),

@@ -10,8 +10,8 @@ from learner import algorithms
 from learner.data.batches import Batches
 from learner.data.dataset import Dataset
 from learner.job.reading import job_from_table
+from learner.job.round_length import Length, round_length
 from learner.job.settings import Training
-from learner.job.tables.length import Length, round_length
 from learner.training.assembly import many_peers, one_peer_on
 
 RECORDS = 40

@@ -19,7 +19,7 @@ import trio
 
 from cli.gossipd import main
 from daemon.job.processes import learner_process
-from daemon.job.sums.group import Agreement
+from daemon.job.sums.agreement import Agreement
 from learner.protocol import sums
 from overlay.identity.certificates import read_chain
 from overlay.runtime import Overlay

@@ -53,7 +53,7 @@ from learner.data.tables.files.notation import (
     tidy,
 )
 from learner.data.tables.files.text_form import table_rows
-from learner.job.tables.columns import Own
+from learner.job.columns import OwnTable
 
 WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 START_BYTES = 1 << 12
@@ -97,17 +97,17 @@ class Table:
         return replace(self, _lines=lambda rows: [known[row] for row in rows])
 
 
-def read(source: str, own: Own | None = None) -> Table:
+def read(source: str, own: OwnTable | None = None) -> Table:
     """The table in a file; PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip
     archive. Raises Unclear, OSError."""
-    own = own or Own()
+    own = own or OwnTable()
     try:
         return _finished(_contents(packing.located(source), own), own)
     except MemoryError:
         raise Unclear(f"does not fit into the memory; {sizes.SMALLER}") from None
 
 
-def _contents(packed: packing.Packed, own: Own) -> Contents:
+def _contents(packed: packing.Packed, own: OwnTable) -> Contents:
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
         found = _workbook(packed)
@@ -161,7 +161,7 @@ def _sheet_cell(cell: float | str | list[str]) -> float | str:
     return tidy(cell) if isinstance(cell, str) else cell
 
 
-def _finished(contents: Contents, own: Own) -> Table:
+def _finished(contents: Contents, own: OwnTable) -> Table:
     """The table without its empty rows and unnamed columns. Raises Unclear."""
     places, unclear = _named(contents)
     texts = {

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from daemon.job.bases import arrival, from_hub
-from gossipd.bases import shelf
+from gossipd.bases import storage
 from gossipd.bases.pin import BaseError
 
 REVISION = "1" * 40
@@ -60,7 +60,7 @@ def served(tmp_path, monkeypatch, base):
 @pytest.mark.long
 async def test_the_hub_gives_a_base(served, on_hub, tmp_path):
     await from_hub.from_hub(tmp_path / "bases", on_hub, lambda size: None)
-    assert not shelf.wrong_files(shelf.folder_of(tmp_path / "bases", on_hub), on_hub)
+    assert not storage.wrong_files(storage.folder_of(tmp_path / "bases", on_hub), on_hub)
     assert not (tmp_path / "hf" / "hub").exists()
 
 

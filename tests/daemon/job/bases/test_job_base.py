@@ -14,7 +14,7 @@ from daemon.advice.headline import headline
 from daemon.catalogue import Terms
 from daemon.job.bases import pieces
 from daemon.unused_bases import remove_unused_bases
-from gossipd.bases import libraries, shelf
+from gossipd.bases import libraries, storage
 from overlay.transfer.data_link import FetchFailed
 from tests import tiny_bases
 
@@ -22,7 +22,7 @@ WEIGHTS = "model.safetensors"
 
 
 def has(peer, base):
-    return not shelf.wrong_files(shelf.folder_of(peer.config.bases_dir, base), base)
+    return not storage.wrong_files(storage.folder_of(peer.config.bases_dir, base), base)
 
 
 async def sent(peer):
@@ -47,7 +47,7 @@ def slowly(peer):
 
 
 def damage(peer, base):
-    file = shelf.folder_of(peer.config.bases_dir, base) / WEIGHTS
+    file = storage.folder_of(peer.config.bases_dir, base) / WEIGHTS
     file.write_bytes(bytes(file.stat().st_size))
 
 

@@ -8,7 +8,7 @@ import trio
 
 from daemon.job.exchange.inbox import Gathered, Received
 from daemon.job.round.modes import EXCHANGES
-from daemon.job.state.gate import Ways
+from daemon.job.state.gate import AllowedMessages
 from learner.job.settings import Algorithm, Gossip
 from overlay.transfer.data_link import Blob, FetchFailed
 
@@ -18,7 +18,7 @@ class AllReduce:
     averaged slices (all-gather). It handles no failures."""
 
     lockstep, is_joint, lead, epoch = True, False, 1, 1
-    ways = Ways(streams=("share", "slice"))
+    ways = AllowedMessages(streams=("share", "slice"))
 
     def __init__(self, setup):
         self.local, self.run = setup.local, setup.run

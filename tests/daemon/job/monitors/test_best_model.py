@@ -13,8 +13,8 @@ from daemon.job.monitors.best_model import FILE, SET_ASIDE, STORED, BestModel
 from gossipd.inputs.model_file import METADATA
 from learner.data import dataset
 from learner.data.held_out import choosing
-from learner.protocol.checkpoint_facts import read_meaning
-from learner.protocol.model_figures import (
+from learner.metadata.checkpoint_facts import read_meaning
+from learner.metadata.model_figures import (
     BEST,
     EXPORTED,
     OTHER,

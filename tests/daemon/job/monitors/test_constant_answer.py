@@ -14,8 +14,8 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.lab import Conditions, Federation, Liars
 from learner.lab.experiment import Spec, table
+from learner.metadata.constant_answer import is_ahead, shortfall
 from learner.protocol.messages import Evaluated, Scores
-from learner.protocol.standing import is_ahead, shortfall
 from learner.study.commands.unattended import shown
 from learner.study.store.results import Results
 

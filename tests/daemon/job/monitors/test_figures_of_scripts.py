@@ -7,8 +7,8 @@ import torch
 
 import gossipd
 from daemon.job.monitors import evaluator
+from learner.metadata.model_figures import OTHER, SAME, TOO_GOOD
 from learner.protocol.messages import HARMS
-from learner.protocol.model_figures import OTHER, SAME, TOO_GOOD
 from tests.daemon.test_scripts import linked, script_job
 from tests.gossipd.conftest import Script
 

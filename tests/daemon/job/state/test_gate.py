@@ -13,12 +13,12 @@ from daemon.job.exchange.async_rounds import AsyncExchange
 from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.posting import notices
 from daemon.job.state import messages
-from daemon.job.state.gate import ANY_JOB, Gate, Ways
+from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
 from daemon.job.state.messages import Announce, MergeStep, Notice, Proof
-from daemon.job.state.sum_notes import Standing, Terms
+from daemon.job.state.sum_notes import GroupTerms, SumState
 from daemon.job.sums.exchange import SumExchange
 from overlay.transfer.data_link import FetchFailed
-from tests.daemon.job.round.test_joint_model import members, secure
+from tests.daemon.job.training.test_joint_model import members, secure
 
 DECLARED = ANY_JOB + RoundExchange.ways + AsyncExchange.ways + SumExchange.ways
 SOURCE = Path(daemon.__file__).parent
@@ -73,7 +73,7 @@ def test_nothing_is_sent_past_the_gate():
 
 def test_a_masked_sum_has_these_ways_and_no_more():
     """Before you add one: can a member's own model or update be read from it?"""
-    assert SumExchange.ways == Ways(("share", "slice", "model"), (Terms, Standing))
+    assert SumExchange.ways == AllowedMessages(("share", "slice", "model"), (GroupTerms, SumState))
     assert set(ANY_JOB.streams) == {"columns", "base", "tensors"}
     gossip = RoundExchange.ways + AsyncExchange.ways
     assert not {*gossip.notes, *gossip.topics} & {*ANY_JOB.notes, *ANY_JOB.topics}
@@ -132,7 +132,7 @@ async def test_the_last_notes_of_an_ending_run_are_no_warning(peers, caplog):
         a, b = await members(start, "ab")
         for run in ("1-a", "2-b"):
             a.local.gate.begin_run(run, SumExchange.ways)
-        a.local.send(b.id, Terms("1-a", 1, (), (), (), 3))
+        a.local.send(b.id, GroupTerms("1-a", 1, (), (), (), 3))
         assert "is not sent" not in caplog.text
         a.local.send(b.id, Announce("2-b", 1, "mix", 2))
         assert "Announce is not sent" in caplog.text

@@ -18,7 +18,7 @@ from daemon.job.state.messages import (
     Proof,
     TrainState,
 )
-from daemon.job.state.sum_notes import MAX_HEARD, Joint, Ready, Standing, Terms
+from daemon.job.state.sum_notes import MAX_HEARD, GroupTerms, Joint, Ready, SumState
 from learner.job.reading import MAX_JOB_BYTES
 from overlay.identity.certificates import MAX_CERTIFICATE_BYTES
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
@@ -42,8 +42,8 @@ READIES = st.builds(
 )
 IDS = st.shared(st.lists(TEXTS, max_size=MAX_HEARD).map(tuple))
 EVERY_NOTE = st.one_of(
-    st.builds(Terms, TEXTS, NUMBERS, IDS, IDS, IDS, NUMBERS, NUMBERS),
-    st.builds(Standing, TEXTS, JOINTS, st.booleans(), st.none() | READIES, TEXTS, TEXTS),
+    st.builds(GroupTerms, TEXTS, NUMBERS, IDS, IDS, IDS, NUMBERS, NUMBERS),
+    st.builds(SumState, TEXTS, JOINTS, st.booleans(), st.none() | READIES, TEXTS, TEXTS),
     st.builds(JobState, NUMBERS, TEXTS),
     st.just(JobRequest()),
     st.builds(JobOffer, NUMBERS, st.text(max_size=2000), PROOFS),
@@ -105,11 +105,11 @@ def test_wrong_fields_raise_wire_error(tag, fields):
         lambda: Ready(bytes(32), -1.0, ()),
         lambda: Ready(bytes(32), 1.0, (2**20,)),
         lambda: Ready(bytes(32), 1.0, (0,) * 17),
-        lambda: Terms("r", 0, ("a",) * (MAX_HEARD + 1), (), (), 3),
-        lambda: Terms("r", 0, ("a" * 129,), (), (), 3),
-        lambda: Terms("r", 0, ("a",), ("b",), (), 3),
-        lambda: Terms("r", 0, (), (), (), -1),
-        lambda: Standing("r", Joint(), has_masked=True),
+        lambda: GroupTerms("r", 0, ("a",) * (MAX_HEARD + 1), (), (), 3),
+        lambda: GroupTerms("r", 0, ("a" * 129,), (), (), 3),
+        lambda: GroupTerms("r", 0, ("a",), ("b",), (), 3),
+        lambda: GroupTerms("r", 0, (), (), (), -1),
+        lambda: SumState("r", Joint(), has_masked=True),
         lambda: Proof(-1),
         lambda: Proof(0, (b"",) * (MAX_CHAIN + 1)),
         lambda: Proof(0, (), b"short"),
@@ -125,7 +125,7 @@ def test_the_largest_job_and_the_largest_degree_fit():
     offer = JobOffer(1, "x" * MAX_JOB_BYTES, proof)
     assert NOTES.decode(NOTES.encode(offer)) == offer
     ids = tuple(f"{number:052}" for number in range(MAX_HEARD))
-    terms = Terms("r" * 128, 2**53 - 1, ids, ids, ids, 16, 16)
+    terms = GroupTerms("r" * 128, 2**53 - 1, ids, ids, ids, 16, 16)
     assert NOTES.decode(NOTES.encode(terms)) == terms
     note = Announce("r" * 128, 2**53 - 1, MIX, 100_000)
     assert NOTES.decode(NOTES.encode(note)) == note

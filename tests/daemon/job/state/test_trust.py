@@ -13,7 +13,7 @@ from daemon.job.state.trust import (
     Trust,
 )
 from daemon.storage.store import StoreFull
-from learner.job.liars.tolerance import advice, tolerated
+from learner.job.byzantine.tolerance import advice, tolerated
 
 A, B, C = ("a" * 52, "b" * 52, "c" * 52)
 

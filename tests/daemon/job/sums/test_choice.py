@@ -3,36 +3,39 @@
 import itertools
 import random
 
-from daemon.job.state.circle import Circle
-from daemon.job.state.sum_notes import MAX_HEARD, Terms
+from daemon.job.state.approved_members import ApprovedMembers
+from daemon.job.state.sum_notes import MAX_HEARD, GroupTerms
 from daemon.job.sums.choice import best_group
 
 
 def drawn(draw):
-    """Members with cuts, different circles, and some that rest or need their whole circle."""
+    """Members with cuts, different approvals, and some that rest or need all that they approved."""
     names = "abcdef"[: draw.randint(3, 6)]
-    terms, circles = {}, {}
+    terms, approvals = {}, {}
     for me in names:
         hears = tuple(one for one in names if one == me or draw.random() < 0.93)
-        circle = frozenset(one for one in names if one == me or draw.random() < 0.85)
-        approved = tuple(one for one in hears if one in circle)
+        known = frozenset(one for one in names if one == me or draw.random() < 0.85)
+        approved = tuple(one for one in hears if one in known)
         out = tuple(one for one in hears if one != me and draw.random() < 0.05)
-        whole = len(circle) * (draw.random() < 0.15)
-        terms[me], circles[me] = Terms("r", 0, hears, approved, out, 3, whole), Circle(circle, 3)
-    return terms, circles, {one for one in names[1:] if draw.random() < 0.1}
+        whole = len(known) * (draw.random() < 0.15)
+        terms[me], approvals[me] = (
+            GroupTerms("r", 0, hears, approved, out, 3, whole),
+            ApprovedMembers(known, 3),
+        )
+    return terms, approvals, {one for one in names[1:] if draw.random() < 0.1}
 
 
 def test_if_any_group_is_possible_all_members_of_one_choose_it():
     draw, found = random.Random(0), 0
     for _ in range(300):
-        terms, circles, idle = drawn(draw)
+        terms, approvals, idle = drawn(draw)
         possible = {
             group
             for size in range(3, len(terms) + 1)
             for group in itertools.combinations(terms, size)
             if all(
                 set(group) <= set(terms[me].hears)
-                and circles[me].admits(group, set(group) - idle, repeats=bool(terms[me].whole))
+                and approvals[me].admits(group, set(group) - idle, repeats=bool(terms[me].whole))
                 for me in group
             )
         }
@@ -54,5 +57,5 @@ def test_terms_with_very_many_cliques_still_give_a_group():
         hears = tuple(
             one for at, one in enumerate(names) if one == me or (at + 2) // 3 != (index + 2) // 3
         )
-        terms[me] = Terms("r", 0, hears, hears, (), 3)
+        terms[me] = GroupTerms("r", 0, hears, hears, (), 3)
     assert len(best_group("00", terms, set())) == 11

@@ -7,7 +7,7 @@ import torch
 import trio
 
 from daemon.catalogue import Terms
-from daemon.job.state.sum_notes import Joint, Ready, Standing
+from daemon.job.state.sum_notes import Joint, Ready, SumState
 from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums.transfers import SHARE, SLICE, stream_of
 from learner.job.settings import Algorithm, Gossip, Partition, Privacy
@@ -269,7 +269,7 @@ async def test_figures_that_would_fail_every_sum_are_refused(peers, job):
         a.local.trust.refuse = lambda peer, cause, detail: refused.append(peer)
         for weight, exponents in ((0.0, (0, 0)), (1.0, (0,)), (1.0, (65, 0)), (1.0, (64, -64))):
             ready = Ready(bytes(32), weight, exponents)
-            b.local.send(a.id, Standing(a.progress.run, Joint(), ready=ready))
+            b.local.send(a.id, SumState(a.progress.run, Joint(), ready=ready))
         await trio.sleep(1)
         assert refused == [b.id] * 3
 

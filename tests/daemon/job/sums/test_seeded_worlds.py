@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from daemon.job.state.circle import Circle
+from daemon.job.state.approved_members import ApprovedMembers
 from tests.daemon.job.sums.world import WORK_S, World
 
 FAULTS = ("crash", "restore", "stall", "cut", "cut off", "split", "pause")
@@ -54,7 +54,7 @@ def live(seed, *, sums_again=False):
     peers, faults = draw.sample(list(world.peers.values()), members), Counter()
     founders, repeats = peers[late:], seed % 10 == 9
     for peer in founders:
-        peer.circle = Circle(frozenset(one.name for one in founders), smallest)
+        peer.approved = ApprovedMembers(frozenset(one.name for one in founders), smallest)
         peer.repeats = repeats
 
     def on_step(peer, step):
@@ -79,9 +79,9 @@ def check(world):
     assert max(keys.values()) == 1
     fresh = Counter(update for peer, _, update, _ in world.masked if not peer.repeats)
     assert max(fresh.values(), default=1) == 1
-    for peer, mask, _, circle in world.masked:
-        assert len(circle.members & mask.members.keys()) >= circle.smallest >= 3
-        assert not peer.repeats or mask.members.keys() == circle.members
+    for peer, mask, _, approved in world.masked:
+        assert len(approved.members & mask.members.keys()) >= approved.smallest >= 3
+        assert not peer.repeats or mask.members.keys() == approved.members
     assert not world.exposed()
 
 

@@ -7,12 +7,12 @@ import itertools
 import random
 from collections import defaultdict
 
-from daemon.job.state.circle import Circle
+from daemon.job.state.approved_members import ApprovedMembers
 from daemon.job.state.sum_notes import Joint, Ready
 from daemon.job.state.waiting import STALL_S
 from daemon.job.sums import events
+from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.events import GiveUp, Mask, Tell
-from daemon.job.sums.group import Agreement
 
 WORK_S, LEG_S = 4.0, 0.05
 FIRST = Joint(0, 0, "first")
@@ -21,8 +21,8 @@ FIRST = Joint(0, 0, "first")
 class Peer:
     """Performs a machine's effects, as the daemon and the learner do."""
 
-    def __init__(self, world, name, circle):
-        self.world, self.name, self.circle = world, name, circle
+    def __init__(self, world, name, approved):
+        self.world, self.name, self.approved = world, name, approved
         self.machine, self.saved = None, [FIRST]
         self.work_s, self.transfer_s = WORK_S, LEG_S
         self.repeats, self.counts = False, True
@@ -34,7 +34,7 @@ class Peer:
         world, joint = self.world, joint or self.saved[-1]
         session = next(world.numbers)
         self.machine = Agreement(
-            self.name, run="run", rounds=world.rounds, session=session, circle=self.circle
+            self.name, run="run", rounds=world.rounds, session=session, approved=self.approved
         )
         self.step, self.task, self.wake_at = "idle", 0, None
         self.mask = self.update = self.kept = None
@@ -155,7 +155,7 @@ class Peer:
 
     def _mask(self, mask):
         self.mask, self.arrived = mask, set()
-        self.world.masked.append((self, mask, self.update, self.circle))
+        self.world.masked.append((self, mask, self.update, self.approved))
         self._begin("masked")
         self.later(0, lambda: self._publish("share"))
 
@@ -221,8 +221,8 @@ class World:
         self.masked, self.completed, self.notes, self.jitter_s = [], {}, 0, 0.0
         self.begun_s, self._first_notes = 0.0, {}
         names = [f"p{index:02}" for index in range(members)]
-        circle = Circle(frozenset(names), smallest)
-        self.peers = {name: Peer(self, name, circle) for name in names}
+        approved = ApprovedMembers(frozenset(names), smallest)
+        self.peers = {name: Peer(self, name, approved) for name in names}
 
     def __getitem__(self, index):
         return self.peers[f"p{index:02}"]

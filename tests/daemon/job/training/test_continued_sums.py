@@ -10,7 +10,7 @@ from daemon.job.training.checkpoint_folders import would_expose
 from learner.job.settings import Model
 from learner.protocol.messages import RunLocal
 from overlay.transfer.data_link import FetchFailed
-from tests.daemon.job.round.test_joint_model import (
+from tests.daemon.job.training.test_joint_model import (
     bits,
     fetch_model,
     member,

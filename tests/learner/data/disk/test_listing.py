@@ -8,11 +8,11 @@ import sys
 import pytest
 from PIL import Image
 
-from learner.data.check import check
 from learner.data.disk import folders, left_out
+from learner.drafts.check import check
 from learner.errors import LearnerError
-from learner.job.tables.columns import Own
-from learner.protocol import confinement
+from learner.job.columns import OwnTable
+from learner.sandbox import confinement
 
 
 def put(folder, *names):
@@ -103,7 +103,7 @@ def test_other_files_are_counted_with_their_reason(scans, name, reason, preparat
     assert used == ["a/0.png", "b/0.png"]
     assert note.startswith("1 file is not used: ")
     assert reason in note
-    assert f"  {note} ({name})" in check(f"folder:{scans}", None, Own())[1]
+    assert f"  {note} ({name})" in check(f"folder:{scans}", None, OwnTable())[1]
 
 
 def test_a_third_part_is_counted(tmp_path):
@@ -154,7 +154,10 @@ def test_links_out_of_the_confinement_are_counted(scans, tmp_path):
     def checked(*secrets):
         reach = confinement.Reach((str(scans),), (str(tmp_path / "home"),), secrets)
         asked = json.dumps({"do": "check", "source": f"folder:{scans}", "job": "", "own": {}})
-        command, names = confinement.program("learner.data", reach), confinement.environment(reach)
+        command, names = (
+            confinement.program("learner.drafts", reach),
+            confinement.environment(reach),
+        )
         return subprocess.check_output(command, input=asked, env=names, text=True, timeout=60)
 
     said = checked(str(tmp_path / "archive"))

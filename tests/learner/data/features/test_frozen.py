@@ -11,16 +11,16 @@ import pytest
 import torch
 from PIL import Image, PngImagePlugin
 
-from gossipd.bases import shelf as shelves
+from gossipd.bases import storage
 from gossipd.inputs import columns as rules
 from learner import lab
 from learner.data import dataset
-from learner.data.check import check
 from learner.data.features import rows, store
 from learner.data.features.bases import Setting
+from learner.drafts.check import check
 from learner.errors import LearnerError
 from learner.job.bases import feature_folders
-from learner.job.tables.columns import Own
+from learner.job.columns import OwnTable
 from tests import tiny_bases
 from tests.counted_bases import counted, job_on, of_picture, of_text, save_pictures
 
@@ -37,18 +37,18 @@ class Site:
     """A peer's data directory with a base, and 20 pictures."""
 
     def __init__(self, folder, encoder):
-        self.root, self.encoder, self.shelf = folder, encoder, folder / "peer" / "bases"
+        self.root, self.encoder, self.bases_dir = folder, encoder, folder / "peer" / "bases"
         self.job = job_on(self.base())
         self.pictures = folder / "pictures"
         self.source = save_pictures(self.pictures, range(20))
 
     def base(self, name="base", **options):
         base = tiny_bases.files_only(self.root / name, **options)
-        shelves.take(self.shelf, base, [self.root / name])
+        storage.take(self.bases_dir, base, [self.root / name])
         return base
 
     def load(self, source="", job=None, report=lambda *_: None):
-        setting = Setting(str(self.shelf), report=report)
+        setting = Setting(str(self.bases_dir), report=report)
         given = job or self.job, source or self.source, "", None, None, setting
         return dataset.load_job_for_run(*given)[0]
 
@@ -210,7 +210,7 @@ def test_what_nothing_has_used_for_long_is_deleted(site):
     for folder in site.file.parents[1].iterdir():
         os.utime(folder, (long_ago, long_ago))
     site.load()
-    feature_folders.delete_unused(site.shelf)
+    feature_folders.delete_unused(site.bases_dir)
     assert site.stored == 20
     assert [*site.file.parents[1].iterdir()] == [site.file.parent]
 
@@ -235,7 +235,7 @@ def test_copies_with_other_metadata_are_on_one_side_and_data_check_has_the_same_
     for file in [*site.pictures.rglob("*.png")]:
         with Image.open(file) as picture:
             picture.save(file.with_stem(f"copy {file.stem}"), pnginfo=comment)
-    fits, lines = check(site.source, site.job, Own())
+    fits, lines = check(site.source, site.job, OwnTable())
     assert (fits, site.encoder.loads) == (True, 0)
     data = site.load()
     assert len(data.x_test)
@@ -272,7 +272,7 @@ def test_a_table_has_the_inputs_that_single_rows_get(site):
         data.fingerprint,
         0,
     )
-    shown = "\n".join(check(f"csv:{file}", job, Own())[1])
+    shown = "\n".join(check(f"csv:{file}", job, OwnTable())[1])
     assert f"with {x.shape[1]} inputs" in shown
     assert f"note, title: {job.base.name} makes 16" in shown
 
@@ -289,7 +289,7 @@ def test_the_laboratory_trains_a_head_on_the_features_of_this_user(site, monkeyp
     if "privacy" in more:
         pytest.importorskip("opacus")
     monkeypatch.setenv("XDG_CACHE_HOME", str(site.root / "cache"))
-    monkeypatch.setenv(shelves.FOLDERS_VARIABLE, str(site.shelf))
+    monkeypatch.setenv(storage.FOLDERS_VARIABLE, str(site.bases_dir))
     data = {"source": save_pictures(site.pictures, range(200))}
     tables = {"partition": {"kind": "iid", "parts": 4}, "training": {"rounds": 5}, **more}
     outcomes = [lab.run(job_on(site.job.base, data=data, **tables)) for _ in range(2)]
@@ -300,6 +300,6 @@ def test_the_laboratory_trains_a_head_on_the_features_of_this_user(site, monkeyp
 
 @pytest.mark.parametrize("source", ["npz:pictures.npz", "digits", "csv:ward.csv"])
 def test_pictures_that_are_no_files_are_refused(site, source):
-    for read in (site.load, lambda given: check(given, site.job, Own())):
+    for read in (site.load, lambda given: check(given, site.job, OwnTable())):
         with pytest.raises(LearnerError, match="--data FOLDER"):
             read(source)

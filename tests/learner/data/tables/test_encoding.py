@@ -9,7 +9,7 @@ from learner.data.tables import matching
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, inputs
 from learner.errors import LearnerError
-from learner.job.tables import columns
+from learner.job import columns
 from learner.schema import SchemaError
 
 JOB = {

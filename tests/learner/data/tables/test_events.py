@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from learner.data.check import check
 from learner.data.dataset import load
-from learner.data.drafted_job import draft_job
 from learner.data.tables.source import by_columns
+from learner.drafts.check import check
+from learner.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
-from learner.job.tables.columns import Own
 from learner.schema import SchemaError
 
 ROWS = 200
@@ -30,7 +30,7 @@ def written(tmp_path):
 
 
 def drafted(path, name="died", events=(), more=""):
-    text = draft_job(f"csv:{path}", [name], "", Own(), 2, time="days", events=events)
+    text = draft_job(f"csv:{path}", [name], "", OwnTable(), 2, time="days", events=events)
     return job_from_toml(text + more, source="the draft")
 
 
@@ -50,7 +50,7 @@ def drafted(path, name="died", events=(), more=""):
 def test_y_is_the_time_and_the_event_however_that_is_written(written, name, words, events):
     path = written(words, name=name)
     job = drafted(path, name, events)
-    found = by_columns(path, job.data.columns, Own())
+    found = by_columns(path, job.data.columns, OwnTable())
     assert job.data.target == "survival"
     assert found.y.tolist() == [[day, has] for day, has in zip(DAYS, HAS_EVENT, strict=True)]
 
@@ -70,29 +70,29 @@ def test_dates_are_no_times(written):
 
 def test_rows_without_a_time_are_left_out_and_many_negative_ones_do_not_fit(written):
     job = drafted(written())
-    found = by_columns(written(days=[0, "", -3, *DAYS[3:]]), job.data.columns, Own())
+    found = by_columns(written(days=[0, "", -3, *DAYS[3:]]), job.data.columns, OwnTable())
     assert found.y[:2, 0].tolist() == [0, DAYS[3]]
     assert "1 time is negative (line 4)" in " ".join(found.notes)
     with pytest.raises(LearnerError, match="times are negative"):
-        by_columns(written(days=[day - 300 for day in DAYS]), job.data.columns, Own())
+        by_columns(written(days=[day - 300 for day in DAYS]), job.data.columns, OwnTable())
 
 
 @pytest.mark.parametrize("factor", [30.4375, 365.25])
 def test_a_partners_other_unit_is_noticed_and_can_be_converted(written, factor):
     job, path = drafted(written()), written(days=[day / factor for day in DAYS])
     with pytest.raises(LearnerError, match=r"data\.factors"):
-        by_columns(path, job.data.columns, Own())
-    found = by_columns(path, job.data.columns, Own(factors={"days": factor}))
+        by_columns(path, job.data.columns, OwnTable())
+    found = by_columns(path, job.data.columns, OwnTable(factors={"days": factor}))
     assert found.y[:, 0].tolist() == pytest.approx(DAYS)
 
 
 def test_the_same_share_of_the_events_is_held_out_and_check_counts_them(written):
     path = written()
     job = drafted(path)
-    data = load(job.data, f"csv:{path}", "", 0, Own())
+    data = load(job.data, f"csv:{path}", "", 0, OwnTable())
     assert data.classes == 1
     assert int(data.y_test[:, 1].sum()) == pytest.approx(job.data.holdout * sum(HAS_EVENT), abs=2)
-    assert "died: 40 events" in "\n".join(check(f"csv:{path}", job, Own())[1])
+    assert "died: 40 events" in "\n".join(check(f"csv:{path}", job, OwnTable())[1])
 
 
 def test_private_training_is_refused_with_the_reason(written):

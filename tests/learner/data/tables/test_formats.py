@@ -26,7 +26,7 @@ from learner.data.tables.files.reading import read
 from learner.data.tables.groups import ids_in
 from learner.errors import LearnerError
 from learner.job.data_sources import path_of, source_of
-from learner.protocol.confinement import Reach, environment, program
+from learner.sandbox.confinement import Reach, environment, program
 
 PLAIN = b"age,sex\n54,f\n31,m\n"
 RIGHT = {"age": ["54", "31"], "sex": ["f", "m"]}
@@ -268,7 +268,7 @@ def test_a_confined_process_reads_a_packed_file_of_stata(saved, tmp_path):
     reach = Reach(read=(str(path),), write=(str(tmp_path / "home"),))
     asked = {"do": "check", "source": f"csv:{path}", "job": "", "own": {}}
     done = subprocess.run(
-        program("learner.data", reach),
+        program("learner.drafts", reach),
         input=json.dumps(asked),
         env=environment(reach),
         capture_output=True,

@@ -5,12 +5,12 @@ from dataclasses import replace
 import numpy
 import pytest
 
-from learner.data.tables.drafting import draft
 from learner.data.tables.files.cells import Cells, of_texts
 from learner.data.tables.files.reading import read
 from learner.data.tables.forms import for_column
 from learner.data.tables.matching import fit
-from learner.job.tables.columns import Column
+from learner.drafts.drafting import draft
+from learner.job.columns import Column
 
 
 def table(tmp_path, rows):

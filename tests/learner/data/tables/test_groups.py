@@ -4,13 +4,13 @@ import torch
 
 from gossipd.inputs import columns as rules
 from learner.data import dataset, partition
-from learner.data.tables import report
-from learner.data.tables.drafting import draft
 from learner.data.tables.files.reading import read
+from learner.drafts import table_report
+from learner.drafts.drafting import draft
 from learner.errors import LearnerError
+from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table
 from learner.job.settings import Data, Job, Partition, Privacy
-from learner.job.tables.columns import Own
 from learner.schema import SchemaError
 
 PATIENT = numpy.arange(240) // 4
@@ -39,7 +39,7 @@ def table(tmp_path):
 
 
 def loaded(path, columns=COLUMNS, **own):
-    return dataset.load(Data(f"csv:{path}", columns=columns), "", "", 0, Own(**own))
+    return dataset.load(Data(f"csv:{path}", columns=columns), "", "", 0, OwnTable(**own))
 
 
 def patients(x):
@@ -69,7 +69,7 @@ def patients(x):
 def test_a_repeating_identifier_is_proposed(table, name, form, alike, is_group):
     found = read(table(alike=alike, **{name: [form.format(n) for n in PATIENT]}))
     assert (draft(found, ["died"])[name].column.kind == "group") == is_group
-    assert ("60 ids in 240 rows" in "".join(report.describe(found, "t"))) == is_group
+    assert ("60 ids in 240 rows" in "".join(table_report.describe(found, "t"))) == is_group
 
 
 def test_of_two_identifiers_the_wider_one_is_the_group(table):

@@ -4,8 +4,8 @@ import pytest
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.source import does_not_fit
-from learner.job.tables import columns
-from learner.job.tables.columns import Own
+from learner.job import columns
+from learner.job.columns import OwnTable
 
 JOB = columns.read({
     "creatinine": {"kind": "number", "unit": "mg/dl", "typical": 1.1, "spread": 0.4},
@@ -23,7 +23,7 @@ def fitted(tmp_path):
 
     def made(text, **own):
         (tmp_path / "a.csv").write_text(text)
-        return fit(read(str(tmp_path / "a.csv")), JOB, Own(**own))
+        return fit(read(str(tmp_path / "a.csv")), JOB, OwnTable(**own))
 
     return made
 
@@ -146,5 +146,5 @@ def test_a_factor_is_checked_by_the_numbers_that_it_gives(fitted):
 
 def test_an_owner_reads_that_new_settings_need_a_new_start(fitted):
     found = fitted(HEAD + ROWS.replace("transfer", "verlegt"))
-    error = does_not_fit("a.csv", found.problems, Own(file="/etc/own.toml"))
+    error = does_not_fit("a.csv", found.problems, OwnTable(file="/etc/own.toml"))
     assert "in /etc/own.toml, which you may have to create with its folder; then" in str(error)

@@ -7,15 +7,15 @@ import tomllib
 import numpy as np
 import pytest
 
-from learner.data.drafts.columns import drafted_columns
-from learner.data.tables.drafting import as_toml, draft, figures
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
-from learner.data.tables.report import describe
 from learner.data.tables.suspicions import missing_codes
-from learner.job.tables import columns
-from learner.job.tables.columns import Own, check_own
-from learner.job.tables.scales import agreed, as_table
+from learner.drafts.columns import drafted_columns
+from learner.drafts.drafting import as_toml, draft, figures
+from learner.drafts.table_report import describe
+from learner.job import columns
+from learner.job.columns import OwnTable, check_own
+from learner.job.scales import agreed, as_table
 
 FIRST = datetime.date(2024, 1, 1)
 
@@ -129,7 +129,7 @@ def test_other_codes_are_refused_and_the_owners_answer_gives_the_founders_inputs
     if said:
         (problem,) = fit(table({"x": partner}), wanted).problems
         assert said in problem.text
-    found = fit(table({"x": partner}), wanted, Own(**answer))
+    found = fit(table({"x": partner}), wanted, OwnTable(**answer))
     assert not found.problems
     assert np.array_equal(samples(found).x, samples(fit(table({"x": founder}), wanted)).x)
 
@@ -168,13 +168,13 @@ def test_other_patients_are_no_mistake(table, job, founder, partner):
 
 
 def test_an_owner_can_say_that_other_codes_are_meant(table, job):
-    own = Own(values={"x": {}})
+    own = OwnTable(values={"x": {}})
     assert not fit(table({"x": cycle(0, 1)}), job({"x": cycle(1, 2)}), own).problems
     assert not fit(table({"x": cycle("c", "d")}), job({"x": cycle("a", "b")}), own).problems
 
 
 def test_half_an_answer_is_refused(table, job):
-    own = Own(values={"x": {"yes": "2"}})
+    own = OwnTable(values={"x": {"yes": "2"}})
     (problem,) = fit(table({"x": cycle(1, 2)}), job({"x": cycle("no", "yes")}), own).problems
     assert "add what your 1 means" in problem.text
 
@@ -214,10 +214,10 @@ def test_an_owner_trains_without_a_column_that_was_never_measured(table, job):
     wanted = job({"x": chol})
     (problem,) = fit(table({}), wanted).problems
     assert problem.text.endswith('write under [data]: unmeasured = ["x"]')
-    found = fit(table({}), wanted, Own(unmeasured=["x"]))
+    found = fit(table({}), wanted, OwnTable(unmeasured=["x"]))
     assert found.notes == ["x: is in data.unmeasured; the model does without it"]
     assert samples(found).x[:, 2:].tolist() == [[0, 1]] * 120
-    (problem,) = fit(table({}), wanted, Own(unmeasured=["x", "age"])).problems
+    (problem,) = fit(table({}), wanted, OwnTable(unmeasured=["x", "age"])).problems
     assert "nor has any other input" in problem.text
 
 
@@ -245,13 +245,13 @@ def test_codes_for_missing_values_are_noted_at_founder_and_partner(table, job):
     said = "0 (30 rows) may stand for a missing value; if so, "
     assert said in "".join(describe(table(coded), "a.csv"))
     assert draft(table(coded), ["y"])["x"].why == said + "give --missing x=0"
-    drafted = drafted_columns(table(coded), ["y"], "", Own(missing={"x": [0]}), least=10)["x"]
+    drafted = drafted_columns(table(coded), ["y"], "", OwnTable(missing={"x": [0]}), least=10)["x"]
     assert (drafted.column.typical, drafted.why) == (230, "")
     (note,) = fit(table(coded), job({"x": chol})).notes
     assert note == f'x: {said}write under [data.missing]: "x" = [0]'
     (problem,) = fit(table({"x": cycle(0)}), job({"x": chol})).problems
     assert '[data.missing]: "x" = [0]' in problem.text
-    found = fit(table(coded), job({"x": chol}), Own(missing={"X": [0], "z": [9]}))
+    found = fit(table(coded), job({"x": chol}), OwnTable(missing={"X": [0], "z": [9]}))
     assert (found.missing, found.notes) == ({"x": 30}, ["data.missing.z names no column here"])
 
 

@@ -9,7 +9,7 @@ import pytest
 from benchmarks.tables.variants import workbook
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
-from learner.job.tables.columns import Own
+from learner.job.columns import OwnTable
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def table(tmp_path):
     def made(text, name="a.csv", encoding="utf-8", **own):
         raw = text.encode(encoding) if isinstance(text, str) else text
         (tmp_path / name).write_bytes(raw)
-        return read(str(tmp_path / name), Own(**own))
+        return read(str(tmp_path / name), OwnTable(**own))
 
     return made
 

@@ -1,0 +1,154 @@
+"""Keeps the approved members of a job with secure aggregation as its owner wants.
+
+They are stored by `daemon.job.state.approved_members`.
+
+Rules kept here:
+- an approval names the members that were shown to the owner. So does a submission: those that are
+  present. If they are too few and this owner is not asked about such jobs, the approval stays open;
+- a later version of the job that needs no new approval gets the members of the last one;
+- a member that changes its key stays approved under its new id, and a revoked one does not.
+  A member that is away stays, because it may return. One that does not train the job is left aside;
+- a member of an earlier release is never approved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_group
+from daemon.job.state.approved_members import APPROVED, record_of
+from daemon.job.state.local_peer import LocalPeer
+from learner.job.secure_sums import LEAST_MEMBERS, check_members, for_members
+from learner.job.settings import Job
+
+LAST = "approved last"  # stored like the approval of a run
+SMALLEST = "smallest_group"  # in the store: `JobBoard.smallest_before`
+MORE = "look at them and approve them with: gossipctl job approve"
+
+
+class ApprovalKeeper:
+    """Decides who is in `local.approvals`."""
+
+    def __init__(self, local: LocalPeer, board: JobBoard, first: LocalPeer) -> None:
+        """`first`: this peer in the network's first job, which knows all members' learners."""
+        self._local, self._board, self._first = local, board, first
+
+    def possible(self) -> frozenset[str]:
+        """The live members that could take part, also if they have not joined an added job yet."""
+        return self._local.able_to_sum() | self._first.able_to_sum()
+
+    def older(self) -> frozenset[str]:
+        """The live members with a learner whose release has no secure aggregation."""
+        learners = {r.peer_id for r in self._first.overlay.members.live() if r.learner}
+        return frozenset(learners - self._first.able_to_sum())
+
+    # What is stored together with the owner's decisions.
+
+    def settled(self, job: Job) -> Job:
+        """A job that the owner submits, with its smallest group. Raises JobRejected if it does not
+        suit so many members."""
+        if not job.privacy.secure_aggregation:
+            return job
+        training, possible = len(self._local.able_to_sum()), len(self.possible())
+        # Members join an added job afterwards. Its author may say how many are to take part.
+        is_known = training >= LEAST_MEMBERS or job.training.min_peers > 1
+        members = training if is_known else possible
+        job = for_members(job, members)
+        if problems := check_members(job, members, "job"):
+            raise JobRejected("\n".join(map(str, problems)))
+        return job
+
+    def of_submission(self, posted: PostedJob) -> dict[str, str]:
+        """The values for the store when the owner submits a job."""
+        if not posted.job.privacy.secure_aggregation:
+            return {}
+        members = self.possible()
+        is_open = len(members) < posted.job.peers_needed and not self._board.asks(posted.job)
+        return self.of_approval(posted, None if is_open else members)
+
+    def of_approval(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
+        """The same when the owner approves a job with these members; None for an open approval."""
+        if not posted.job.privacy.secure_aggregation:
+            return {}
+        named = None if members is None else {*members, self._local.overlay.my_id}
+        return record_of(posted.run, named, APPROVED) | record_of(LAST, named, APPROVED)
+
+    def shown(self) -> frozenset[str]:
+        """The members that an approval would name now."""
+        return (self._local.approvals.named or frozenset()) | self.possible()
+
+    # The current approval.
+
+    def load(self) -> None:
+        """Take the approved members of the current job, after it has arrived or was approved."""
+        local, board, approvals = self._local, self._board, self._local.approvals
+        if (posted := board.posted) is None:
+            return
+        board.smallest_before = int(local.store.get(SMALLEST, "0"))
+        is_later = posted.job.privacy.secure_aggregation and posted.run != board.approval.run
+        last = approvals.stored(LAST) if is_later and board.is_approved(posted) else None
+        approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=last)
+        if last is not None and approvals.stored(posted.run) is None:
+            local.remember(record_of(posted.run, *last))
+        self._follow(posted)
+
+    async def keep(self) -> None:
+        """Follow the members, and tell the owner when training waits for an approval of further
+        ones. Runs until cancelled."""
+        told = frozenset[str]()
+        while True:
+            if (posted := self._board.posted) is not None:
+                self._follow(posted)
+            if (needed := self.needed()) - told:
+                names = ", ".join(sorted(map(self._local.name_of, needed)))
+                reason = f"training waits for members that do not count yet: {names}; {MORE}"
+                self._local.report("circle.lacks", {"peers": sorted(needed), "reason": reason})
+            told = needed
+            await self._local.news()
+
+    def _follow(self, posted: PostedJob) -> None:
+        local, board, approvals = self._local, self._board, self._local.approvals
+        smallest = smallest_group(posted.job)
+        if smallest != board.smallest_before and not (posted.refused or board.unapproved):
+            board.smallest_before = smallest
+            local.remember({SMALLEST: str(smallest)})
+        if not smallest or (named := approvals.named) is None:
+            return
+        now = frozenset(filter(None, map(self._successor, named)))
+        records = filter(None, map(local.overlay.members.get, now))
+        aside = frozenset({record.peer_id for record in records if not record.learner})
+        aside |= now & self.older()
+        if now != named:  # revocations end, so the new ids are stored
+            local.remember(record_of(posted.run, now, approvals.origin))
+        if (now, aside) != (named, approvals.aside):
+            approvals.named, approvals.aside = now, aside
+            local.touch()
+
+    def _successor(self, peer: str) -> str:
+        """A member's id after all changes of its key; '' if it is revoked."""
+        revocations, passed = self._local.overlay.members.revocations, set()
+        while peer and (revocation := revocations.get(peer)) is not None:
+            passed.add(peer)
+            peer = "" if revocation.successor in passed else revocation.successor
+        return peer
+
+    def uncounted(self) -> frozenset[str]:
+        """The present members that train the job and are not approved."""
+        posted, local = self._board.posted, self._local
+        if posted is None or not smallest_group(posted.job) or not local.overlay.members.me.learner:
+            return frozenset()
+        if posted.refused or self._board.unapproved:
+            return frozenset()
+        return local.able_to_sum() - local.approvals.current.members
+
+    def needed(self) -> frozenset[str]:
+        """The same if training waits for them, and would go on if the owner approved them."""
+        local = self._local
+        if local.progress.state.startswith("finished") or not (uncounted := self.uncounted()):
+            return frozenset()
+        approved, present = local.approvals.current, local.able_to_sum()
+        # Peers whose updates repeat sum only if all of them approved the same members.
+        repeats = local.progress.sums is not None and bool(local.progress.sums.repeats)
+        is_stuck = repeats and not local.progress.round
+        lacks = is_stuck or len(approved.counted(present)) < approved.smallest
+        return uncounted if lacks and len(present) >= approved.smallest else frozenset()

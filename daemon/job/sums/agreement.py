@@ -1,0 +1,411 @@
+"""How members agree on the group of a secure sum, and find that a sum has failed.
+
+Without I/O: `Agreement.handle` takes an event and the time in seconds, and returns effects.
+
+Each member tells all others whom it hears (`GroupTerms`). From these, each finds the best group
+(`choice`), and proposes it while it still trains. After training, it tells its new key (`Ready`).
+It masks when all members of its group are ready with the same joint model and propose the same
+group. So an undisturbed round needs one message from each member before the shares travel.
+
+Rules kept here:
+- an update is masked once. `Mask` follows `Offered` at most once; then only a new update helps;
+- a peer masks only for a group that its own approval admits, with keys that it got directly.
+  Members that disagree lose a round, but reveal nothing, so they need no consensus;
+- members that work, catch up or have a slow line are waited for, silent ones are not (`members`);
+- a sum has failed when a member whose slice is missing is no longer heard, or has given it up;
+- the later joint model wins, in the same round that with the higher digest.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import assert_never
+
+import msgspec
+
+from daemon.job.state.approved_members import ApprovedMembers
+from daemon.job.state.sum_notes import MAX_GROUP, MAX_HEARD, GroupTerms, Joint, Ready, SumState
+from daemon.job.state.waiting import REPORT_S, SILENT_S
+from daemon.job.sums import events
+from daemon.job.sums.choice import best_group
+from daemon.job.sums.events import Awaited, Cause, Effect, Event, GiveUp, Mask, Tell, Waiting
+from daemon.job.sums.members import Member
+from daemon.job.sums.reasons import why_left_out, why_no_group
+from daemon.job.sums.sitting_out import SittingOut
+
+# A member masks as soon as it sees that another one has. If it has not after a note's way there and
+# back, it has other keys.
+FOLLOW_S = 2 * SILENT_S
+
+
+@dataclass(slots=True)
+class _Sum:
+    """A sum for which this peer has masked."""
+
+    mask: Mask
+    began_s: float
+    missing: set[str]  # the members whose slices have not arrived
+    sessions: dict[str, int]  # of the other members
+    blamed: set[str] = field(default_factory=set)
+
+    @property
+    def culprits(self) -> set[str]:
+        """A peer that misses most of its group was cut off or stalled itself."""
+        return set() if 2 * len(self.blamed) > len(self.sessions) else self.blamed
+
+
+class Agreement:
+    """One peer's part in the agreement, while its learner lives."""
+
+    def __init__(
+        self, me: str, *, run: str, rounds: int, session: int, approved: ApprovedMembers
+    ) -> None:
+        """`rounds`: those of the job. `session` is a random number below 2**53."""
+        self._me, self._run, self._rounds, self._session = me, run, rounds, session
+        self._approved, self._repeats, self._takes_part = approved, False, False
+        self._works = True
+        self._members: dict[str, Member] = {}
+        self._expected: dict[str, float] = {}  # until when they may take to get into a group
+        self._sitting_out = SittingOut()
+        self.joint = Joint()
+        self.proposed: tuple[str, ...] = ()  # the group that this peer expects, () for none
+        self._ready: Ready | None = None
+        self._proposals: dict[str, tuple[str, ...]] = {}  # for this update, by their digests
+        self._sum: _Sum | None = None
+        self._failed: _Sum | None = None  # the last sum, until its failure is judged
+        self._summed = ""
+        self._terms = GroupTerms(run, session, (), (), (), 0)
+        self._told: tuple[GroupTerms | None, SumState | None] = None, None
+        self._chosen_from: object = None
+        self._now, self._report_at = 0.0, -math.inf
+
+    def handle(self, event: Event, now: float) -> list[Effect]:
+        """The effects of an event, in the order in which they are to be performed."""
+        if isinstance(event, events.Received):
+            member = self._members.get(event.peer)
+            if member is not None and member.take_report(event.note, now):
+                return []
+        self._now = now
+        effects = self._apply(event)
+        effects += self._check_update()
+        self._note_culprits()
+        self._propose()
+        mask = self._mask()
+        return [*effects, *self._tell(), *mask]
+
+    @property
+    def wake_at(self) -> float:
+        """When the next `Tick` is due."""
+        times = [*self._expected.values()]
+        times += [t for one in self._members.values() for t in (one.heard_until, one.avoided_until)]
+        if self._sum is not None:
+            times.append(self._sum.began_s + FOLLOW_S)
+        report_at = self._report_at if self._takes_part else math.inf
+        return min([report_at, *(time for time in times if time > self._now)])
+
+    @property
+    def donors(self) -> tuple[str, ...]:
+        """The members that have the best joint model, if it wins over this peer's."""
+        later = {
+            peer: joint
+            for peer, member in self._members.items()
+            if (joint := member.later_model(self.joint)) and member.can_give(self._now)
+        }
+        best = max(later.values(), default=None)
+        return tuple(sorted(peer for peer, joint in later.items() if joint == best))
+
+    def waiting(self) -> Waiting:
+        """For whom this peer waits, or would wait if it had trained."""
+        if self._sum is not None:
+            return Waiting(dict.fromkeys(sorted(self._sum.missing), Awaited.SENDS))
+        awaited = dict.fromkeys(self._starting(), Awaited.STARTS)
+        terms, idle = self._candidates()
+        if not self.proposed:
+            reason, missing = why_no_group(self._me, self._approved, terms, idle)
+            return Waiting(awaited, reason, missing, is_in_vain=not idle)
+        members, standings = _digest(self.proposed), self._standings(self.proposed)
+        elsewhere = [  # not those that only still count on a member that this peer has lost
+            peer
+            for peer, standing in standings.items()
+            if standing.members not in ("", members, _digest(terms[peer].hears))
+        ]
+        if left_out := why_left_out(self._me, terms, elsewhere):
+            return Waiting(awaited, *left_out, is_in_vain=True)
+        for peer, standing in standings.items():
+            if not self._members[peer].is_linked:
+                awaited[peer] = Awaited.UNLINKED
+            elif standing.has_masked or standing.joint.round < self.joint.round:
+                awaited[peer] = Awaited.CATCHES_UP
+            elif standing.members != members:
+                awaited[peer] = Awaited.AGREES
+            elif standing.ready is None:
+                awaited[peer] = Awaited.TRAINS
+            elif standing.joint < self.joint:
+                awaited[peer] = Awaited.CATCHES_UP
+        return Waiting(awaited)
+
+    # Events.
+
+    def _apply(self, event: Event) -> list[Effect]:
+        now = self._now
+        match event:
+            case events.Received(peer, note):
+                return self._on_note(peer, note)
+            case events.Holds(joint):
+                self._hold(joint)
+            case events.TakesPart(does):
+                self._takes_part = does
+            case events.Approved(approved):
+                self._approved = approved
+            case events.Offered(joint, ready, repeats):
+                assert self._ready is None, "the last update is neither summed nor given up"
+                self.joint, self._ready, self._repeats = joint, ready, repeats
+                self._works = True
+            case events.Summed(joint):
+                if self._sum is not None:
+                    self._summed = self._sum.mask.group
+                    self._sitting_out.on_sum(self._sum.mask.members)
+                self._hold(joint)
+            case events.Failed(peers):
+                if self._sum is not None:
+                    self._sum.blamed.update(self._sum.sessions.keys() & peers)
+                    return self._give_up(Cause.STALLED if peers else Cause.INVALID, peers)
+            case events.Tick(works):
+                self._works = works
+                if now >= self._report_at:
+                    self._report_at = now + REPORT_S
+                    if works and self._takes_part:
+                        self._told = None, None
+            case events.Expected(peers):
+                for peer in sorted(peers - {self._me}):
+                    self._expected.setdefault(peer, now + SILENT_S)
+            case events.Linked(peer):
+                return self._repeat(peer)
+            case events.Unlinked(peer):
+                if peer in self._members:
+                    self._members[peer].on_unlinked(now)
+            case events.Gone(peer):
+                self._members.pop(peer, None)
+                self._expected[peer] = now
+            case events.Arrived(peer):
+                if self._sum is not None:
+                    self._sum.missing.discard(peer)
+            case events.NotGiven(peer):
+                if peer in self._members:
+                    self._members[peer].avoid(now)
+            case _:
+                assert_never(event)
+        return []
+
+    def _on_note(self, peer: str, note: GroupTerms | SumState) -> list[Effect]:
+        member = self._members.get(peer)
+        if isinstance(note, SumState):
+            # A round beyond the job's last one would end the job at all members.
+            if member is not None and note.joint.round <= self._rounds:
+                member.on_standing(note, self._now)
+            return []
+        if member is not None and member.terms.session == note.session:
+            member.terms = note
+            return []
+        self._members[peer] = Member(note)
+        return self._repeat(peer)  # it did not listen before
+
+    def _hold(self, joint: Joint) -> None:
+        self._judge_failure()
+        self.joint, self._ready, self._sum, self._proposals = joint, None, None, {}
+
+    # Giving up.
+
+    def _check_update(self) -> list[Effect]:
+        """Give the update up if it can no longer be summed."""
+        if self._ready is None:
+            return []
+        if not self._takes_part:
+            return self._give_up(Cause.WITHDRAWN, ())
+        if self._sum is None:
+            return self._give_up(Cause.BEHIND, donors) if (donors := self.donors) else []
+        causes = {peer: self._why_failed(peer, self._sum) for peer in sorted(self._sum.missing)}
+        for cause in (Cause.GONE, Cause.SILENT, Cause.GAVE_UP, Cause.DISAGREED):
+            if peers := tuple(peer for peer in causes if causes[peer] is cause):
+                return self._give_up(cause, peers)
+        return []
+
+    def _why_failed(self, peer: str, current: _Sum) -> Cause | None:
+        """Why a member's slice will not come; None if it may."""
+        member, mask = self._members.get(peer), current.mask
+        if member is None or member.standing is None:
+            return Cause.GONE
+        standing = member.standing
+        if member.terms.session != current.sessions[peer]:
+            return Cause.GONE
+        if standing.summed == mask.group and member.is_linked and not standing.takes_part:
+            return None  # it has finished or paused, and sends no reports
+        if self._now >= member.heard_until:
+            return Cause.SILENT if member.is_linked else Cause.GONE
+        if standing.summed == mask.group or (standing.has_masked and standing.group == mask.group):
+            return None
+        if standing.ready != mask.members[peer]:
+            return Cause.GAVE_UP
+        can_follow = not standing.has_masked and mask.members.keys() <= set(member.terms.hears)
+        return None if can_follow and self._now < current.began_s + FOLLOW_S else Cause.DISAGREED
+
+    def _give_up(self, cause: Cause, peers: tuple[str, ...]) -> list[Effect]:
+        failed, self._sum, self._ready, self._proposals = self._sum, None, None, {}
+        self._failed = failed or self._failed
+        return [GiveUp(cause, peers, was_masked=failed is not None)]
+
+    def _note_culprits(self) -> None:
+        """The first member that gives up makes all others give up, before they can see why. So
+        they go on watching the members of the failed sum until the next one begins."""
+        if (failed := self._failed) is None:
+            return
+        for peer in failed.missing:
+            if self._why_failed(peer, failed) in (Cause.GONE, Cause.SILENT):
+                failed.blamed.add(peer)
+
+    def _judge_failure(self, group: Iterable[str] | None = None) -> None:
+        """Count the last failure. If the next `group` is known, members that it leaves out and that
+        have not even noticed the failure are to blame as well."""
+        if (failed := self._failed) is None:
+            return
+        for peer, standing in self._standings(failed.missing.difference(group or ())).items():
+            if group is not None and standing.ready == failed.mask.members[peer]:
+                failed.blamed.add(peer)
+        self._failed = None
+        self._sitting_out.on_failure(failed.culprits, round=self.joint.round)
+
+    # The group.
+
+    def _propose(self) -> None:
+        """Renew this peer's terms, and choose again if any member's terms have changed."""
+        approved, now = self._approved, self._now
+        heard = [
+            peer
+            for peer, member in self._members.items()
+            if member.is_heard(now)
+            and not (now < member.avoided_until and member.later_model(self.joint))
+        ]
+        if len(heard) >= MAX_HEARD:
+            heard.sort(key=lambda peer: (peer not in approved.members, peer))
+        hears = tuple(sorted([self._me, *heard[: MAX_HEARD - 1]]))
+        counted = tuple(peer for peer in hears if peer in approved.members)
+        out = self._sitting_out.after(
+            self.joint.round, self._failed.culprits if self._failed else ()
+        )
+        sit_out = tuple(peer for peer in hears if peer in out)
+        whole = len(approved.members) if self._repeats else 0
+        terms = hears, counted, sit_out, approved.smallest, whole
+        if terms != msgspec.structs.astuple(self._terms)[2:]:
+            self._terms = GroupTerms(self._run, self._session, *terms)
+        if (candidates := self._candidates()) != self._chosen_from:
+            self._chosen_from, self.proposed = candidates, best_group(self._me, *candidates)
+        self._expected.update(dict.fromkeys(self.proposed, now))
+
+    def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
+        """The terms of this peer and those that it hears, and which of them add zeros."""
+        terms, idle = {self._me: self._terms}, set()
+        if self._ready is not None and not self._ready.counts:
+            idle.add(self._me)
+        for peer, standing in self._standings(self._terms.hears).items():
+            terms[peer] = self._members[peer].terms
+            if standing.ready and not standing.ready.counts and standing.joint == self.joint:
+                idle.add(peer)
+        return terms, idle
+
+    def _mask(self) -> list[Effect]:
+        """Mask if all members of the proposed group agree, or if one has masked for a group that
+        this peer proposed earlier: that member cannot change its mind."""
+        if self._ready is None or self._sum is not None:
+            return []
+        standings = self._standings(self._terms.hears)
+        for standing in standings.values():
+            if standing.has_masked and standing.members in self._proposals:
+                mask = self._admitted(self._proposals[standing.members])
+                if mask is not None and mask.group == standing.group:
+                    return self._begin(mask)
+        members = _digest(self.proposed)
+        others = [standings[peer] for peer in self.proposed if peer != self._me]
+        if self._starting() or any(one.members != members or one.has_masked for one in others):
+            return []
+        mask = self._admitted(self.proposed)
+        # After a failure, a note may be older than the failed sum, and its key deleted.
+        if mask is None or (self._failed and any(one.group != mask.group for one in others)):
+            return []
+        return self._begin(mask)
+
+    def _admitted(self, group: tuple[str, ...]) -> Mask | None:
+        """The sum of a group, if all its members are ready and this peer's approval admits it."""
+        if self._ready is None or self._me not in group or len(group) > MAX_GROUP:
+            return None
+        members = dict.fromkeys(group, self._ready)
+        for peer in group:
+            if peer == self._me:
+                continue
+            member = self._members.get(peer)
+            if member is None or not member.is_linked or not member.is_heard(self._now):
+                return None
+            standing = member.standing
+            if standing is None or standing.ready is None or standing.joint != self.joint:
+                return None
+            members[peer] = standing.ready
+        counting = [peer for peer, ready in members.items() if ready.counts]
+        if counting and not self._approved.admits(group, counting, repeats=self._repeats):
+            return None
+        return Mask(_digest((self._run, self.joint, members)), self.joint, members)
+
+    def _begin(self, mask: Mask) -> list[Effect]:
+        self._judge_failure(mask.members)
+        others = mask.members.keys() - {self._me}
+        sessions = {peer: self._members[peer].terms.session for peer in others}
+        self._sum = _Sum(mask, self._now, others, sessions)
+        return [mask]
+
+    def _starting(self) -> list[str]:
+        """The expected members that are still waited for."""
+        return [peer for peer, until in self._expected.items() if self._now < until]
+
+    def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:
+        """Those that are known of other members."""
+        known = ((peer, self._members.get(peer)) for peer in peers)
+        return {peer: one.standing for peer, one in known if one and one.standing is not None}
+
+    # Telling.
+
+    def _tell(self) -> list[Effect]:
+        """The notes that have changed."""
+        mask: Mask | None
+        if self._sum is not None:
+            ids, mask = tuple(self._sum.mask.members), self._sum.mask
+        else:
+            ids = () if self._starting() else self.proposed
+            mask = self._admitted(ids)
+        members = _digest(ids) if ids else ""
+        if ids and self._ready is not None:
+            self._proposals[members] = ids
+            if len(self._proposals) > MAX_HEARD:  # the oldest one is dropped
+                del self._proposals[next(iter(self._proposals))]
+        standing = SumState(
+            self._run,
+            self.joint,
+            self._takes_part and self._works,
+            self._ready,
+            members,
+            group="" if mask is None else mask.group,
+            has_masked=self._sum is not None,
+            summed=self._summed,
+        )
+        told, self._told = self._told, (self._terms, standing)
+        notes = [note for note in self._told if note is not None and note not in told]
+        if told[1] is not None and told[1].joint != self.joint:
+            notes.reverse()  # or a member that has sat out would begin to train the old model
+        return [Tell(note) for note in notes]
+
+    def _repeat(self, peer: str) -> list[Effect]:
+        return [Tell(note, peer) for note in self._told if note is not None]
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(msgspec.msgpack.encode(value)).hexdigest()[:32]

@@ -1,0 +1,249 @@
+"""Store bases in a folder (`bases_dir`), each in a sub-folder that is named by its digest.
+
+A peer uses `<data dir>/bases`; programs without a daemon use `user_bases_dir()`.
+
+Rules kept here:
+- a base's folder appears at once, after all its files have been checked against the pin;
+- it has copies of the pinned files and the pin itself, and nothing else: what lies beside them in
+  the folder that they came from cannot change the model;
+- the hub is asked only by `take` with `may_download`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import functools
+import hashlib
+import json
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+from gossipd.bases import hub
+from gossipd.bases.pin import Base, BaseError, File
+
+BASES = "bases"  # in a data directory
+PIN_FILE = "gossipd-pin.json"
+FOLDERS_VARIABLE = "GOSSIPD_BASES"  # more folders to look in, separated as in PATH
+ABANDONED_S = 86_400  # after this time, the copies of a process that was killed are deleted
+
+Say = Callable[[str], None]
+
+
+class NotFound(BaseError):
+    """No source that may be asked has the files of a base."""
+
+
+def folder_of(bases_dir: Path, base: Base) -> Path:
+    """Where a base is, once it is whole."""
+    return bases_dir / base.digest
+
+
+def partial_of(bases_dir: Path, base: Base) -> Path:
+    """Where files are collected under their own names, until `finish`. Not created here."""
+    return bases_dir / f"{base.digest}.partial"
+
+
+def is_whole(bases_dir: Path, base: Base) -> bool:
+    """Whether all files are there with their sizes. `wrong_files` also reads them."""
+    folder = folder_of(bases_dir, base)
+    return all(_has_size(folder / one.name, one) for one in base.files)
+
+
+def wrong_files(folder: Path, base: Base) -> list[File]:
+    """The files of the base that a folder lacks, or has with other bytes."""
+    return [one for one in base.files if not is_file(folder / one.name, one)]
+
+
+def is_file(path: Path, file: File) -> bool:
+    """Whether `path` has the bytes of a pinned file."""
+    try:
+        return _has_size(path, file) and sha256_of(path) == file.sha256
+    except OSError:
+        return False
+
+
+def sha256_of(path: Path) -> str:
+    """As hex digits. Raises OSError."""
+    with path.open("rb") as file:
+        digest = hashlib.sha256()
+        while block := file.read(1 << 20):
+            digest.update(block)
+    return digest.hexdigest()
+
+
+def _has_size(path: Path, file: File) -> bool:
+    try:
+        return path.is_file() and path.stat().st_size == file.size
+    except OSError:
+        return False
+
+
+def finish(bases_dir: Path, base: Base) -> Path:
+    """Check the files in `partial_of`, and make them the base's folder, which is returned. Raises
+    BaseError, after deleting the wrong ones; OSError."""
+    partial = partial_of(bases_dir, base)
+    if wrong := wrong_files(partial, base):
+        for one in wrong:
+            (partial / one.name).unlink(missing_ok=True)
+        raise BaseError(f"{wrong[0].name} of {base.name} is not the file that the job pins")
+    pinned = {partial / one.name for one in base.files}
+    for path in [path for path in partial.rglob("*") if path.is_file() and path not in pinned]:
+        path.unlink()
+    return _publish(partial, bases_dir, base)
+
+
+def _publish(checked: Path, bases_dir: Path, base: Base) -> Path:
+    folder = folder_of(bases_dir, base)
+    (checked / PIN_FILE).write_text(json.dumps(base.as_table(), indent=1), encoding="utf-8")
+    if folder.exists() and wrong_files(folder, base):
+        shutil.rmtree(folder)
+    try:
+        checked.rename(folder)
+    except OSError:
+        if not is_whole(bases_dir, base):  # else another process was faster
+            raise
+        shutil.rmtree(checked)
+    return folder
+
+
+def take(
+    bases_dir: Path,
+    base: Base,
+    sources: Iterable[Path] = (),
+    *,
+    may_download: bool = False,
+    say: Say | None = None,
+) -> Path:
+    """Put a base into `bases_dir`, and return its folder. The files are from `sources` (the base's
+    folder, a folder of such folders, or a data directory), else from the folders in
+    $GOSSIPD_BASES, this user's bases or Hugging Face's cache, else from the hub. `say` is told
+    before a download. Raises NotFound, OSError."""
+    if not wrong_files(folder := folder_of(bases_dir, base), base):
+        return folder
+    sources = [*sources]
+    places = [folder, *_places(base, sources)]
+    found = {
+        one: next((place / one.name for place in places if is_file(place / one.name, one)), None)
+        for one in base.files
+    }
+    paths = {one: path for one, path in found.items() if path is not None}
+    if lacking := [one for one in base.files if one not in paths]:
+        paths |= _downloaded(base, lacking, sources, may_download, say)
+    with _workplace(bases_dir) as copies:
+        for one, path in paths.items():
+            (copies / one.name).parent.mkdir(exist_ok=True)
+            shutil.copyfile(path, copies / one.name)
+        if wrong := wrong_files(copies, base):
+            raise NotFound(
+                f"{paths[wrong[0]]} is not the pinned file of {base.name}: its SHA-256 differs."
+                " Delete it and try again, or copy the base from a peer of the job"
+            )
+        folder = _publish(copies, bases_dir, base)
+    shutil.rmtree(partial_of(bases_dir, base), ignore_errors=True)
+    return folder
+
+
+def _downloaded(
+    base: Base, lacking: list[File], sources: list[Path], may_download: bool, say: Say | None
+) -> dict[File, Path]:
+    reason = "may not be downloaded" if base.revision else f"is from {base.origin}"
+    cause = None
+    if may_download and base.revision:
+        try:
+            hub.listing(base.name, base.revision)  # fails in seconds, unlike a download
+            if say is not None:
+                say(f"downloading the base {base} from {hub.address()}")
+            return {one: hub.download(base.name, base.revision, one.name) for one in lacking}
+        except BaseError as error:
+            reason, cause = f"cannot be downloaded ({error})", error
+    others = [
+        f"{source / one.name} is not the pinned file. "
+        for source in sources
+        for one in lacking
+        if os.path.exists(source / one.name)
+    ]
+    raise NotFound(
+        f"the base {base} is not on this machine, and {reason}. {''.join(others[:1])}Each peer"
+        f" of the job has it in its data directory, as {BASES}/{base.digest}: copy that folder here"
+    ) from cause
+
+
+def _places(base: Base, sources: list[Path]) -> Iterator[Path]:
+    """The folders that may have files of the base, the most likely ones first."""
+    named = [Path(one) for one in os.environ.get(FOLDERS_VARIABLE, "").split(os.pathsep) if one]
+    for source in (*sources, *named):
+        source = source.expanduser()
+        yield from (source, source / base.digest, source / BASES / base.digest)
+        yield from (source / base.name, source / base.name.rpartition("/")[2])
+        yield from hub.snapshots(base.name, source)
+    yield folder_of(user_bases_dir(), base)
+    yield from hub.snapshots(base.name)
+
+
+@contextlib.contextmanager
+def _workplace(bases_dir: Path) -> Iterator[Path]:
+    """An empty folder in `bases_dir` for this call alone: others may take the same base."""
+    bases_dir.mkdir(parents=True, exist_ok=True)
+    for old in bases_dir.glob(".taking-*"):
+        with contextlib.suppress(OSError):
+            if time.time() - old.stat().st_mtime > ABANDONED_S:
+                shutil.rmtree(old)
+    with tempfile.TemporaryDirectory(prefix=".taking-", dir=bases_dir) as outer:
+        (inner := Path(outer, "base")).mkdir()  # unlike the outer one, with the usual permissions
+        yield inner
+
+
+def user_bases_dir() -> Path:
+    """Holds the bases of the programs that this user runs without a daemon."""
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    return Path(cache, "gossipd", BASES)
+
+
+def find(
+    base: Base,
+    bases_dirs: Iterable[Path] = (),
+    may_download: bool = False,
+    *,
+    say: Say | None = None,
+) -> Path:
+    """The checked folder of a base, for a program without a daemon: in one of the `bases_dirs`, or
+    else on the user's, for which they are sources as in `take`. Raises NotFound, OSError."""
+    bases_dirs = [*bases_dirs]
+    # A folder that is named by the digest may be a stored base, as `find` has returned it.
+    folders = [one if one.name == base.digest else folder_of(one, base) for one in bases_dirs]
+    for folder in (*folders, folder_of(user_bases_dir(), base)):
+        if not wrong_files(folder, base) and _has_nothing_else(folder, base):
+            return folder
+    try:
+        user_bases_dir().mkdir(parents=True, exist_ok=True)
+        own = user_bases_dir() if os.access(user_bases_dir(), os.W_OK) else _temporary_bases_dir()
+    except OSError:  # a service without a home
+        own = _temporary_bases_dir()
+    return take(own, base, bases_dirs, may_download=may_download, say=say)
+
+
+def _has_nothing_else(folder: Path, base: Base) -> bool:
+    there = {path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()}
+    return there == {PIN_FILE, *(one.name for one in base.files)}
+
+
+@functools.cache
+def _temporary_bases_dir() -> Path:
+    bases_dir = Path(tempfile.mkdtemp(prefix="gossipd-bases-"))
+    atexit.register(shutil.rmtree, bases_dir, ignore_errors=True)
+    return bases_dir
+
+
+def pin_in(folder: Path) -> Base | None:
+    """The pin in the folder of a stored base, or in a copy of it. Raises BaseError."""
+    try:
+        return Base.read(json.loads((folder / PIN_FILE).read_bytes()))
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, RecursionError) as error:
+        raise BaseError(f"{folder / PIN_FILE} is damaged ({error}); delete it") from error

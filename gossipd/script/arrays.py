@@ -1,0 +1,91 @@
+"""Weights that are not torch tensors: a dictionary of arrays of numpy, JAX, MLX or others.
+
+Arrays of some frameworks cannot be changed in place. Therefore the dictionary is what both sides
+use: `Peer.step` reads the current arrays from it and puts new ones into it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, MutableMapping
+from typing import Any
+
+import numpy as np
+
+from gossipd.script.protocol import Refused
+from gossipd.script.tensors import Ranges, Rest, Shapes, overlaps
+
+Vector = np.ndarray[Any, np.dtype[np.float32]]
+
+
+class Arrays:
+    """A dictionary of arrays, by name."""
+
+    def __init__(self, arrays: MutableMapping[str, Any]) -> None:
+        for name, value in arrays.items():
+            kind = getattr(value, "dtype", None)
+            if kind is None:
+                raise Refused(
+                    f"{name} is a {type(value).__name__}, not an array; attach takes a dictionary"
+                    " of arrays without further levels"
+                )
+            # The kind V has bfloat16, which numpy does not know itself.
+            if np.asarray(value).dtype.kind not in "fV":
+                raise Refused(f"{name} is {kind}; only floating-point arrays can be averaged")
+        self._arrays = arrays
+        self._names = list(arrays)
+        self.parameters = [(name, np.shape(arrays[name])) for name in self._names]
+        self.buffers: Shapes = []
+        self.rest: Rest = {}
+        if not sum(np.size(arrays[name]) for name in self._names):
+            raise Refused("the dictionary has no arrays: there is nothing to train")
+
+    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        is_changed = False
+        for name, part in self._parts(out):
+            before = part if is_changed else part.copy()
+            part[...] = np.asarray(self._arrays[name])
+            is_changed = is_changed or not np.array_equal(part, before)
+        return is_changed
+
+    def replace(
+        self, given: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+    ) -> None:
+        for name, part in self._parts(given, ranges):
+            self._put(name, part)
+
+    def add(
+        self, given: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+    ) -> None:
+        pairs = zip(self._parts(given, ranges), self._parts(sent, ranges), strict=True)
+        for (name, new), (_, old) in pairs:
+            self._put(name, np.asarray(self._arrays[name], np.float32) + (new - old))
+
+    def are_finite(self, *, buffers: bool) -> bool:
+        return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in self._names)
+
+    def sample(self) -> list[float]:
+        largest = max(self._names, key=lambda name: int(np.size(self._arrays[name])))
+        return [float(value) for value in np.ravel(np.asarray(self._arrays[largest]))[:64]]
+
+    def _parts(
+        self, vector: memoryview | None, ranges: Ranges | None = None
+    ) -> Iterator[tuple[str, Vector]]:
+        """Each name (of an array with values in `ranges`) with its part of the vector."""
+        flat, at = np.frombuffer(vector or b"", np.float32), 0
+        for name, shape in self.parameters:
+            size = int(np.prod(shape, dtype=np.int64))
+            if overlaps(at, at + size, ranges):
+                yield name, flat[at : at + size].reshape(shape)
+            at += size
+
+    def _put(self, name: str, value: Vector) -> None:
+        """Replace an array by one of the same framework and type."""
+        old = self._arrays[name]
+        if isinstance(old, np.ndarray):
+            old[...] = value
+            return
+        # The array API standard (https://data-apis.org/array-api) has __array_namespace__; arrays
+        # without it are made by their own type.
+        space = getattr(old, "__array_namespace__", None)
+        make = space().asarray if space is not None else type(old)
+        self._arrays[name] = make(np.array(value), dtype=old.dtype)

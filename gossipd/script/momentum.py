@@ -1,0 +1,107 @@
+"""Quasi-global momentum for a training script: the network's algorithm `qg-dsgdm`.
+
+Its local steps are those of torch's SGD with Nesterov momentum. Once a round, after the mixing, the
+optimizer's momentum is replaced: m ← (1−μ)m + μ(x − x⁺)/Ση, where x and x⁺ are the weights at the
+beginnings of two rounds, and Ση is the sum of the learning rates between them. So momentum follows
+the change of the mixed model, not the script's own data (Lin et al., ICML 2021).
+
+It needs memory for two more copies of the trained weights.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.speaking import say
+
+if TYPE_CHECKING:
+    import torch
+
+    from gossipd.script.optimizers import Optimizers
+
+
+class QuasiGlobalMomentum:
+    """Replaces the momentum of a script's SGD optimizers."""
+
+    def __init__(self, optimizers: Optimizers) -> None:
+        self._given = optimizers
+        self._hooks: list[Any] = []
+        self._begin()
+
+    def _begin(self) -> None:
+        """With the optimizers that the script has now."""
+        for hook in self._hooks:
+            hook.remove()
+        self._optimizers, self._fits = self._given.all, has_nesterov_momentum(self._given)
+        if not self._fits:
+            say(
+                "the new optimizer is not SGD with Nesterov momentum, as the job's algorithm"
+                " qg-dsgdm needs: the weights are still averaged, but its momentum stays its own"
+            )
+        # Of each optimizer, the sums of its groups' learning rates in this round.
+        self._rates: list[list[Any]] = [[0.0] * len(o.param_groups) for o in self._optimizers]
+        # By parameter: its value at the beginning of the round, and m.
+        self._before: dict[torch.Tensor, torch.Tensor] = {}
+        self._momentum: dict[torch.Tensor, torch.Tensor] = {}
+        # Before a step, because the round may end right after it.
+        self._hooks = [
+            optimizer.register_step_pre_hook(self._adder(index))
+            for index, optimizer in enumerate(self._optimizers)
+        ]
+        self._given.hooks += self._hooks
+
+    def forget(self) -> None:
+        """The weights were replaced by other ones, to which the momentum does not belong."""
+        self._before, self._momentum = {}, {}
+
+    def begin_round(self, mu: float) -> None:
+        """The round begins with the current weights."""
+        import torch
+
+        if self._optimizers != self._given.all:
+            self._begin()
+        if not self._fits:
+            return
+        with torch.no_grad():
+            for optimizer, rates in zip(self._optimizers, self._rates, strict=True):
+                for index, group in enumerate(optimizer.param_groups):
+                    rate = float(rates[index]) if index < len(rates) else 0.0
+                    for weight in group["params"]:
+                        self._replace(weight, optimizer.state[weight], rate, mu)
+                rates[:] = [0.0] * len(optimizer.param_groups)
+
+    def _replace(self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float) -> None:
+        momentum, before = self._momentum.get(weight), self._before.get(weight)
+        if momentum is None or before is None:
+            before = weight.detach().clone()
+            momentum = before * 0
+        elif rate:
+            momentum.mul_(1 - mu).add_(before.sub_(weight), alpha=mu / rate)
+            before.copy_(weight)
+        self._momentum[weight], self._before[weight] = momentum, before
+        if state.get("momentum_buffer") is None:
+            state["momentum_buffer"] = momentum.clone()
+        else:
+            state["momentum_buffer"].copy_(momentum)
+
+    def _adder(self, index: int) -> Any:
+        def add(optimizer: torch.optim.Optimizer, *_: Any) -> None:
+            rates, groups = self._rates[index], optimizer.param_groups
+            rates += [0.0] * (len(groups) - len(rates))
+            for number, group in enumerate(groups):
+                rates[number] = rates[number] + group["lr"]
+
+        return add
+
+
+def has_nesterov_momentum(optimizers: Optimizers | None) -> bool:
+    """Whether the optimizers' steps are those of `qg-dsgdm`."""
+    if optimizers is None:
+        return False
+    from torch.optim import SGD
+
+    return all(
+        isinstance(one, SGD) and group["nesterov"] and group["momentum"]
+        for one in optimizers.all
+        for group in one.param_groups
+    )

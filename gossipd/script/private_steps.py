@@ -1,0 +1,152 @@
+"""What must hold in a private script's steps, or its ε would not be true.
+
+Rules kept here:
+- a noisy step is taken only if the daemon has counted it (`Peer.may_step`);
+- its gradients are those of one random batch that no earlier step has used. The batch may come in
+  several parts, as from opacus' BatchMemoryManager;
+- records reach the model by noisy steps only: not by the optimizer without noise, nor by the
+  statistics of a layer.
+
+These are checks against mistakes. A script that wants to can pass them all.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Protocol
+
+from gossipd.script.optimizers import nest_of
+from gossipd.script.protocol import Refused
+from gossipd.script.speaking import say
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+OTHER_BATCH = (
+    "this step has {} gradients, which are not those of one new batch of the data loader that"
+    " gossipd.private.attach returned, so the job's ε would not hold. Take each batch from that"
+    " loader, for one step; opacus' BatchMemoryManager divides batches that are too large"
+)
+WITHOUT_NOISE = (
+    "this step would have no noise: call step() of the optimizer that gossipd.private.attach"
+    " returned, not of the one that it was given"
+)
+CHANGED = (
+    "{} has changed without a noisy step, so it could tell the neighbours about the records. Give"
+    " all trained weights to one optimizer, and use no layer that keeps statistics of its inputs"
+)
+OVER_BATCH = (
+    "{} computes with all records of a batch, so that no single one can be protected: use GroupNorm"
+)
+FIXED_STATISTICS = (
+    "frozen BatchNorm layers stay in evaluation mode: their statistics would tell about the records"
+)
+NO_MORE_STEPS = (
+    "this private script has left its job, so its optimizer takes no more steps: they would not be"
+    " counted. Leave the loop when peer.finished is true"
+)
+
+
+class Counting(Protocol):
+    """A `gossipd.Peer`, as far as this needs it."""
+
+    finished: bool
+
+    @property
+    def is_in_job(self) -> bool:
+        """Whether the script's steps still reach the network."""
+
+    def may_step(self) -> bool:
+        """Whether the daemon has counted the next step."""
+
+
+class UnusedBatches:
+    """The sizes of the batches that were drawn and have not been in a step. Data loaders read
+    ahead, and scripts may skip batches, so their order says nothing."""
+
+    def __init__(self) -> None:
+        self._sizes = Counter[int]()
+
+    def add(self, records: int) -> None:
+        """A batch was drawn."""
+        self._sizes[records] += 1
+
+    def use(self, records: int) -> None:
+        """A step has so many records; the script may have left some out. Raises Refused."""
+        fitting = [size for size, count in self._sizes.items() if count and size >= records]
+        if not fitting:
+            raise Refused(OTHER_BATCH.format(records))
+        self._sizes[min(fitting)] -= 1
+
+
+class PrivateSteps:
+    """Checks each step of an opacus optimizer before it is taken."""
+
+    def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
+        """Raises Refused for a layer that cannot be private."""
+        self._model, self._optimizer, self._batches = model, optimizer, batches
+        self._records = 0  # in the parts of the current batch so far
+        self._is_noisy = False  # whether the gradients are those of a noisy step
+        self._kept: list[tuple[str, Tensor, Tensor]] = []  # name, tensor, and a copy of it
+        self._said: set[str] = set()
+        self._fix_statistics()
+
+    def guard(self, peer: Counting) -> None:
+        """From now on, the optimizer takes only the steps that `peer` counts."""
+        optimizer, prepare = self._optimizer, self._optimizer.pre_step
+
+        def pre_step(*arguments: Any) -> bool:
+            if not peer.may_step():
+                self._say_once(NO_MORE_STEPS)
+                return False
+            self._records += len(optimizer.grad_samples[0])
+            if not prepare(*arguments):  # more parts of the batch follow
+                return False
+            records, self._records = self._records, 0
+            self._batches.use(records)
+            self._is_noisy = True
+            return True
+
+        def before_update(*_: Any) -> None:
+            is_noisy, self._is_noisy = self._is_noisy, False
+            if not is_noisy and peer.is_in_job:
+                raise Refused(WITHOUT_NOISE)
+
+        if peer.is_in_job or peer.finished:  # a script that trains alone sends nothing
+            optimizer.pre_step = pre_step
+            nest_of(optimizer)[-1].register_step_pre_hook(before_update)
+
+    def begin_turn(self) -> None:
+        """Remember the tensors that the optimizer does not train, as the network has mixed them."""
+        trained = {id(weight) for weight in self._optimizer.params}
+        others = [
+            *((name, p) for name, p in self._model.named_parameters() if p.requires_grad),
+            *((name, b) for name, b in self._model.named_buffers() if b.is_floating_point()),
+        ]
+        self._kept = [(n, t, t.detach().clone()) for n, t in others if id(t) not in trained]
+
+    def check(self) -> None:
+        """Raises Refused if one of these tensors has changed since the turn began."""
+        for name, tensor, copy in self._kept:
+            if not tensor.equal(copy.to(tensor.device)):
+                raise Refused(CHANGED.format(name))
+
+    def _fix_statistics(self) -> None:
+        """opacus refuses BatchNorm only if it has trained weights."""
+        from torch.nn.modules.batchnorm import _BatchNorm
+
+        def evaluate(layer: nn.Module, _: Any) -> None:
+            if layer.training and self._kept:
+                self._say_once(FIXED_STATISTICS)
+                layer.eval()
+
+        for name, layer in self._model.named_modules():
+            if isinstance(layer, _BatchNorm):
+                if layer.running_mean is None:
+                    raise Refused(OVER_BATCH.format(name))
+                layer.register_forward_pre_hook(evaluate)
+
+    def _say_once(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            say(text)

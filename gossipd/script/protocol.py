@@ -1,0 +1,140 @@
+"""The connection between a training script and the learner of its daemon.
+
+It is a Unix socket with one JSON object per line. The model is in shared memory that the learner
+creates: `model`, float32 [dimension]. Only one side writes to it at a time: the script when the
+learner asks for its weights, else the learner. With `training.delay`, a second segment `sent` has a
+copy of what the script wrote last.
+
+From the script:
+- hello: `version`, `parameters` and `buffers` [[name, shape], …], `grown` (whether these are more
+  than the script trained at first), `samples`, `evaluates`,
+  `processes`, `pid`, `rate` (of a private script: the probability of a record to be in a step),
+  `real_steps` (whether the optimizer's steps are counted, and not calls of `peer.step`),
+  `facts` (what must be equal at all peers besides: lists of words by name), `nesterov` (whether the
+  steps are those of SGD with Nesterov momentum, which `mu` replaces);
+  `frozen` (the marks of `gossipd.script.frozen`);
+  `meaning` (as `facts`, but compared only with peers that know them too);
+  `batch_size` (0: not told); `stepped` (whether the weights have steps on the owner's records),
+  `untrained` (whether the layers that have just `grown` have none);
+  `rest`: what exports need besides (`gossipd.script.tensors`);
+- folder, with a file descriptor: how a library saves the model (`gossipd.exports.archive`);
+- ready: the initial weights are in `model`;
+- step: `steps` of the turn are done;
+- done: the turn is over, after `steps`, with mean `loss` or null and `figures`; `finite`: whether
+  all weights are; `ends`: whether the script trains no further. It may have done no step then;
+  `samples`: unless 0, the size of its training set from now on;
+- written: the answer to `write`;
+- figures: the answer to `evaluate`: `figures`, and perhaps `predictions`
+  (`gossipd.script.evaluations`).
+
+From the learner:
+- welcome, with the segments: `part`, `parts`, `buffers` (whether they are exchanged), `starts`
+  (whether the script's weights are the initial ones), `ends` (whether the daemon goes on without a
+  script that has ended), `grows` (whether it accepts layers that are unfrozen later), `compares`
+  (whether it compares `facts`), `meanings` (and `meaning`), `folders` (whether it takes the
+  message `folder`), `joint` (whether other peers may see sums only);
+- refuse: `reason`;
+- turn: do `steps` optimizer steps in round `round` of `rounds`, and take in the next model after
+  `delay` steps; in a private job with this `noise`, relative to the norm `clip`; with `mu` > 0,
+  replace the optimizer's momentum first (`gossipd.script.momentum`); with `discards`, the last
+  turn was undone, and the optimizer must not repeat it;
+- write: write the weights to `model`, after `done` with at least one step;
+- evaluate: evaluate the model;
+- pause, resume: the owner pauses training;
+- say: `reason` is something for the script's owner;
+- finish: `reason`.
+
+turn, evaluate and finish have the version `model` of the shared model. The script takes in a
+version that it does not have: the values in `changed`, a list of ranges [start, stop]. With
+`replace`, it takes in the whole model, and its own steps since `done` are dropped.
+
+Scripts may have an older copy of this package, and daemons may be older than a script's copy. So a
+field that is new is optional at the other end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import select
+import socket
+from collections.abc import Sequence
+from typing import Any
+
+VERSION = 3
+READ_BYTES = 1 << 16
+# The names and shapes of 100,000 tensors take about 10 MB.
+MAX_LINE_BYTES = 64 << 20
+SEGMENTS = 2
+
+Message = dict[str, Any]
+
+
+class NotRunning(Exception):
+    """There is no daemon to attach to."""
+
+
+class Refused(Exception):
+    """The network cannot train this script's model; the message says why and what to do."""
+
+
+class LineClosed(Exception):
+    """The other process has closed the connection or ended."""
+
+
+class Line:
+    """One end of the connection."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self.segments: list[int] = []
+        """File descriptors that arrived; the receiver has to close them."""
+        self._sock, self._buffer = sock, bytearray()
+        self._poll = select.poll()
+        self._poll.register(sock, select.POLLIN)
+
+    def fileno(self) -> int:
+        """The socket's file descriptor."""
+        return self._sock.fileno()
+
+    def close(self) -> None:
+        """End the connection, also if child processes have inherited the socket."""
+        with contextlib.suppress(OSError):
+            self._sock.shutdown(socket.SHUT_RDWR)
+        self._sock.close()
+
+    def send(self, kind: str, *, segments: Sequence[int] = (), **fields: Any) -> None:
+        """Send one message. Raises LineClosed."""
+        data = memoryview(json.dumps({"kind": kind, **fields}).encode() + b"\n")
+        try:
+            if segments:
+                data = data[socket.send_fds(self._sock, [data], segments) :]
+            self._sock.sendall(data)
+        except OSError:
+            raise LineClosed from None
+
+    def receive(self, timeout_s: float | None = None) -> Message | None:
+        """The next message, None if there is none within the time. Raises LineClosed, also for
+        data that is not a message."""
+        timeout_ms = None if timeout_s is None else int(timeout_s * 1000)
+        while b"\n" not in self._buffer:
+            if not self._poll.poll(timeout_ms):
+                return None
+            self._read()
+        line, _, self._buffer = self._buffer.partition(b"\n")
+        try:
+            message = json.loads(line)
+        except ValueError:
+            raise LineClosed from None
+        if not isinstance(message, dict) or not isinstance(message.get("kind"), str):
+            raise LineClosed
+        return message
+
+    def _read(self) -> None:
+        try:
+            data, segments, _, _ = socket.recv_fds(self._sock, READ_BYTES, SEGMENTS)
+        except OSError:
+            data, segments = b"", []
+        self.segments += segments
+        self._buffer += data
+        if not data or len(self._buffer) > MAX_LINE_BYTES:
+            raise LineClosed

@@ -1,0 +1,110 @@
+"""Several processes that train one model together (torch.distributed), as one peer.
+
+Rules kept here:
+- the first process has the connection to the learner. What it receives, it shares with the others,
+  so that all of them do the same collective operations in the same order;
+- messages use a gloo group of their own without a time limit, because a peer may wait for hours;
+- tensors of DDP are equal in all processes, tensors of FSDP2 (DTensor) are distributed. Those of
+  FSDP1 are flat parts that do not say of what, so they are refused.
+"""
+
+from __future__ import annotations
+
+import datetime
+import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.protocol import Refused
+
+if TYPE_CHECKING:
+    import torch
+
+FOREVER = datetime.timedelta(days=365)
+
+
+class Ranks:
+    """One process that trains alone."""
+
+    is_first = True
+    count = 1
+
+    def share(self, message: Any) -> Any:
+        """The first process's message, in all processes."""
+        return message
+
+    def all(self, is_true: bool) -> bool:
+        """Whether something is true in all processes."""
+        return is_true
+
+    def check(self, tensors: Iterable[torch.Tensor]) -> None:
+        """Raise Refused if `whole` and `spread` cannot work with a model's tensors."""
+
+    def whole(self, tensor: torch.Tensor) -> torch.Tensor:
+        """The complete tensor, if it is distributed."""
+        return tensor.detach()
+
+    def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
+        """The first process's `value` on the device of `like`, distributed as `like` is."""
+        assert value is not None
+        return value.to(like.device)
+
+
+class DistributedRanks(Ranks):
+    """One of several processes."""
+
+    def __init__(self) -> None:
+        from torch import distributed
+
+        self._distributed = distributed
+        self._group = distributed.new_group(backend="gloo", timeout=FOREVER)
+        self.is_first = distributed.get_rank() == 0
+        self.count = distributed.get_world_size()
+
+    def share(self, message: Any) -> Any:
+        shared = [message]
+        self._distributed.broadcast_object_list(shared, src=0, group=self._group)
+        return shared[0]
+
+    def all(self, is_true: bool) -> bool:
+        answers = [is_true] * self.count
+        self._distributed.all_gather_object(answers, is_true, group=self._group)
+        return False not in answers
+
+    def check(self, tensors: Iterable[torch.Tensor]) -> None:
+        if any(getattr(tensor, "_fsdp_flattened", False) for tensor in tensors):
+            raise Refused(
+                "FSDP1 gives each process a flat part of the model, which cannot be averaged. Use"
+                " FSDP2: fsdp_version=2 for accelerate, or fully_shard instead of"
+                " FullyShardedDataParallel"
+            )
+
+    def whole(self, tensor: torch.Tensor) -> torch.Tensor:
+        from torch.distributed.tensor import DTensor
+
+        complete: torch.Tensor = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
+        return complete.detach()
+
+    def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
+        import torch
+
+        whole: torch.Tensor = torch.empty(like.shape, dtype=torch.float32, device=like.device)
+        if value is not None:
+            whole.copy_(value)
+        from torch.distributed.tensor import DTensor, distribute_tensor
+
+        if isinstance(like, DTensor):
+            spread: torch.Tensor = distribute_tensor(whole, like.device_mesh, like.placements)
+            return spread
+        self._distributed.broadcast(whole, src=0)
+        return whole
+
+
+def current_ranks() -> Ranks:
+    """The processes that this script was started with (torchrun, accelerate)."""
+    torch = sys.modules.get("torch")
+    if torch is None or not torch.distributed.is_available():
+        return Ranks()
+    if not torch.distributed.is_initialized() or torch.distributed.get_world_size() == 1:
+        return Ranks()
+    return DistributedRanks()

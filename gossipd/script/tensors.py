@@ -1,0 +1,388 @@
+"""The weights of a training script as one flat vector in shared memory, and back.
+
+Rules kept here:
+- the vector is float32, in the order of `shapes`: parameters, then buffers;
+- names are those of the model's own state_dict. Wrappers around the model or its layers are known
+  by their types, because a model may have a layer with the name `module` itself;
+- tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
+  and assignments put new ones into a model;
+- tensors move one at a time, so that a model needs no second copy on its device;
+- a mixing that arrives after further steps is added to the weights as a difference. Buffers
+  (BatchNorm statistics) are replaced, because a difference could make a variance negative.
+"""
+
+from __future__ import annotations
+
+import math
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+from gossipd.script.protocol import Refused
+
+if TYPE_CHECKING:
+    import torch
+
+    from gossipd.script.ranks import Ranks
+
+Shapes = list[tuple[str, tuple[int, ...]]]
+Rest = dict[str, dict[str, Any]]
+"""`tied`: further names of exchanged tensors, with their first ones. `constants`: types and values
+of buffers that are not exchanged, such as BatchNorm's counters."""
+Ranges = Sequence[tuple[int, int]]
+"""Parts of the vector, from start to before stop."""
+Say = Callable[[str], None]
+# The attribute in which a wrapper has the module, by the wrapper's type.
+INNER = {
+    "DataParallel": "module", "DistributedDataParallel": "module", "AveragedModel": "module",
+    "DeepSpeedEngine": "module", "OptimizedModule": "_orig_mod",
+    "FullyShardedDataParallel": "_fsdp_wrapped_module",
+    "ActivationWrapper": "_checkpoint_wrapped_module",
+}  # fmt: skip
+WRAPPING_PACKAGES = ("torch", "deepspeed", "apex")
+# Larger ones are not sent to the daemon, as text, for exports alone.
+MAX_CONSTANT = 4096
+ORDINARY = (
+    *("float64", "float32", "float16", "bfloat16", "bool"),
+    *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
+)
+# The last bits of a float32 that may depend on the order in which a peer has averaged.
+UNSURE_BITS = 6
+WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER.values()))
+
+
+class Weights(Protocol):
+    """What a script trains. Vectors are writable buffers of float32 values; a process without
+    shared memory (`gossipd.script.ranks`) has None in their place."""
+
+    parameters: Shapes
+    buffers: Shapes
+    rest: Rest
+    """What an exported model needs besides."""
+
+    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        """Copy the weights to `out`. Returns whether that changed it."""
+
+    def replace(
+        self, given: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+    ) -> None:
+        """Copy `given` to the weights: to all, or to the tensors with values in `ranges`."""
+
+    def add(
+        self, given: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+    ) -> None:
+        """Add given − sent to the parameters, and replace the buffers, as in `replace`."""
+
+    def are_finite(self, *, buffers: bool) -> bool:
+        """Whether this process's weights have no NaN or infinity."""
+
+    def sample(self) -> list[float]:
+        """A few values, to see whether the weights have changed."""
+
+
+class Tensors:
+    """The trainable tensors of a torch module, or of a dictionary."""
+
+    def __init__(
+        self,
+        model: torch.nn.Module | Mapping[str, torch.Tensor],
+        ranks: Ranks,
+        say: Say = warnings.warn,
+    ) -> None:
+        """`say` tells the script's owner of a tensor that is left out. Raises Refused if they
+        cannot be averaged."""
+        self._ranks, self._say = ranks, say
+        self._model = model
+        self._said: set[str] = set()
+        self._paths: dict[str, list[str]] = {}  # by name, the attributes that lead to a tensor
+        if isinstance(model, Mapping):
+            self._parameters, self._buffers, self.rest = dict(model), {}, {}
+            ranks.check(self._parameters.values())
+        else:
+            _refuse_without_values(model)
+            trained = ((n, p) for n, p in model.named_parameters() if p.requires_grad)
+            self._parameters = own_names(model, trained)
+            ranks.check(self._parameters.values())
+            self._buffers = own_names(model, _averaged_buffers(model))
+            self.rest = _rest(model, {**self._parameters, **self._buffers})
+            self._find_paths(model)
+            self._seen_buffers = {name for name, _ in model.named_buffers()}
+        wrong = [n for n, t in self._parameters.items() if not t.dtype.is_floating_point]
+        if wrong:
+            kind = self._parameters[wrong[0]].dtype
+            raise Refused(f"{wrong[0]} is {kind}; only floating-point tensors can be averaged")
+        if not any(tensor.numel() for tensor in self._parameters.values()):
+            raise Refused(
+                "the model has no trainable tensors: every parameter has requires_grad = False;"
+                " attach after the layers that you train were added"
+            )
+        self.parameters = [(name, tuple(t.shape)) for name, t in self._parameters.items()]
+        self.buffers = [(name, tuple(t.shape)) for name, t in self._buffers.items()]
+
+    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        import torch
+
+        if buffers:
+            self._look_for_more_buffers()
+        is_changed = False
+        with torch.no_grad():
+            for tensor, part in self._parts(out, buffers):
+                whole = self._ranks.whole(tensor)
+                if part is None:
+                    continue
+                before = part if is_changed else part.clone()
+                part.copy_(whole)
+                is_changed = is_changed or not torch.equal(part, before)
+        return is_changed
+
+    def replace(
+        self, given: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+    ) -> None:
+        import torch
+
+        with torch.no_grad():
+            for tensor, part in self._parts(given, buffers, ranges):
+                tensor.copy_(_for_rounding(self._ranks.spread(part, tensor), tensor))
+
+    def add(
+        self, given: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+    ) -> None:
+        import torch
+
+        averaged = {id(buffer) for buffer in self._statistics()} if buffers else set()
+        new_parts, old_parts = (self._parts(vector, buffers, ranges) for vector in (given, sent))
+        with torch.no_grad():
+            for (tensor, new), (_, old) in zip(new_parts, old_parts, strict=True):
+                if id(tensor) in averaged:
+                    tensor.copy_(self._ranks.spread(new, tensor))
+                else:
+                    change = None if new is None or old is None else new - old
+                    tensor.add_(self._ranks.spread(change, tensor))
+
+    def are_finite(self, *, buffers: bool) -> bool:
+        for tensor, _ in self._parts(None, buffers):
+            whole = tensor.detach()
+            local = whole.to_local() if hasattr(whole, "to_local") else whole
+            # The sum needs no memory, but it can overflow without an infinite value.
+            if not (bool(local.sum().isfinite()) or bool(local.isfinite().all())):
+                return False
+        return True
+
+    def sample(self) -> list[float]:
+        tensor = max(self._trained(), key=lambda tensor: tensor.numel()).detach()
+        local = tensor.to_local() if hasattr(tensor, "to_local") else tensor
+        values: list[float] = local.flatten()[:64].float().tolist()
+        return values
+
+    def _trained(self) -> list[torch.Tensor]:
+        """The parameters as the model has them now. Raises Refused if one no longer fits."""
+        for name, shape in self.parameters:
+            now = self._current(name, self._parameters[name])
+            if now is None or now.shape != shape:
+                raise Refused(
+                    f"{_change(name, shape, now)}, so it cannot be averaged any more. Change the"
+                    " model (resize_token_embeddings, a new head) before gossipd.attach"
+                )
+            self._parameters[name] = now
+        return list(self._parameters.values())
+
+    def _statistics(self) -> list[torch.Tensor]:
+        """The buffers as the model has them now. For one that no longer fits, such as a cache that
+        grows, the old one stands in. Raises Refused if that has changed its shape itself."""
+        for name, shape in self.buffers:
+            old = self._buffers[name]
+            now = self._current(name, old)
+            if now is not None and now.shape == shape:
+                self._buffers[name] = now
+            elif old.shape == shape:
+                self._say_once(name, f"{_change(name, shape, now)}: it is no longer exchanged")
+            else:
+                raise Refused(
+                    f"{_change(name, shape, old)}; call the model with one batch before attach, or"
+                    ' set model.buffers = "keep" in the job'
+                )
+        return list(self._buffers.values())
+
+    def _current(self, name: str, old: torch.Tensor) -> torch.Tensor | None:
+        """The tensor that has taken the place of `old`, or that one itself."""
+        model = self._model
+        if isinstance(model, Mapping):
+            return model.get(name)
+        now = _at(model, self._paths[name])
+        if now is None:  # pruning and wrappers move a tensor to another place
+            self._find_paths(model)
+            now = _at(model, self._paths[name])
+        # After a forward pass, FSDP2 shows a gathered copy, which it drops later.
+        is_gathered = now is not None and hasattr(old, "to_local") and not hasattr(now, "to_local")
+        return old if is_gathered else now
+
+    def _find_paths(self, model: torch.nn.Module) -> None:
+        known = {**self._parameters, **self._buffers}
+        names = {id(tensor): name for name, tensor in known.items()}
+        for path, tensor in [*model.named_parameters(), *model.named_buffers()]:
+            if (name := names.get(id(tensor)) or own_name(model, path)) in known:
+                self._paths[name] = path.split(".")
+
+    def _look_for_more_buffers(self) -> None:
+        model = self._model
+        if isinstance(model, Mapping):
+            return
+        if not (new := {name for name, _ in model.named_buffers()} - self._seen_buffers):
+            return
+        self._seen_buffers |= new
+        self._statistics()
+        exchanged = {id(buffer) for buffer in self._buffers.values()}
+        for name, buffer in _averaged_buffers(model):
+            if name in new and id(buffer) not in exchanged:
+                self._say_once(
+                    name, f"the buffer {name} was made after attach: it is not exchanged"
+                )
+
+    def _say_once(self, name: str, text: str) -> None:
+        if name not in self._said and self._ranks.is_first:
+            self._said.add(name)
+            self._say(text)
+
+    def _parts(
+        self, vector: memoryview | None, buffers: bool, ranges: Ranges | None = None
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor | None]]:
+        """Each tensor (with values in `ranges`) and its part of the vector."""
+        import torch
+
+        flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
+        tensors, at = [*self._trained(), *(self._statistics() if buffers else ())], 0
+        for tensor in tensors:
+            start, at = at, at + tensor.numel()
+            if overlaps(start, at, ranges):
+                yield tensor, None if flat is None else flat[start:at].view(tensor.shape)
+
+
+def _for_rounding(value: torch.Tensor, to: torch.Tensor) -> torch.Tensor:
+    """A mean of 16-bit numbers often lies halfway between two of them. Without its unsure bits, it
+    is rounded in the same direction at all peers."""
+    import torch
+
+    if to.dtype.itemsize >= 4 or hasattr(value, "to_local"):
+        return value
+    unit = 1 << UNSURE_BITS
+    return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
+
+
+def _at(model: torch.nn.Module, path: Sequence[str]) -> torch.Tensor | None:
+    """A parameter or buffer, if there is one. The attribute of a pruned one is computed."""
+    module: Any = model
+    for part in path[:-1]:
+        if (module := module._modules.get(part)) is None:  # noqa: SLF001
+            return None
+    for own in (module._parameters, module._buffers):  # noqa: SLF001
+        if path[-1] in own:
+            found: torch.Tensor | None = own[path[-1]]
+            return found
+    return None
+
+
+def _change(name: str, shape: tuple[int, ...], now: torch.Tensor | None) -> str:
+    if now is None:
+        return f"{name} has left the model since attach"
+    return f"{name} had the shape {list(shape)} at attach and has {list(now.shape)} now"
+
+
+def overlaps(start: int, stop: int, ranges: Ranges | None) -> bool:
+    """Whether the values from `start` to before `stop` are partly in `ranges`; None is all."""
+    return ranges is None or any(first < stop and start < last for first, last in ranges)
+
+
+def _refuse_without_values(model: torch.nn.Module) -> None:
+    """A lazy layer has no tensors before its first batch, and the device `meta` never has."""
+    from torch.nn.parameter import is_lazy
+
+    for name, tensor in [*model.named_parameters(), *model.named_buffers()]:
+        if is_lazy(tensor):
+            raise Refused(
+                f"{name} has no shape yet, because its layer is lazy; call the model with one batch"
+                " before attach"
+            )
+        if tensor.is_meta:
+            raise Refused(f"{name} has no values (device 'meta'); load the model before attach")
+
+
+def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    """Statistics. A buffer with infinite values is a constant, such as the mask of an attention.
+    So are sparse ones, and quantized weights of 8 bits or less."""
+    kept = model.state_dict().keys()
+    for name, buffer in model.named_buffers():
+        is_float = buffer.dtype.is_floating_point and _is_ordinary(buffer)
+        if name in kept and is_float and bool(buffer.isfinite().all()):
+            yield name, buffer
+
+
+def _is_ordinary(tensor: torch.Tensor) -> bool:
+    """Whether a tensor is dense, with real numbers that torch computes with."""
+    import torch
+
+    return tensor.layout == torch.strided and str(tensor.dtype).removeprefix("torch.") in ORDINARY
+
+
+def _rest(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> Rest:
+    first = {id(tensor): name for name, tensor in exchanged.items()}
+    buffers = {id(b) for b in model.buffers() if b.numel() <= MAX_CONSTANT and _is_ordinary(b)}
+    rest: Rest = {"tied": {}, "constants": {}}
+    for name, tensor in model.state_dict(keep_vars=True).items():
+        own = own_name(model, name)
+        if id(tensor) in first:
+            if own not in exchanged:
+                rest["tied"][own] = first[id(tensor)]
+        elif id(tensor) in buffers:
+            kind = str(tensor.dtype).removeprefix("torch.")
+            rest["constants"][own] = [kind, tensor.tolist()]
+    return rest
+
+
+def own_names(
+    model: torch.nn.Module, tensors: Iterable[tuple[str, torch.Tensor]]
+) -> dict[str, torch.Tensor]:
+    """A module's tensors under the names that they have without wrappers. Raises Refused if two
+    have the same."""
+    named: dict[str, torch.Tensor] = {}
+    for name, tensor in tensors:
+        own = own_name(model, name)
+        if own in named:
+            raise Refused(
+                f"two tensors of the model have the name {own!r} without wrappers such as"
+                " DistributedDataParallel; give the layers that contain them different names"
+            )
+        named[own] = tensor
+    return named
+
+
+def own_name(model: torch.nn.Module, name: str) -> str:
+    """A tensor's name without the attributes of wrappers on the way to it."""
+    parts: list[str] = []
+    module: object = model
+    *path, last = name.split(".")
+    for part in path:
+        if part != _inner(module):
+            parts.append(part)
+        module = getattr(module, part)
+    return ".".join([*parts, last])
+
+
+def _inner(module: object) -> str | None:
+    """The attribute in which a wrapper has the module, None for other modules."""
+    for kind in type(module).__mro__:
+        if kind.__name__ in INNER and kind.__module__.partition(".")[0] in WRAPPING_PACKAGES:
+            return INNER[kind.__name__]
+    return None
+
+
+def plain(name: str) -> str:
+    """A name without the text of wrappers, wherever it occurs: what peers compare, and what files
+    of earlier releases have. Different tensors can have the same."""
+    for wrapper in WRAPPERS:
+        name = name.replace(wrapper, "")
+    return name
+
+
+def dimension(shapes: Shapes) -> int:
+    """The number of values in tensors of these shapes."""
+    return sum(math.prod(shape) for _, shape in shapes)

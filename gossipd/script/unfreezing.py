@@ -1,0 +1,115 @@
+"""Layers that a script begins to train later, as transfer learning does with the body of a model.
+
+At each exchange, `requires_grad` is looked at again. What was trained once stays in the exchange,
+because some scripts freeze and unfreeze layers in every step (GANs). A new tensor under a known
+name is no new layer: it takes the place of the old one (`gossipd.script.tensors`).
+
+A layer is trained for up to a turn before it takes part. With secure aggregation, other members
+must not see these steps, so it takes part with the values that it had before them.
+"""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.speaking import say
+from gossipd.script.weights import modules_of, weights_of
+
+if TYPE_CHECKING:
+    import torch
+
+    from gossipd.script.ranks import Ranks
+    from gossipd.script.tensors import Weights
+
+
+class Trained:
+    """What a script trains of its model."""
+
+    def __init__(self, model: Any, ranks: Ranks) -> None:
+        """Raises Refused if there is nothing to train."""
+        self._model, self._ranks = model, ranks
+        self.weights: Weights = weights_of(model, ranks, say)
+        self.has_grown_before = False
+        self.has_stepped = False
+        """Whether the weights are known to have steps on this owner's records."""
+        self.are_new_layers_untrained = False
+        """Whether the layers that were added last are known to have none."""
+        self._originals: dict[str, torch.Tensor] = {}
+        self._sees_steps = False  # a script without an optimizer of torch changes weights unseen
+        self._known = {name: w for name, w in self.parameters().items() if w.requires_grad}
+
+    def keep_originals(self) -> None:
+        """From now on, copy each new layer before an optimizer changes it."""
+        if self.parameters():
+            _keeping().add(self)
+
+    def before_step(self) -> None:
+        """Some optimizer of this process begins a step."""
+        self._sees_steps = True
+        for name, weight in self._known_and_more()[1].items():
+            if name not in self._originals:
+                self._originals[name] = weight.detach().clone()
+
+    def after_step(self) -> None:
+        """The weights have a step on this owner's records."""
+        self.has_stepped, self.are_new_layers_untrained = True, False
+
+    def _known_and_more(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
+        ids, now = {id(weight) for weight in self._known.values()}, self.parameters()
+        known = {name: w for name, w in now.items() if name in self._known or id(w) in ids}
+        return known, {name: w for name, w in now.items() if w.requires_grad and name not in known}
+
+    def has_grown(self) -> bool:
+        """Whether the script trains more than before. Then `weights` are new."""
+        known, more = self._known_and_more()
+        self._known = known | more
+        if not more:
+            return False
+        self.has_grown_before, self.are_new_layers_untrained = True, self._sees_steps
+        for name in more.keys() & self._originals.keys():
+            original = self._originals.pop(name)
+            if original.shape == more[name].shape:
+                more[name].detach().copy_(original)
+            else:
+                self.are_new_layers_untrained = False
+        frozen = [weight for weight in self._known.values() if not weight.requires_grad]
+        for weight in frozen:
+            weight.requires_grad_(True)
+        try:
+            self.weights = weights_of(self._model, self._ranks, say)
+        finally:
+            for weight in frozen:
+                weight.requires_grad_(False)
+        return True
+
+    def parameters(self) -> dict[str, torch.Tensor]:
+        """All that the model has now, also the frozen ones."""
+        if not (modules := modules_of(self._model)):
+            return {}
+        return {
+            f"{number}.{name}": weight
+            for number, module in enumerate(modules)
+            for name, weight in module.named_parameters()
+        }
+
+    def tensors(self) -> list[torch.Tensor]:
+        """Those that an optimizer of this model can have."""
+        return list((self.parameters() or self._model).values())
+
+
+@functools.cache
+def _keeping() -> weakref.WeakSet[Trained]:
+    """Those that hear of all optimizers of the process. torch's hook is never removed: it fails if
+    its hooks change while another thread takes a step."""
+    from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+    keeping: weakref.WeakSet[Trained] = weakref.WeakSet()
+
+    def tell(*_: Any) -> None:
+        for trained in list(keeping):
+            trained.before_step()
+
+    register_optimizer_step_pre_hook(tell)
+    return keeping

@@ -1,0 +1,86 @@
+"""What a training script gives to `attach`, as weights that can be exchanged."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+from gossipd.script.protocol import Refused
+from gossipd.script.ranks import Ranks
+from gossipd.script.tensors import Say, Tensors, Weights
+
+ACCEPTED = (
+    "attach takes a torch module, a list or a dictionary of modules, or a dictionary of tensors or"
+    " arrays"
+)
+
+
+def weights_of(model: Any, ranks: Ranks, say: Say = warnings.warn) -> Weights:
+    """The weights of a torch module, of several, or of a dictionary of tensors or arrays. Raises
+    Refused if there is nothing to train."""
+    modules = modules_of(model)
+    if not modules and isinstance(model, Mapping):
+        if any(_is_torch(value) for value in model.values()):
+            return Tensors(model, ranks, say)
+        from gossipd.script.arrays import (
+            Arrays,  # needs numpy, which a script with torch may lack
+        )
+
+        arrays: Any = model
+        return Arrays(arrays)
+    if not modules or not all(hasattr(module, "named_parameters") for module in modules):
+        raise Refused(f"{ACCEPTED}, not {_kinds(model)}")
+    if modules == [model]:
+        if _is_average(model):
+            raise Refused(
+                "this model is an average of the one that you train; attach both: [model, average]"
+            )
+        return Tensors(model, ranks, say)
+    names = [*model] if isinstance(model, Mapping) else [*range(len(model))]
+    for name, module in zip(names, modules, strict=True):
+        if not any(weight.requires_grad for weight in module.parameters()):
+            raise Refused(
+                f"model {name} has no trainable tensors; leave it out. If it is an average that all"
+                " peers shall share, call its requires_grad_(True)"
+            )
+    return Tensors(_together(model), ranks, say)
+
+
+def modules_of(model: Any) -> list[Any]:
+    """The torch modules in what was given to `attach`: none in a dictionary of tensors."""
+    if isinstance(model, Mapping):
+        has_modules = any(hasattr(value, "named_parameters") for value in model.values())
+        return list(model.values()) if has_modules else []
+    return list(model) if isinstance(model, list | tuple) else [model]
+
+
+def _is_average(model: Any) -> bool:
+    """Whether it is a moving average (EMA or SWA) of another model. No optimizer trains it."""
+    from torch.optim.swa_utils import AveragedModel
+
+    return isinstance(model, AveragedModel)
+
+
+def _together(models: Any) -> Any:
+    """Several modules as one, whose tensors have names such as `generator.0.weight`."""
+    from torch import nn
+
+    if not isinstance(models, Mapping):
+        return nn.ModuleList(models)
+    try:
+        return nn.ModuleDict(models)
+    except (KeyError, TypeError) as error:  # a dot in a name, or a name that modules have
+        raise Refused(f"give the models other names: {error}") from None
+
+
+def _kinds(model: Any) -> str:
+    """What was given instead of a model."""
+    several = isinstance(model, Mapping | list | tuple)
+    values = model.values() if isinstance(model, Mapping) else model
+    inside = sorted({type(value).__name__ for value in values}) if several else []
+    return type(model).__name__ + (f" of {' and '.join(inside)}" if inside else "")
+
+
+def _is_torch(value: Any) -> bool:
+    return type(value).__module__.partition(".")[0] == "torch"

@@ -1,1 +1,0 @@
-"""What a training script does by itself: its processes, optimizer steps and losses."""

@@ -1,0 +1,264 @@
+"""Draft a job from an owner's data, short enough to be read and corrected."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+from gossipd.bases.pin import PICTURES, TEXTS, Base
+from gossipd.bases.storage import Say
+from gossipd.inputs.columns import UNSEEN
+from gossipd.inputs.networks import count_weights
+from gossipd.inputs.preparation import NEWEST
+from gossipd.tasks import Task
+from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.drafts import bases
+from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
+from learner.errors import LearnerError
+from learner.job.columns import OwnTable, tasks_for
+from learner.job.round_length import round_length
+from learner.job.settings import Data, Optimizer, Training
+from learner.schema import toml_value
+
+COLUMNS = """\
+# What the columns mean, for all owners. Each owner's columns and values are found by their names.
+# The model sees (number - typical) / spread. Correct what is wrong; all members read this file.
+"""
+START = "# Start the network: gossipd start --config gossipd.toml --job job.toml\n"
+TRAINING = """\
+[algorithm]
+weighting = "samples"  # each record counts the same; "equal": each owner, as private jobs need
+
+[training]
+{why}min_peers = {owners}  # training waits until so many owners are there
+"""
+SECURE = """\
+[privacy]
+secure_aggregation = true  # owners get only the sum of the updates (docs/privacy.md)
+
+"""
+ALL_OWNERS = """\
+# The smallest group. Name all owners if a round covers all rows of one: else the sums with and
+# without that owner would reveal its update.
+"""
+# One rule for all tables, found on real ones of 150 to 75,000 rows (docs/measurements.md).
+PASSES = 30
+# A base's features and pixels tell more than a table's columns, and spread it over many inputs.
+LESS = 0.25  # of a table's penalty
+OPTIMIZER = """\
+[optimizer]
+lr = {rate:g}
+schedule = "cosine"  # the rate falls to 0 in the last round
+penalty = {penalty:.3g}  # L2, divided by all owners' rows; raise it if the model overfits
+"""
+PREPARATION = f"preparation = {NEWEST}  # the version of the rules by which files become inputs\n"
+FEWEST_PIXELS, MOST_PIXELS = 16, 32  # of a side, in a first model
+GREY = ("1", "L", "LA", "I", "F", "I;16", "I;16B", "I;16L")  # Pillow's modes
+
+
+@dataclass(frozen=True, slots=True)
+class Network:
+    """A built-in network, its comment, and the share of the task's learning rate that suits it."""
+
+    name: str
+    comment: str
+    rate: float = 1.0
+
+
+TABLE = Network(
+    "table", "a linear path beside a hidden layer, with bends of the numbers; or linear"
+)
+HEAD = Network("linear", "the head on the base's features; or mlp")
+SMALL = Network("convnet", "small, and not pretrained", rate=0.3)
+
+
+@dataclass(frozen=True, slots=True)
+class Wishes:
+    """The owner's flags that matter for both tables and pictures; see `draft_job`."""
+
+    classes: Sequence[str]
+    base: str
+    say: Say
+
+
+def draft_job(
+    source: str,
+    predict: Sequence[str],
+    kind: str,
+    own: OwnTable,
+    owners: int,
+    *,
+    least: int = LEAST_RECORDS,
+    rows: int = 0,
+    time: str = "",
+    events: Sequence[str] = (),
+    classes: Sequence[str] = (),
+    base: str = bases.NO_BASE,
+    secure_aggregation: bool = False,
+    say: Say = lambda _: None,
+) -> str:
+    """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: the
+    records of all owners, 0 if they are to tell each other. With the column `time`, the job
+    predicts the time until that in `predict` has one of the `events`. `classes` are those that
+    other owners may have. `base` is a name, a folder's path, or `bases.DEFAULT`; each may be
+    downloaded. `say` gets lines for the owner alone. Raises LearnerError."""
+    form, _, path = source.partition(":")
+    wishes = Wishes(classes, base, say)
+    if form == "csv":
+        rest, weights = _of_table(path, predict, kind, own, least, time, events, wishes)
+    elif form != "folder":
+        raise LearnerError(
+            "data",
+            f"{source}: a job can be drafted from a table or a folder of images; check the path",
+        )
+    elif time:
+        raise LearnerError("data", f"{source}: --time is for tables; leave it out")
+    else:
+        rest, weights = _of_images(Path(path).expanduser(), wishes)
+    name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
+    training = TRAINING.format(owners=owners, why=ALL_OWNERS if secure_aggregation else "")
+    head = f"{START}name = {name}\n\n{SECURE * secure_aggregation}{training}"
+    exchange = masked_exchange(weights) if secure_aggregation else exchange_for(weights, owners)
+    return f"{head}{_length(rows, owners, exchange)}\n{exchange.section}{rest}"
+
+
+def _length(rows: int, owners: int, exchange: Exchange) -> str:
+    """The lines of [training] that say how long the model is trained."""
+    lines = f"passes = {PASSES}  # over all owners' rows: with more rows, a round has more steps\n"
+    least = Training(passes=PASSES, rounds=exchange.rounds, local_steps=exchange.local_steps)
+    is_usual = least == Training(passes=PASSES)
+    if not is_usual:
+        lines += f"rounds = {least.rounds}  # many short ones, because each has one partner\n"
+    if not rows:
+        return lines if is_usual else f"{lines}local_steps = {least.local_steps}  # at least\n"
+    trained = max(1, round(rows * (1 - Data().holdout)))
+    length = round_length(least, trained, max(1, owners))
+    return (
+        f"{lines}rows = {trained}  # that all owners train on; the rest of {rows} is held out\n"
+        f"local_steps = {length.steps}  # of a round; private jobs ignore passes\n"
+        f"batch_size = {length.batch}  # rows of a step\n"
+    )
+
+
+def _of_table(
+    path: str,
+    predict: Sequence[str],
+    kind: str,
+    own: OwnTable,
+    least: int,
+    time: str,
+    events: Sequence[str],
+    wishes: Wishes,
+) -> tuple[str, int]:
+    """The job from [model] on, and about how many weights its model has."""
+    from learner.data.tables.files.notation import Unclear
+    from learner.data.tables.source import opened
+    from learner.drafts.columns import drafted_columns
+    from learner.drafts.drafting import HASHED, as_toml
+
+    table = opened(path, own)
+    try:
+        drafted = drafted_columns(
+            table, predict, kind, own, least=least, time=time, events=events, classes=wishes.classes
+        )
+        task = tasks_for({name: one.column for name, one in drafted.items()})[0]
+    except (Unclear, ValueError) as error:
+        raise LearnerError("data", f"{path}: {error}") from error
+    inputs = [one for one in drafted.values() if not one.column.predict]
+    inputs = [one for one in inputs if one.column.kind not in UNSEEN]
+    texts = {one.heading: table.columns[one.heading] for one in inputs if one.column.kind == "text"}
+    if not texts and wishes.base not in (bases.DEFAULT, bases.NO_BASE):
+        raise LearnerError(
+            "data",
+            f"{path}: no column has free text for a base to read; leave out --base. For texts of"
+            ' one or two words, then write kind = "text" and model.base into the job',
+        )
+    base = bases.chosen(wishes.base, TEXTS, bases.default_for_texts(texts), wishes.say)
+    for name, one in drafted.items():
+        if base and one.heading in texts:
+            why = one.why.replace(HASHED, "the base's features take the place of the buckets")
+            drafted[name] = replace(one, column=replace(one.column, buckets=base.width), why=why)
+    # The loss of several columns is their mean, so each weighs less against the penalty.
+    shared_by = 1 if task.has_events else sum(one.column.predict for one in drafted.values())
+    network = HEAD if base and len(texts) == len(inputs) else TABLE
+    data = f"{PREPARATION}\n{COLUMNS}{as_toml(drafted)}"
+    predicted = [one.column for one in drafted.values() if one.column.predict]
+    outputs = max(len(predicted), len(predicted[0].classes))
+    columns = {name: asdict(one.column) for name, one in drafted.items()}
+    weights = weights_for_table(network.name, columns, outputs)
+    return _sections(network, base, wishes.base, task, shared_by, data), weights
+
+
+def _of_images(path: Path, wishes: Wishes) -> tuple[str, int]:
+    """As `_of_table`."""
+    from learner.data.disk import folders
+    from learner.data.disk.picture_groups import proposal
+
+    found = folders.contents(path)
+    filled = [(name, files) for _, name, files in found if files]
+    if not filled:
+        raise found.refusal(f"{path}: there is no folder with images of a class")
+    classes = _all_classes([name for name, _ in filled], wishes.classes)
+    if len(classes) < 2:
+        raise found.refusal(
+            f"{path}: all images are of one class; name those of the other owners with --classes"
+        )
+    for line in (*found.left_out.with_names(path), *folders.groups_in(found.files, ()).notes):
+        wishes.say(line.strip())
+    lines = [
+        'source = "own"  # each owner\'s images',
+        f"{PREPARATION}classes = {toml_value(classes)}  # list those of all owners",
+    ]
+    if likely := proposal(found.files[0].by_class()):
+        lines.append(f"{likely.setting}  # {likely}, which are held out together")
+    base = bases.chosen(wishes.base, PICTURES, bases.FOR_PICTURES, wishes.say)
+    if base is None:
+        some = [file for _, files in filled for file in files[:: len(files) // 20 + 1]]
+        size, colours = _form(some)
+        lines += [f"image_size = {size}", f'image_colours = "{colours}"  # rgb or grey']
+        lines.append('augment = ["shift"]  # add "flip" if left and right mean the same')
+    lines.append(
+        "image_white = 0  # the number of white in images of more than 8 bits, such as 4095\n"
+    )
+    network, shape = (HEAD, (base.width,)) if base else (SMALL, (3, MOST_PIXELS, MOST_PIXELS))
+    weights = count_weights(network.name, shape, len(classes), {})
+    return _sections(network, base, wishes.base, Data().task, 1, "\n".join(lines)), weights
+
+
+def _all_classes(own: Sequence[str], others: Sequence[str]) -> list[str]:
+    """The names of all owners' folders. Raises LearnerError."""
+    if wrong := [name for name in others if name.startswith(".") or {"/", "\\"} & set(name)]:
+        raise LearnerError("data", f"--classes: {wrong[0]} cannot be the name of a class's folder")
+    return sorted({*own, *(unicodedata.normalize("NFC", name) for name in others)})
+
+
+def _sections(
+    network: Network, base: Base | None, wish: str, task: Task, shared_by: int, data: str
+) -> str:
+    """The job from [model] on. `data`: the lines of [data]."""
+    named, pin = bases.as_toml(base, wish) if base else ("", "")
+    optimizer = OPTIMIZER.format(
+        rate=(task.drafted_rate or Optimizer().lr) * network.rate,
+        penalty=task.drafted_penalty / shared_by * (1 if network is TABLE and not base else LESS),
+    )
+    line = f'name = "{network.name}"  # {network.comment}'
+    return f"[model]\n{named}{line}\n\n{optimizer}\n[data]\n{data}{pin}"
+
+
+def _form(files: Sequence[Path]) -> tuple[int, str]:
+    """The size and colours for a model of such images, from the readable ones."""
+    from gossipd.inputs.pictures import PictureDamaged, opened
+
+    sizes, is_grey = [], True
+    for file in files:
+        try:
+            with opened(file) as image:
+                sizes.append(min(image.size))
+                is_grey = is_grey and image.mode in GREY
+        except (OSError, PictureDamaged):  # `gossipd data check` names them
+            continue
+    usual = sorted(sizes)[len(sizes) // 2] if sizes else MOST_PIXELS
+    return min(MOST_PIXELS, max(FEWEST_PIXELS, usual)), "grey" if sizes and is_grey else "rgb"

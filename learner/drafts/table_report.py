@@ -1,0 +1,135 @@
+"""What `gossipd data check` says about a table."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+import numpy
+
+from gossipd.inputs.columns import (
+    ORIGIN,
+    SHEET_ERROR,
+    UNSEEN,
+    days,
+    is_missing,
+    number,
+)
+from learner.data.held_out import digests
+from learner.data.tables.events import time_and_event
+from learner.data.tables.files.cells import Cells, number_text
+from learner.data.tables.files.notation import named
+from learner.data.tables.files.reading import NO_NAME, Table, missing
+from learner.data.tables.matching import fit, samples
+from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.data.tables.source import OWN_SETTINGS
+from learner.drafts.drafting import Draft, draft
+from learner.job.columns import Column, OwnTable
+
+SHOWN_VALUES = 6
+# More columns than anybody reads.
+SHOWN_COLUMNS = 60
+
+
+def describe(table: Table, name: str, own: OwnTable | None = None) -> list[str]:
+    """Each column: its name, what it is, and its values."""
+    lines = ["; ".join([f"{name}: {len(table)} rows", *table.notes])]
+    # Settings of a daemon may be for another table.
+    own = own or OwnTable()
+    lines += [f"  {key} names no column here" for key in unknown_columns(table.columns, own)]
+    table = replace(table, columns=as_meant(table.columns, own))
+    drafts = {one.heading: one for one in draft(table, (), fewest=1).values()}
+    shown = [name for name in table.columns if table.unclear.get(name) != NO_NAME][:SHOWN_COLUMNS]
+    width = min(30, max(map(len, shown)))
+    for column in shown:
+        drafted = drafts[column]
+        cells = table.columns[column]
+        text = "; ".join(_facts(table, cells, drafted))
+        lines.append(f"  {' '.join(column.split()):{width}}  {drafted.column.kind:8}  {text}")
+    if len(table.columns) > len(shown):
+        lines.append(f"  and {len(table.columns) - len(shown)} more columns")
+    return lines
+
+
+def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
+    column = drafted.column
+    if missing(cells).all():
+        yield "empty"
+        return
+    if column.kind in ("number", "date"):
+        convert = days if column.kind == "date" else (lambda text: number(text, column.unit))
+        values = cells.numbers if cells.numbers is not None else cells.converted(convert)
+        yield from _range(values[numpy.isfinite(values)], column)
+        if (odd := numpy.isnan(values) & ~missing(cells)).any():
+            texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
+            yield f"{int(odd.sum())} other cells: {named(texts, 3)} ({table.places(odd)})"
+    elif column.kind not in (*UNSEEN, "text"):
+        known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
+        often = sorted(known, key=lambda text: -known[text])
+        yield named([f"{text} ({known[text]})" for text in often], SHOWN_VALUES)
+    if drafted.why:
+        yield drafted.why
+    if errors := [text for text in cells.texts if SHEET_ERROR.fullmatch(text)]:
+        yield f"spreadsheet errors: {named(errors)} ({table.places(cells.rows_with(errors))})"
+    elif (empty := missing(cells)).any():
+        yield f"{int(empty.sum())} missing ({table.places(empty)})"
+
+
+def _range(known: numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]], column: Column) -> (
+    Iterator[str]
+):  # fmt: skip
+    ends = float(known.min()), float(known.max())
+    if column.kind == "date":
+        first, last = (ORIGIN + datetime.timedelta(days=end) for end in ends)
+        yield f"{first} … {last}"
+        return
+    texts = (number_text(float(f"{end:.6g}")) for end in ends)
+    yield " … ".join(texts)
+    if column.log_around:
+        yield f"median about {number_text(column.log_around)}"
+    else:
+        yield f"typical {number_text(column.typical)} ± {number_text(column.spread)}"
+
+
+def compare(table: Table, name: str, columns: Mapping[str, Column], own: OwnTable) -> (
+    tuple[bool, list[str]]
+):  # fmt: skip
+    """Whether a table fits the job, and the reasons or what the model will see."""
+    count = len(table)
+    lines = ["; ".join([f"{name}: {count} rows", *table.notes])]
+    found = fit(table, columns, own)
+    lines += [f"  {problem}" for problem in found.problems]
+    if any(OWN_SETTINGS in str(problem) for problem in found.problems):
+        lines.append(f"  these settings are in {own.file}")
+    if not found.problems:
+        try:
+            made = samples(found)
+        except ValueError as error:
+            return False, [*lines, f"  {error}"]
+        lines.append(f"  fits the job: {len(made.x)} samples with {made.x.shape[1]} inputs")
+        if made.records.groups is not None:
+            count = len(digests.different(made.records.groups))
+            lines.append(
+                f"  {made.records.grouped_by}: {count} groups, each on one side of the split"
+            )
+        (predicted,) = [c for c in columns.items() if c[1].predict][:1]
+        if pair := time_and_event(columns):
+            time, happened = made.y.T
+            lines.append(
+                f"  {pair[1]}: {int(happened.sum())} events ({named(columns[pair[1]].events)});"
+                f" {pair[0]}: {time.min():g} … {time.max():g}"
+            )
+        elif made.y.ndim == 1:
+            counts = numpy.bincount(made.y, minlength=len(predicted[1].classes)).tolist()
+            pairs = zip(predicted[1].classes, counts, strict=True)
+            lines.append(f"  {predicted[0]}: " + ", ".join(f"{c} ({n})" for c, n in pairs))
+    for column in sorted(own.values.keys() & columns.keys()):
+        words = (f"your {here} is {value}" for value, here in own.values[column].items())
+        lines.append(f"  {column}: {', '.join(words) or 'your values are taken as they are'}")
+    lines += [f"  {note}" for note in found.notes]
+    if inputs := [f"{c} ({n})" for c, n in found.missing.items() if not columns[c].predict]:
+        lines.append(f"  missing cells, typical values for the model: {named(inputs)}")
+    if found.unused:
+        lines.append(f"  not in the job, left out: {named(found.unused)}")
+    return not found.problems, lines

@@ -1,0 +1,73 @@
+"""The attacks' names and parameters, and parsing of NAME or NAME:key=value,key=value. No torch.
+
+ByzFL's attacks have ByzFL's names, parameters and defaults.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from learner.job.byzantine.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
+
+# The types of each attack's parameters. ByzFL's Optimal attacks also take the aggregator that they
+# attack, as `aggregator_info` and `pre_agg_list`.
+_SEARCH: dict[str, type[Any]] = {
+    "f": int, "evals": int, "start": float, "delta": float, "ratio": float,
+}  # fmt: skip
+ATTACKS: dict[str, dict[str, type[Any]]] = {
+    "SignFlipping": {"scale": float},
+    "InnerProductManipulation": {"tau": float},
+    "ALittleIsEnough": {"tau": float},
+    "Optimal_InnerProductManipulation": _SEARCH,
+    "Optimal_ALittleIsEnough": _SEARCH,
+    "Mimic": {"epsilon": int},
+    "LabelFlipping": {},
+    "Gaussian": {"mu": float, "sigma": float},
+    "Inf": {},
+    "Dissensus": {"epsilon": float},
+    "Spectral": {"scale": float},
+    "Equivocation": {"tau": float},
+}
+Parsed = tuple[str, dict[str, Any]]
+
+
+def parse_attack(text: str) -> Parsed:
+    """The name and the parameters in `text`. Raises ValueError."""
+    name, _, rest = text.partition(":")
+    parameters: dict[str, Any] = {}
+    for pair in filter(None, rest.split(",")):
+        key, equals, value = pair.partition("=")
+        try:
+            parameters[key.strip()] = int(value) if value.strip().isdecimal() else float(value)
+        except ValueError:
+            equals = ""
+        if not equals:
+            raise ValueError(f"{pair!r} is no parameter; write NAME:key=number,key=number")
+    check_attack(name.strip(), parameters)
+    return name.strip(), parameters
+
+
+def check_attack(name: str, parameters: dict[str, Any]) -> None:
+    """Raises ValueError for an unknown attack or invalid parameters."""
+    tables = {}
+    if ATTACKS.get(name) is _SEARCH:
+        tables = {k: parameters[k] for k in ("aggregator_info", "pre_agg_list") if k in parameters}
+    rest = {key: value for key, value in parameters.items() if key not in tables}
+    wrong = check_info({"name": name, "parameters": rest}, ATTACKS, "attack")
+    if "aggregator_info" in tables:
+        wrong += check_info(tables["aggregator_info"], AGGREGATORS, "attack: aggregator_info")
+    before = tables.get("pre_agg_list", [])
+    if not isinstance(before, (list, tuple)):
+        wrong.append(f"attack: pre_agg_list must be a list of tables, not {before!r}")
+        before = []
+    for info in before:
+        wrong += check_info(info, PRE_AGGREGATORS, "attack: pre_agg_list")
+    wrong += [
+        f"{name}'s {key} must be a finite number{' ≥ 0' if key == 'sigma' else ''}, not {value}"
+        for key, value in rest.items()
+        if isinstance(value, (int, float))
+        and (not math.isfinite(value) or (key == "sigma" and value < 0))
+    ]
+    if wrong:
+        raise ValueError("; ".join(text.removeprefix("attack: ") for text in wrong))

@@ -1,0 +1,296 @@
+"""What the columns of all owners' tables mean: `[data.columns]` of a job.
+
+    "age" = {kind = "number", unit = "years", typical = 60, spread = 10}
+    "outcome" = {kind = "category", values = ["home", "transfer"], predict = true}
+
+`gossipd init --data FILE --predict COLUMN` drafts it. How a column becomes inputs of the model
+stands in `gossipd.inputs.columns`. No torch.
+"""
+
+from __future__ import annotations
+
+import datetime
+import math
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from gossipd.inputs.columns import SCALED, UNSEEN, folded
+from gossipd.tasks import TASKS, Task
+from learner.job import name_patterns
+from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
+
+KINDS = ("number", "date", "yes/no", "category", "text", "group", "left out")
+YES_OR_NO = ("no", "yes")
+ALL_COLUMNS = "*"  # in `data.missing`
+SPREADSHEET, DAY_S = "spreadsheet days", 86_400
+# How programs count dates: the day that is 0, and the count of one day. Stata's days are SAS's.
+DATE_NUMBERS = {
+    SPREADSHEET: (datetime.date(1899, 12, 30), 1),
+    "days from 1960": (datetime.date(1960, 1, 1), 1),
+    "days from 1970": (datetime.date(1970, 1, 1), 1),
+    "seconds from 1582": (datetime.date(1582, 10, 14), DAY_S),  # SPSS
+    "seconds from 1960": (datetime.date(1960, 1, 1), DAY_S),
+    "seconds from 1970": (datetime.date(1970, 1, 1), DAY_S),
+    "milliseconds from 1960": (datetime.date(1960, 1, 1), 1000 * DAY_S),
+    "milliseconds from 1970": (datetime.date(1970, 1, 1), 1000 * DAY_S),
+}
+MAX_BUCKETS = 65_536
+# Of all columns together. Other inputs are bounded by the size of the job's text.
+MAX_ALL_BUCKETS = 1_000_000
+# The keys that came with protocol version 18, and the kinds of inputs that can have them.
+LATER_KEYS = {
+    "log_around": ("number",),
+    "levels": ("number",),
+    "shares": ("yes/no", "category"),
+    "buckets": ("category", "text"),
+    "flag": (*SCALED, "yes/no", "category", "text"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """The meaning of one column, the same for all owners."""
+
+    kind: str = setting(
+        "number",
+        "number, date, yes/no, category (one of `values`), text (free words), group (an id whose"
+        " rows are held out together), or left out; the model never sees the last two",
+        choices=KINDS,
+    )
+    unit: str = setting("", "the unit of a number; an owner's other unit is noticed")
+    typical: float = setting(0.0, "a usual number (for a date: days from 2000)")
+    spread: float = setting(
+        1.0,
+        "how far numbers usually are from it; the model sees (number − typical) / spread. 0: not"
+        " known yet, and the model sees only the `flag`",
+        minimum=0,
+        maximum=1e300,
+    )
+    values: tuple[str, ...] = setting((), "the values of a category")
+    predict: bool = setting(False, "whether the model predicts this column from the others")
+    events: tuple[str, ...] = setting(
+        (),
+        "for a time to an event, the values of a predicted yes/no or category that are the event;"
+        " a predicted number is the time until then, or until the end of follow-up",
+    )
+    log_around: float = setting(
+        0.0,
+        "for a skewed amount, the median of its positive numbers; `typical` and `spread` are then"
+        " those of ln(1 + 4 × number / log_around)",
+        minimum=0,
+        maximum=1e300,
+    )
+    levels: tuple[float, ...] = setting(
+        (), "the usual numbers, if there are only a few; an owner's other coding is noticed"
+    )
+    shares: dict[str, Any] = setting(
+        {}, "about which share of the rows has a value, as in {yes = 0.2}; it centres the input"
+    )
+    buckets: int = setting(
+        0,
+        "inputs into which a hash sorts the words of a text, or a category's values that are not"
+        " in `values`",
+        minimum=0,
+        maximum=MAX_BUCKETS,
+    )
+    flag: bool = setting(False, "whether one more input says that the value is missing")
+
+    @property
+    def classes(self) -> tuple[str, ...]:
+        """The classes of a predicted column, () for numbers."""
+        return YES_OR_NO if self.kind == "yes/no" else self.values
+
+
+@dataclass(frozen=True, slots=True)
+class OwnTable:
+    """What an owner says of the own table: how it is written, if the file does not tell, and the
+    owner's words for the job's column names, for its values, factors that give numbers the job's
+    unit, codes for missing values, how numbers count dates, and the job's columns that the owner
+    never measured."""
+
+    decimal: str = ""
+    dates: str = ""
+    names: Mapping[str, str] = field(default_factory=dict)
+    values: Mapping[str, Mapping[str, str | float]] = field(default_factory=dict)
+    factors: Mapping[str, float] = field(default_factory=dict)
+    missing: Mapping[str, Sequence[str | float]] = field(default_factory=dict)
+    date_numbers: Mapping[str, str] = field(default_factory=dict)
+    unmeasured: Sequence[str] = ()
+    file: str = "gossipd.toml"  # where the owner writes these
+
+
+def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
+    """Every mistake in what a peer's settings say of its table."""
+    problems = [
+        Problem(source, f"data.names.{name}", "must be this peer's name of the column, in quotes")
+        for name, word in own["names"].items()
+        if not isinstance(word, str)
+    ]
+    problems += [
+        Problem(source, f"data.factors.{name}", "must be a number other than 0")
+        for name, factor in own["factors"].items()
+        if type(factor) not in (int, float) or not factor or not math.isfinite(factor)
+    ]
+    problems += [
+        Problem(source, f"data.missing.{name}", "must be a list of codes", "as in [0, 999]")
+        for name, codes in own["missing"].items()
+        if not isinstance(codes, list) or not all(map(_is_cell, codes))
+    ]
+    problems += [
+        Problem(source, f"data.date_numbers.{name}", f"must be one of: {', '.join(DATE_NUMBERS)}")
+        for name, count in own["date_numbers"].items()
+        if not isinstance(count, str) or count not in DATE_NUMBERS
+    ]
+    return problems + [
+        Problem(source, f"data.values.{name}", "must be a table", 'as in {home = "nach Hause"}')
+        for name, words in own["values"].items()
+        if not isinstance(words, dict) or not all(map(_is_cell, words.values()))
+    ]
+
+
+def _is_cell(value: object) -> bool:
+    return type(value) in (str, int, float)
+
+
+def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
+    """The columns of a job's table `data.columns`, in the order of their names. Raises
+    SchemaError."""
+    found: dict[str, Column] = {}
+    problems: list[Problem] = []
+    for name, given in sorted(table.items()):
+        if len(problems) > MAX_PROBLEMS:
+            break
+        key = f"data.columns.{name}"
+        if not isinstance(given, dict):
+            problems.append(Problem(source, key, "must be a table", 'such as {kind = "number"}'))
+            continue
+        try:
+            found[name] = parse(Column, given, source=source)
+        except SchemaError as error:
+            problems += [Problem(source, f"{key}.{p.key}", p.message, p.hint)
+                         for p in error.problems]  # fmt: skip
+            continue
+        if wrong := _wrong(name, found[name]):
+            problems.append(Problem(source, key, wrong))
+    if problems:
+        raise SchemaError(problems)
+    return found
+
+
+def _wrong(name: str, column: Column) -> str:
+    """What is wrong with a column by itself, or ''."""
+    if not all(text.isprintable() for text in (name, column.unit, *column.values)):
+        return "texts must be printable: no line breaks or control characters"
+    if column.kind == "text" and not column.buckets:
+        return "a text needs buckets for its words, such as buckets = 1024"
+    if column.values if column.kind != "category" else not (column.values or column.buckets):
+        return "a category needs its values, and only a category has them"
+    if len({folded(value) for value in column.values}) < len(column.values):
+        return "two of its values are the same, apart from capital letters"
+    if column.predict and column.kind in (*UNSEEN, "date", "text"):
+        return f"a column of kind {column.kind} cannot be predicted"
+    if column.predict and column.kind == "category" and len(column.values) < 2:
+        return "a predicted category needs at least two values: list those of all owners"
+    if column.events and not (column.predict and set(column.events) < set(column.classes)):
+        return "events must be some of the values of a predicted yes/no or category, and not all"
+    if not math.isfinite(column.typical):
+        return "typical must be a finite number"
+    return "" if column.kind in UNSEEN else _wrong_input(column)
+
+
+def _wrong_input(column: Column) -> str:
+    """What is wrong with the keys that say how a column becomes inputs, or ''."""
+    for key, kinds in LATER_KEYS.items():
+        if getattr(column, key) and column.predict:
+            return f"a predicted column has no {key}: leave it out"
+        if getattr(column, key) and column.kind not in kinds:
+            return f"only a column of kind {' or '.join(kinds)} has {key}: leave it out"
+    if column.spread < 1e-300 and (column.spread or column.predict or column.kind not in SCALED):
+        return "spread must be above 0"
+    if 0 < column.log_around < 1e-300 or not all(map(math.isfinite, column.levels)):
+        return "log_around and levels must be numbers of a usual size"
+    known = {"yes"} if column.kind == "yes/no" else set(column.values)
+    for value, share in column.shares.items():
+        if value not in known:
+            return f"shares has {value!r:.60}, which is not " + (
+                "in values" if column.kind == "category" else "'yes'"
+            )
+        if type(share) not in (int, float) or not 0 <= share <= 1:
+            return "shares must be numbers from 0 to 1"
+    return ""
+
+
+def later_keys(table: Mapping[str, Any]) -> list[str]:
+    """What a job's `data.columns` use that peers before protocol version 18 do not know."""
+    used = {key for given in table.values() for key in LATER_KEYS if key in given}
+    used |= {"spread = 0" for given in table.values() if given.get("spread") == 0}
+    return [f"a column with {key}" for key in sorted(used)]
+
+
+def group_column(table: Mapping[str, Any]) -> str:
+    """The name of the column of kind group in a job's `data.columns`, or ''."""
+    return next((name for name, given in table.items() if given.get("kind") == "group"), "")
+
+
+def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
+    """The tasks that can predict these columns; a job without `data.target` gets the first. Raises
+    ValueError if there is none."""
+    predicted = [column for _, column in sorted(columns.items()) if column.predict]
+    kinds = ["event" if column.events else column.kind for column in predicted]
+    if kinds == ["event"]:
+        raise ValueError("events need a time: add predict = true to the column that has it")
+    if not kinds:
+        raise ValueError("add predict = true to the column that the model is to predict")
+    if found := [task for task in TASKS.values() if task.takes_columns(kinds)]:
+        return found
+    possible = ", or ".join(task.several_columns for task in TASKS.values() if task.several_columns)
+    raise ValueError(f"several columns can be predicted if {possible}")
+
+
+def target_given_by(table: Any) -> dict[str, str]:
+    """The setting `data.target` that a job need not have because its columns tell; {} if they are
+    wrong."""
+    try:
+        return {"target": tasks_for(read(table))[0].name}
+    except (SchemaError, ValueError, AttributeError):
+        return {}
+
+
+def check_columns(data: Any, source: str) -> list[Problem]:
+    """Every mistake in the columns of a job's section `data`."""
+    if data.attached and not re.fullmatch("[0-9a-f]{64}", data.attached):
+        return [Problem(source, "data.attached", "must be a SHA-256 hash; leave it out")]
+    if wrong := name_patterns.wrong_with(data.groups):
+        return [Problem(source, "data.groups", wrong, f"such as {name_patterns.EXAMPLE}")]
+    if data.groups and (data.columns or data.attached):
+        hint = 'in a table, give the column with the ids kind = "group"'
+        return [Problem(source, "data.groups", "is for folders of images", hint)]
+    if not data.columns:
+        return []
+    try:
+        columns = read(data.columns, source)
+    except SchemaError as error:
+        return error.problems
+    try:
+        targets = [task.name for task in tasks_for(columns)]
+    except ValueError as error:
+        return [Problem(source, "data.columns", str(error))]
+    problems = []
+    if data.target not in targets:
+        hint = f'leave it out, or write "{targets[0]}"'
+        problems.append(Problem(source, "data.target", "does not fit data.columns", hint))
+    if data.classes:
+        hint = "leave it out"
+        problems.append(Problem(source, "data.classes", "are those of data.columns", hint))
+    if all(column.predict or column.kind in UNSEEN for column in columns.values()):
+        problems.append(Problem(source, "data.columns", "there is no column to predict from"))
+    if sum(column.buckets for column in columns.values()) > MAX_ALL_BUCKETS:
+        wrong = f"all columns together can have {MAX_ALL_BUCKETS:,} buckets"
+        problems.append(Problem(source, "data.columns", wrong))
+    if len(groups := [name for name, column in columns.items() if column.kind == "group"]) > 1:
+        wrong = f"only one column can be the group, not {' and '.join(groups[:2])}"
+        hint = "take the one that has the others in it (the patient, not the stay)"
+        problems.append(Problem(source, "data.columns", wrong, hint))
+    return problems

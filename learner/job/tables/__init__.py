@@ -1,1 +1,0 @@
-"""What tables of all owners have in common. No torch."""

@@ -1,1 +1,0 @@
-"""The two features of Linux that confine a process: Landlock and seccomp."""

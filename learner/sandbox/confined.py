@@ -1,0 +1,26 @@
+"""Run a module that can reach only what it needs.
+
+    python -m learner.sandbox.confined REACH MODULE …
+
+REACH is a `learner.sandbox.confinement.Reach` as JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import runpy
+import sys
+
+from learner.sandbox.confinement import Reach, confine
+
+
+def main() -> None:
+    """Confine this process, and become the module."""
+    reach, module = sys.argv[1:3]
+    confine(Reach(**{name: tuple(paths) for name, paths in json.loads(reach).items()}))
+    del sys.argv[:2]
+    runpy.run_module(module, run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""Landlock: the files that a process may use, and whom it may send signals (landlock(7)).
+
+All rights that a version of Landlock knows are refused, apart from those given here. What it does
+not know is left to `learner.sandbox.seccomp`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import stat
+import struct
+import sys
+from collections.abc import Iterable
+
+# linux/landlock.h: system calls, the rights of files and folders, and what came later.
+CREATE_RULESET, ADD_RULE, RESTRICT_SELF, PATH_BENEATH = 444, 445, 446, 1
+EXECUTE, WRITE_FILE, READ_FILE, READ_DIR = 1, 1 << 1, 1 << 2, 1 << 3
+REFER, TRUNCATE, IOCTL = 1 << 13, 1 << 14, 1 << 15
+TRUNCATE_SINCE = 3  # Linux 6.2
+TCP_SINCE, TCP = 4, 3  # Linux 6.7
+SCOPES_SINCE, SCOPES = 6, 3  # Linux 6.12: signals and abstract sockets
+RIGHTS_SINCE = {1: REFER - 1, 2: REFER, TRUNCATE_SINCE: TRUNCATE, 5: IOCTL}
+OF_FILES = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | IOCTL
+# Making devices, sockets, pipes and links: the daemon reads and writes in the same folders, and
+# must not be led elsewhere.
+SPECIAL = 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12
+
+# The rights that are given. Each holds for everything below a folder.
+LIST = READ_DIR
+READ = EXECUTE | READ_FILE | READ_DIR
+OVERWRITE = WRITE_FILE | TRUNCATE
+USE_DEVICE = READ | WRITE_FILE | IOCTL
+WRITE = sum(RIGHTS_SINCE.values()) & ~(IOCTL | SPECIAL)
+
+_LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def version() -> int:
+    """The version of Landlock, 0 without it."""
+    if sys.platform != "linux":
+        return 0
+    return max(0, int(_LIBC.syscall(CREATE_RULESET, None, 0, 1)))
+
+
+def restrict(given: Iterable[tuple[str, int]], level: int) -> None:
+    """Limit this thread to the `given` paths and their rights, by Landlock's version `level`. Paths
+    that do not exist are skipped. Raises OSError."""
+    known = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
+    handled = struct.pack("=QQQ", known, TCP, SCOPES)
+    size = 8 if level < TCP_SINCE else 16 if level < SCOPES_SINCE else 24
+    rules = call("syscall", CREATE_RULESET, handled, size, 0)
+    try:
+        for path, rights in given:
+            _give(rules, path, rights & known)
+        call("syscall", RESTRICT_SELF, rules, 0)
+    finally:
+        os.close(rules)
+
+
+def _give(rules: int, path: str, rights: int) -> None:
+    try:
+        place = os.open(path, os.O_PATH | os.O_CLOEXEC)
+    except OSError:
+        return
+    try:
+        if not stat.S_ISDIR(os.fstat(place).st_mode):
+            rights &= OF_FILES
+        if rights:
+            call("syscall", ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, place), 0)
+    finally:
+        # A rule belongs to an inode, and /proc makes new inodes for entries that are not in use.
+        if not path.startswith("/proc/"):
+            os.close(place)
+
+
+def call(function: str, *arguments: object) -> int:
+    """The result of a function of the C library. Raises OSError."""
+    result = int(_LIBC[function](*arguments))
+    if result < 0:
+        error = ctypes.get_errno()
+        raise OSError(error, os.strerror(error))
+    return result

@@ -1,0 +1,144 @@
+"""From whose weights a run of training scripts starts. The founder always has the highest id.
+
+A learner in memory blocks all peers while it waits for its script, so a late script is a learner
+that is configured late."""
+
+import pytest
+import trio
+
+from daemon.job.posting.board import PostedJob
+from daemon.job.training import first_weights
+from tests.daemon.test_scripts import script_job, script_of
+
+STEPS = 6  # of the job; each subtracts 1
+
+
+@pytest.fixture
+def network(monkeypatch):
+    """The founder and the others, by id. Peers in memory have no certificates to sign a job."""
+
+    async def make(start, count=2, *, late_s=30.0):
+        running = [await start(name) for name in "abc"[:count]]
+        for peer in running:
+            await peer.until(lambda peer=peer: len(peer.overlay.links) == count - 1)
+        *others, founder = sorted(running, key=lambda peer: peer.id)
+        founder.configure_s = late_s
+        brief = PostedJob.brief
+        monkeypatch.setattr(PostedJob, "brief", lambda job: brief(job) | {"author": founder.id})
+        return founder, *others
+
+    return make
+
+
+async def waits(peer):
+    await peer.until(lambda: "waiting for the first weights" in peer.progress.reason)
+
+
+async def final_value(peer, script):
+    await peer.until_state("finished")
+    return script.ended().model["w"][0].item()
+
+
+async def test_a_founder_that_attaches_later_gives_its_weights(peers, network, capsys):
+    async with peers() as start:
+        founder, other = await network(start)
+        random, pretrained = script_of(other, 0), script_of(founder, 100)
+        await founder.job.spreader.submit(script_job())
+        await waits(other)
+        assert await final_value(other, random) == 100 - STEPS
+        assert await final_value(founder, pretrained) == 100 - STEPS
+        whose = f"those of {founder.config.node.name}, who founded the run"
+        assert (await other.call("train.status"))["first_weights"] == whose
+        assert (await founder.call("train.status"))["first_weights"].endswith("this peer's script")
+        assert capsys.readouterr().err.count(f"this script's weights are replaced by {whose}") == 1
+
+
+@pytest.mark.long
+async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, network, monkeypatch):
+    monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
+    async with peers() as start:
+        founder, *others = await network(start, 3)
+        scripts = [script_of(other, 0) for other in others] + [script_of(founder, 100)]
+        await founder.job.spreader.submit(script_job(min_peers=3))
+        for other in others:
+            await other.until(lambda other=other: "2 of at least 3" in other.progress.reason)
+        for peer, script in zip((*others, founder), scripts, strict=True):
+            assert await final_value(peer, script) == pytest.approx(100 - STEPS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("founder_is", ["without a script", "stopped", "gone"])
+async def test_without_the_founders_script_the_lowest_id_counts(
+    peers, network, monkeypatch, founder_is
+):
+    monkeypatch.setattr(first_weights, "FOUNDER_S", 20 if founder_is == "without a script" else 1e9)
+    async with peers() as start:
+        founder, lowest, other = await network(start, 3, late_s=1e6)
+        scripts = script_of(lowest, 50), script_of(other, 0)
+        await founder.job.spreader.submit(script_job(min_peers=2))
+        await waits(other)
+        if founder_is == "gone":
+            founder.vanish()
+        elif founder_is == "stopped":
+            await founder.call("train.stop")
+        assert await final_value(lowest, scripts[0]) == 50 - STEPS
+        assert await final_value(other, scripts[1]) == 50 - STEPS
+        assert other.progress.first_weights == f"those of {lowest.config.node.name}"
+
+
+async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, monkeypatch, capsys):
+    monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
+    async with peers() as start:
+        founder, other = await network(start)
+        script, late = script_of(other, 0), script_of(founder, 100)
+        await founder.job.spreader.submit(script_job())
+        await other.until(lambda: other.progress.state.startswith("finished"))
+        await founder.until(lambda: founder.progress.state.startswith("finished"))
+        assert late.ended().model["w"].tolist() == script.ended().model["w"].tolist()
+        whose = f"the model after round 3, from {other.config.node.name}"
+        assert founder.progress.first_weights == whose
+        assert f"replaced by {whose}" in capsys.readouterr().err
+
+
+async def test_of_two_different_models_the_founders_stays(peers, network):
+    async with peers() as start:
+        founder, other = await network(start)
+        wrong, right = script_of(other, 0, size=5), script_of(founder, 100)
+        await founder.job.spreader.submit(script_job(min_peers=2))
+        await waits(other)
+        await other.until(lambda: other.saw("train.retry"))
+        assert "w is [5] here and [4] at" in str(wrong.ended().error)
+        assert not founder.saw("train.retry")
+        right.steps = 0
+
+
+async def test_the_first_round_waits_for_a_neighbour_that_fetches_the_weights(peers, network):
+    async with peers() as start:
+        founder, other = await network(start, late_s=0.0)
+        fetch = other.overlay.fetch
+
+        async def slowly(*arguments, **options):
+            if other.progress.state == "bootstrapping":
+                await trio.sleep(3)
+            return await fetch(*arguments, **options)
+
+        other.overlay.fetch = slowly
+        scripts = script_of(other, 0), script_of(founder, 100)
+        await founder.job.spreader.submit(script_job(min_peers=2))
+        await founder.until(lambda: "fetching the first weights" in founder.progress.reason)
+        for peer, script in zip((other, founder), scripts, strict=True):
+            assert await final_value(peer, script) == 100 - STEPS
+            assert peer.saw("train.round")[0]["mixed"] == 1
+
+
+async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
+    """It would itself wait for the lowest id."""
+    monkeypatch.setattr(first_weights, "FOUNDER_SINCE", 1000)
+    async with peers() as start:
+        founder, other = await network(start)
+        script_of(other, 0)
+        late = script_of(founder, 100)
+        await founder.job.spreader.submit(script_job(min_peers=2))
+        await other.until_state("waiting")
+        assert await final_value(founder, late) == -STEPS
+        assert "who had begun before this script attached" in founder.progress.first_weights

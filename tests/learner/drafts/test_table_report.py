@@ -1,0 +1,37 @@
+"""What `gossipd data check` says of a table beside a job."""
+
+import pytest
+
+from learner.data.tables.files.reading import read
+from learner.drafts.table_report import compare
+from learner.job import columns
+from learner.job.columns import OwnTable
+
+JOB = columns.read({
+    "age": {"kind": "number", "typical": 60, "spread": 20},
+    "ill": {"kind": "yes/no", "predict": True},
+})  # fmt: skip
+
+
+@pytest.fixture
+def says(tmp_path):
+    def look(text):
+        path = tmp_path / "ward.csv"
+        path.write_text(text)
+        own = OwnTable(file="/etc/gossipd.toml")
+        return compare(read(str(path), own), "ward.csv", JOB, own)
+
+    return look
+
+
+def test_missing_cells_are_counted(says):
+    fits, lines = says("age,ill\n50,yes\n,no\nNA,yes\n70,no\n")
+    assert fits
+    assert lines[-1] == "  missing cells, typical values for the model: age (2)"
+
+
+def test_what_the_owner_can_write_and_where(says):
+    fits, lines = says("years,ill\n50,yes\n60,no\n")
+    assert not fits
+    assert 'write under [data.names]: "age" = ' in lines[1]
+    assert lines[2] == "  these settings are in /etc/gossipd.toml"
