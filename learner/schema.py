@@ -53,6 +53,27 @@ class SchemaError(ValueError):
         self.problems = problems
 
 
+@dataclass(frozen=True, slots=True)
+class Declared:
+    """What `setting` says of a key's history. `section` is '' for a key at the top."""
+
+    section: str
+    key: str
+    default: Any
+    since: int
+    values_since: Mapping[str, int]
+    continues: bool
+
+    @property
+    def name(self) -> str:
+        """The dotted key."""
+        return f"{self.section}.{self.key}".removeprefix(".")
+
+    def value_in(self, settings: Any) -> Any:
+        """Its value in a dataclass with all sections."""
+        return getattr(getattr(settings, self.section) if self.section else settings, self.key)
+
+
 def setting(
     default: Any,
     help: str,
@@ -61,14 +82,22 @@ def setting(
     also: tuple[str, Callable[[str], bool]] | None = None,
     minimum: float | None = None,
     maximum: float | None = None,
+    since: int = 0,
+    values_since: Mapping[str, int] | None = None,
+    continues: bool = False,
 ) -> Any:
     """A documented dataclass field: `help` is shown by `gossipd init` and the docs.
 
     `choices` limits a string, or each string of a list; `also` says what others are possible, by
     their form for people and a test. `minimum` and `maximum` bound a number (both inclusive).
+
+    Of a job's setting, `since` is the protocol version that added it (12 for all up to that one, 0
+    if the first release had it), and `values_since` the versions that added single values. If it
+    `continues`, a job that differs from the last one only in such settings continues its training.
     """
     metadata = {
         "help": help, "choices": choices, "also": also, "minimum": minimum, "maximum": maximum,
+        "since": since, "values_since": values_since or {}, "continues": continues,
     }  # fmt: skip
     if isinstance(default, dict):
         return dataclasses.field(default_factory=lambda: dict(default), metadata=metadata)
@@ -111,6 +140,31 @@ def as_table(value: Any) -> dict[str, Any]:
     """The table (dicts, lists, numbers, strings) from which `parse` makes `value` again."""
     table = dataclasses.asdict(value)
     return {key: list(item) if isinstance(item, tuple) else item for key, item in table.items()}
+
+
+@functools.cache
+def declared(cls: type[Any], section: str = "") -> tuple[Declared, ...]:
+    """All settings of a dataclass and of its sections."""
+    found: list[Declared] = []
+    for field in settable(cls):
+        if _is_section(cls, field):
+            found += declared(_hints(cls)[field.name], field.name)
+        else:
+            history = (field.metadata[key] for key in ("since", "values_since", "continues"))
+            found.append(Declared(section, field.name, default_of(field), *history))
+    return tuple(found)
+
+
+def table_without(settings: Any, is_left_out: Callable[[Declared, Any], bool]) -> dict[str, Any]:
+    """`as_table` without some settings, and without the sections that become empty."""
+    table, cls = as_table(settings), settings.__class__
+    for one in declared(cls):
+        if is_left_out(one, one.value_in(settings)):
+            part = table[one.section] if one.section else table
+            del part[one.key]
+            if not part:
+                del table[one.section]
+    return table
 
 
 def suggestion(word: str, known: typing.Iterable[str]) -> str:

@@ -7,7 +7,6 @@ are not in the job but in that peer's configuration. Some sections are in `secti
 
 from __future__ import annotations
 
-import functools
 import hashlib
 import json
 import math
@@ -25,7 +24,7 @@ from learner.job.sections.data import AUGMENTATIONS, Data, Partition
 from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model
 from learner.job.sections.training import Privacy, Training
 from learner.job.secure_sums import LEAST_MEMBERS
-from learner.schema import as_table, section, setting
+from learner.schema import section, setting, table_without
 
 __all__ = [
     "ALGORITHMS",
@@ -34,9 +33,7 @@ __all__ = [
     "BASE_SHARES",
     "BY_OUTPUTS",
     "FEW_A_ROUND",
-    "LATER",
     "MODELS",
-    "NOT_THE_TRAINING",
     "RULES",
     "SPARSE_FRACTION",
     "TOPOLOGIES",
@@ -65,36 +62,14 @@ RULES = (
 FEW_A_ROUND = ("one-peer-exponential", "base-k", "random-matching")
 # The part of a model's values that `gossip.wire = "sparse"` sends per round.
 SPARSE_FRACTION = 0.1
-# Settings that only say how long a job trains, how often it evaluates or saves, and what it is
-# called. Jobs that differ in nothing else are one training: the later one goes on with it.
-NOT_THE_TRAINING = (
-    "name", "data.download", "training.start", "training.rounds", "training.min_peers",
-    "training.evaluate_every", "training.checkpoint_every", "training.converged_change",
-    "training.converged_distance", "training.converged_rounds", "training.on_converged",
-    "training.merge", "training.patience", "training.best_by", "data.event",
-)  # fmt: skip
-
-# Settings that came later. With their defaults they are not in a job's text, which then is as it
-# was before: equal jobs of all versions have equal digests.
-LATER = (
-    "algorithm.traits", "algorithm.options", "gossip.options", "robust.options", "training.delay",
-    "training.merge", "training.patience", "training.best_by", "training.precision", "data.target",
-    "data.augment", "data.image_white", "data.image_colours", "data.columns", "data.attached",
-    "gossip.wire", "gossip.fraction", "gossip.fragments", "model.trained", "model.personal",
-    "model.code", "model.attached", "model.freezing", "model.base", "model.pinned",
-    "data.preparation", "data.event", "data.groups", "optimizer.base_share", "optimizer.penalty",
-    "training.passes", "training.rows", "privacy.mechanism", "privacy.epsilon", "privacy.delta",
-    "privacy.clip", "privacy.settle", "training.round_s", "privacy.secure_aggregation",
-    "optimizer.scaling", "partition.overlap",
-)  # fmt: skip
 # A new head needs steps that would ruin pretrained weights. Guesses, tried in short runs.
 BASE_SHARES = {"adapters": 0.1, "all": 0.01}
 
 
-def _named(default: str, help: str, known: tuple[str, ...]) -> Any:
+def _named(default: str, help: str, known: tuple[str, ...], **more: Any) -> Any:
     """A setting that names something built in, or code from outside (docs/algorithms.md)."""
     also = "package.module:name", is_code_reference
-    return setting(default, help, choices=known, also=also)
+    return setting(default, help, choices=known, also=also, **more)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +80,7 @@ class Algorithm:
         "qg-dsgdm",
         "the algorithm; `algorithm = NAME` at the top of the job is short for it",
         ALGORITHMS,
+        values_since={"exact-diffusion": 15},
     )
     mu: float = setting(
         0.1, "qg-dsgdm: the weight of a round's model change in the quasi-global momentum",
@@ -136,10 +112,12 @@ class Algorithm:
         0.7, "noloco: how far a round pulls to the others' models", minimum=0, maximum=10
     )
     traits: dict[str, Any] = setting(
-        {}, "of package.module:name, what peers must know of it without running it, such as"
+        {},
+        "of package.module:name, what peers must know of it without running it, such as"
         " {own_steps = true} (docs/algorithms.md)",
-    )  # fmt: skip
-    options: dict[str, Any] = setting({}, "keyword arguments for package.module:name")
+        since=12,
+    )
+    options: dict[str, Any] = setting({}, "keyword arguments for package.module:name", since=12)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +136,7 @@ class Optimizer:
         f" {BASE_SHARES['adapters']} for adapters and {BASE_SHARES['all']} for all",
         minimum=0,
         maximum=1_000,
+        since=18,
     )
     momentum: float = setting(
         0.9, "for sgd, and β of qg-dsgdm and gt-nsgdm", minimum=0, maximum=0.9999
@@ -173,6 +152,7 @@ class Optimizer:
         " jobs), and spares the last bias",
         minimum=0,
         maximum=1e9,
+        since=18,
     )
     clip_norm: float = setting(
         5.0, "clip each batch's gradient to this Euclidean norm; 0 is off", minimum=0, maximum=1e9
@@ -195,6 +175,7 @@ class Optimizer:
         " peer counts from its first round to the end of the run, also while it is away, and tells"
         " the others its number of records to the nearest power of two",
         choices=("none", "linear", "sqrt"),
+        since=18,
     )
 
     def factor(self, peers: int) -> float:
@@ -240,19 +221,25 @@ class Gossip:
         " or more local steps); the mean of all models is preserved. auto: gossipd chooses when the"
         " job is submitted",
         choices=("fp32", "bf16", "int8", "topk", "sparse", "auto"),
+        since=12,
+        values_since={"sparse": 15, "auto": 15},
     )
     fraction: float = setting(
-        0.01, "topk: the part of a model's values that is sent per round", minimum=0.0001,
+        0.01,
+        "topk: the part of a model's values that is sent per round",
+        minimum=0.0001,
         maximum=0.25,
-    )  # fmt: skip
+        since=12,
+    )
     fragments: int = setting(
         1,
         "the number of parts of the model; a round exchanges one of them, in turn: for models that"
         " are large for the memory or the connections",
         minimum=1,
         maximum=10_000,
+        since=12,
     )
-    options: dict[str, Any] = setting({}, "keyword arguments for package.module:name")
+    options: dict[str, Any] = setting({}, "keyword arguments for package.module:name", since=12)
 
     @property
     def sends_changes(self) -> bool:
@@ -301,7 +288,7 @@ class Robust:
     pre_agg_list: tuple[dict[str, Any], ...] = setting(
         (), 'byzfl: pre-aggregators, as [{name = "NNM", parameters = {f = 1}}]'
     )
-    options: dict[str, Any] = setting({}, "keyword arguments for package.module:name")
+    options: dict[str, Any] = setting({}, "keyword arguments for package.module:name", since=12)
 
     @property
     def active(self) -> bool:
@@ -313,7 +300,7 @@ class Robust:
 class Job:
     """A job. `Job()` is the default: an MLP on the embedded digits."""
 
-    name: str = setting("digits", "a name for users")
+    name: str = setting("digits", "a name for users", continues=True)
     seed: int = setting(
         1, "seed of the initial model, of the partition and of the batches", minimum=0,
         maximum=2**31 - 1,
@@ -407,14 +394,9 @@ class Job:
         return is_plain and self.gossip.fragments == 1 and not has_script_momentum
 
     def to_json(self) -> str:
-        """Canonical JSON: equal jobs give equal text."""
-        table, default = as_table(self), _default_table()
-        for dotted in LATER:
-            section, _, key = dotted.partition(".")
-            if table[section][key] == default[section][key]:
-                del table[section][key]
-                if not table[section]:
-                    del table[section]
+        """Canonical JSON: equal jobs give equal text. A setting that came after the first release
+        is left out while it has its default, so that all releases give a job the same digest."""
+        table = table_without(self, lambda one, value: one.since > 0 and value == one.default)
         if self.model.base:  # which has another default
             table["model"]["trained"] = self.model.trained
         return json.dumps(table, sort_keys=True, separators=(",", ":"))
@@ -441,8 +423,10 @@ class Job:
         return hashlib.sha256(self.to_json().encode()).hexdigest()[:16]
 
     def is_same_training(self, other: Job) -> bool:
-        """Whether the jobs differ only in settings in NOT_THE_TRAINING."""
-        return _training_of(self) == _training_of(other)
+        """Whether the jobs are one training, so that the later one continues the earlier: they
+        differ only in how long they train, how often they evaluate or save, or their names."""
+        mine, others = (table_without(job, lambda one, _: one.continues) for job in (self, other))
+        return mine == others
 
     @property
     def base(self) -> Base | None:
@@ -464,18 +448,3 @@ class Job:
         names += [source] if is_local(source) and not own_data else []
         fetches = source == "mnist" and self.data.download and not own_data
         return tuple([*names, DOWNLOAD] if fetches else names)
-
-
-@functools.cache
-def _default_table() -> dict[str, Any]:
-    """The default job's table; to be read only."""
-    return as_table(Job())
-
-
-def _training_of(job: Job) -> dict[str, Any]:
-    """The job's table without NOT_THE_TRAINING."""
-    table = as_table(job)
-    for dotted in NOT_THE_TRAINING:
-        section, _, key = dotted.rpartition(".")
-        del (table[section] if section else table)[key]
-    return table

@@ -24,13 +24,18 @@ class Data:
         " what its columns mean), npz:PATH, or package.module:factory (called with data.options;"
         " returns x, y or x, y, x_test, y_test, or a torch Dataset for training and perhaps one for"
         " tests)",
+        values_since={"own": 13},
     )
     target: str = setting(
         tasks.DEFAULT,
         f"what the model predicts for a sample: {', '.join(_PREDICTED[:-1])} or {_PREDICTED[-1]}",
         choices=tasks.TASKS.keys(),
+        since=12,
+        values_since={"survival": 18},
     )
-    download: bool = setting(False, "allow torchvision to download a data set that is not on disk")
+    download: bool = setting(
+        False, "allow torchvision to download a data set that is not on disk", continues=True
+    )
     holdout: float = setting(
         0.2, "fraction held out for evaluation if the source has no test set",
         minimum=0.01, maximum=0.9,
@@ -44,6 +49,8 @@ class Data:
         "",
         "of two classes, the one that sensitivity, average precision and a threshold are about;"
         " default: the one whose name says so (yes, died, positive, …), or else the second",
+        since=18,
+        continues=True,
     )
     options: dict[str, Any] = setting(
         {},
@@ -54,9 +61,12 @@ class Data:
         {},
         "what the columns of all owners' tables mean (docs/data.md); gossipd init --data FILE"
         " --predict COLUMN writes it",
+        since=13,
     )
     attached: str = setting(
-        "", "the hash of the columns, if there are too many for the job's message; set by gossipd"
+        "",
+        "the hash of the columns, if there are too many for the job's message; set by gossipd",
+        since=13,
     )
     image_size: int = setting(
         32, "images of a folder are resized to this width and height", minimum=8, maximum=1024
@@ -67,11 +77,13 @@ class Data:
         " 0: the largest possible value (65535, or 1 in images of fractions)",
         minimum=0,
         maximum=1e9,
+        since=13,
     )
     image_colours: str = setting(
         "rgb",
         "what the model sees of images: rgb, or grey (one channel)",
         choices=("rgb", "grey"),
+        since=13,
     )
     augment: tuple[str, ...] = setting(
         (),
@@ -79,12 +91,15 @@ class Data:
         " (move by up to an eighth, and fill with black), shift (the same, but repeat the edge),"
         " brightness (by up to 20 %)",
         choices=AUGMENTATIONS,
+        since=12,
+        values_since={"shift": 18},
     )
     groups: tuple[str, ...] = setting(
         (),
         "where the path of an image has the id of its patient, whose images are held out together:"
         ' ["{group}/*"] for sub-folders of the class folders, ["{group}_*"] for P017_left.png. The'
         " first pattern that fits counts",
+        since=18,
     )
     preparation: int = setting(
         0,
@@ -92,6 +107,7 @@ class Data:
         " model which the job goes on with, or else 2",
         minimum=0,
         maximum=preparations.NEWEST,
+        since=18,
     )
 
     @property
@@ -146,4 +162,5 @@ class Partition:
         "for ratios: each part draws from all training samples, so parts share samples and the"
         " fractions may add up to more than 1. A part that needs more samples of a class than exist"
         " repeats them",
+        since=18,
     )

@@ -24,6 +24,7 @@ class Model:
         " per part, in options.start), package.module:factory, or FILE.py:factory, whose text the"
         " job brings along;"
         " a factory is called with (input_shape, classes, **options) and returns a torch Module",
+        values_since={"table": 18, "convnet": 18},
     )
     options: dict[str, Any] = setting(
         {}, "keyword arguments for the model, such as {hidden = [128]} for mlp"
@@ -39,6 +40,7 @@ class Model:
         " head, and an addition of rank 4 to each other layer). The others must be pretrained, by a"
         " base or the model's code, and dpsgd and qg-dsgdm do not send them",
         choices=("all", "head", "adapters"),
+        since=12,
     )
     freezing: int = setting(
         0,
@@ -47,29 +49,37 @@ class Model:
         " runs that 0.1 has begun or takes part in",
         minimum=0,
         maximum=BY_OUTPUTS,
+        since=18,
     )
     personal: tuple[str, ...] = setting(
         (),
         "layers that each peer trains for itself and never sends: their names in the model's"
         " state_dict, patterns such as *norm*, or head (the layer that gives the outputs)",
+        since=16,
     )
     code: str = setting(
-        "", "the text of FILE.py; gossipctl job submit reads it in the folder of the job file, and"
+        "",
+        "the text of FILE.py; gossipctl job submit reads it in the folder of the job file, and"
         " each owner before it runs (docs/training.md)",
-    )  # fmt: skip
+        since=17,
+    )
     attached: str = setting(
-        "", "the hash of the code, if it is too long for the job's message; set by gossipd"
+        "",
+        "the hash of the code, if it is too long for the job's message; set by gossipd",
+        since=17,
     )
     base: str = setting(
         "",
         "a pretrained encoder of pictures or texts, on whose features `name` is the head: a model"
         " of timm or transformers on the Hugging Face Hub, such as timm/resnet18.a1_in1k, or its"
         " folder (docs/pretrained.md). With it, name is linear and trained is head by default",
+        since=18,
     )
     pinned: dict[str, Any] = setting(
         {},
         "the files of the base by SHA-256, its licence and its origin; set by gossipd when the job"
         " is drafted or submitted",
+        since=18,
     )
 
     @property

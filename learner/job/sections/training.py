@@ -17,18 +17,21 @@ class Training:
         " no peer waits for another",
         choices=("sync", "async"),
     )
-    rounds: int = setting(100, "number of rounds", minimum=1, maximum=100_000_000)
+    rounds: int = setting(100, "number of rounds", minimum=1, maximum=100_000_000, continues=True)
     merge: str = setting(
         "",
         "sync only. end: after the last round, peers average their models until all have the same"
         " one; never: they do not. A new job that says neither ends with one model as well",
         choices=("", "end", "never"),
+        since=15,
+        continues=True,
     )
     start: str = setting(
         "continue",
         "continue: each peer starts from its newest model of an earlier job, if it fits this job;"
         " fresh: from the initial model that the seed gives",
         choices=("continue", "fresh"),
+        continues=True,
     )
     local_steps: int = setting(
         10, "optimizer steps per round (ignored if local_epochs is set)", minimum=1,
@@ -44,6 +47,7 @@ class Training:
         " schedule still counts local_steps per round. Not in private jobs; 0 is off",
         minimum=0,
         maximum=86_400,
+        since=18,
     )
     passes: int = setting(
         0,
@@ -52,6 +56,7 @@ class Training:
         " 1,024 (not in private jobs); 0 is off",
         minimum=0,
         maximum=1_000_000,
+        since=18,
     )
     rows: int = setting(
         0,
@@ -59,11 +64,16 @@ class Training:
         " each other, or in a private job this site's times min_peers",
         minimum=0,
         maximum=10**12,
+        since=18,
     )
     delay: int = setting(
-        0, "steps of the next round that a peer takes while its model is exchanged; the result is"
-        " added after them. 0: it waits for the result", minimum=0, maximum=1_000_000,
-    )  # fmt: skip
+        0,
+        "steps of the next round that a peer takes while its model is exchanged; the result is"
+        " added after them. 0: it waits for the result",
+        minimum=0,
+        maximum=1_000_000,
+        since=12,
+    )
     batch_size: int = setting(32, "samples per step", minimum=1, maximum=1_000_000)
     shuffle: bool = setting(True, "reshuffle the data for each pass")
     precision: str = setting(
@@ -71,6 +81,7 @@ class Training:
         "of the forward pass; bf16 is faster on most GPUs and needs less memory. Weights, gradients"
         " and optimizer are always float32",
         choices=("fp32", "bf16"),
+        since=12,
     )
     min_peers: int = setting(
         1,
@@ -79,6 +90,7 @@ class Training:
         " members when the job is submitted",
         minimum=1,
         maximum=10_000,
+        continues=True,
     )
     evaluate_every: int = setting(
         0,
@@ -86,34 +98,52 @@ class Training:
         " of the time (in the laboratory: every round)",
         minimum=0,
         maximum=10**9,
+        continues=True,
     )
-    checkpoint_every: int = setting(10, "rounds between checkpoints", minimum=1, maximum=10**9)
+    checkpoint_every: int = setting(
+        10, "rounds between checkpoints", minimum=1, maximum=10**9, continues=True
+    )
     converged_change: float = setting(
         0.0,
         "training has converged when the relative change of the model in a round is below this"
         " and the estimated consensus distance is below converged_distance; 0 is off",
-        minimum=0, maximum=1,
-    )  # fmt: skip
+        minimum=0,
+        maximum=1,
+        continues=True,
+    )
     converged_distance: float = setting(
-        0.01, "the threshold for the relative consensus distance", minimum=0, maximum=1
+        0.01,
+        "the threshold for the relative consensus distance",
+        minimum=0,
+        maximum=1,
+        continues=True,
     )
     converged_rounds: int = setting(
-        5, "consecutive rounds below both thresholds", minimum=1, maximum=1_000_000
+        5, "consecutive rounds below both thresholds", minimum=1, maximum=1_000_000, continues=True
     )
     on_converged: str = setting(
-        "report", "report: send an event and continue to train; stop: this peer stops training",
+        "report",
+        "report: send an event and continue to train; stop: this peer stops training",
         choices=("report", "stop"),
-    )  # fmt: skip
+        continues=True,
+    )
     patience: int = setting(
-        0, "training ends early when no peer's model has got better by best_by for so many rounds,"
-        " on half of its held-out samples; 0 is off", minimum=0, maximum=100_000_000,
-    )  # fmt: skip
+        0,
+        "training ends early when no peer's model has got better by best_by for so many rounds,"
+        " on half of its held-out samples; 0 is off",
+        minimum=0,
+        maximum=100_000_000,
+        since=16,
+        continues=True,
+    )
     best_by: str = setting(
         "loss",
         "by which figure on held-out samples the best model is kept, and patience counts: loss,"
         " accuracy, a metric such as auroc or r2 (docs/metrics.md), or one that the training"
         " scripts' evaluate returns, such as dice. Of these, larger is better; with a minus sign,"
         ' as in "-wer", smaller is',
+        since=16,
+        continues=True,
     )
 
 
@@ -127,26 +157,41 @@ class Privacy:
         "records: differential privacy for each record, by clipped gradients and noise (needs"
         " gossipd[privacy]); none: neighbours can learn about single records",
         choices=("none", "records"),
+        since=12,
     )
     epsilon: float = setting(
-        3.0, "the limit for the whole job; smaller is more private, and needs more records",
-        minimum=0.01, maximum=100,
-    )  # fmt: skip
+        3.0,
+        "the limit for the whole job; smaller is more private, and needs more records",
+        minimum=0.01,
+        maximum=100,
+        since=12,
+    )
     delta: float = setting(
-        1e-5, "the probability with which the limit may fail; below 1 / the number of records",
-        minimum=1e-12, maximum=0.1,
-    )  # fmt: skip
+        1e-5,
+        "the probability with which the limit may fail; below 1 / the number of records",
+        minimum=1e-12,
+        maximum=0.1,
+        since=12,
+    )
     clip: float = setting(
-        1.0, "clip each record's gradient to this Euclidean norm", minimum=1e-6, maximum=1e6
+        1.0,
+        "clip each record's gradient to this Euclidean norm",
+        minimum=1e-6,
+        maximum=1e6,
+        since=12,
     )
     settle: int = setting(
-        0, "final rounds that only mix, so that the noise of the peers averages out", minimum=0,
+        0,
+        "final rounds that only mix, so that the noise of the peers averages out",
+        minimum=0,
         maximum=100_000_000,
-    )  # fmt: skip
+        since=12,
+    )
     secure_aggregation: bool = setting(
         False,
         "members get only the sum of the updates of at least training.min_peers members, never a"
         " single one; for 3 to 16 members",
+        since=18,
     )
 
     @property

@@ -11,7 +11,6 @@ from learner.job.references import is_code_reference
 from learner.job.settings import (
     ALGORITHMS,
     FEW_A_ROUND,
-    LATER,
     RULES,
     TOPOLOGIES,
     Algorithm,
@@ -23,7 +22,7 @@ from learner.job.settings import (
     Robust,
     Training,
 )
-from learner.schema import SchemaError
+from learner.schema import SchemaError, as_table, declared
 
 
 def problems(text):
@@ -418,8 +417,11 @@ def test_the_traits_of_an_algorithm_from_outside_are_those_that_the_job_states()
 
 def test_a_job_without_code_from_outside_reads_as_before_there_was_any():
     table = json.loads(Job().to_json())
-    for section, _, key in (dotted.partition(".") for dotted in LATER):
-        assert key not in table.get(section, {})
+    assert table.keys() == as_table(Job()).keys() - {"privacy"}
+    for one in declared(Job):
+        assert (one.key in (table.get(one.section, {}) if one.section else table)) != (
+            one.since > 0
+        )
     job = job_from_table(OWN, source="x")
     assert job_from_json(job.to_json(), source="x") == job
 

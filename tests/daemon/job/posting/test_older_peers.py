@@ -6,13 +6,13 @@ import pytest
 
 from daemon.job.posting import older_peers
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.older_peers import ADDED_IN, unknown_to
+from daemon.job.posting.older_peers import unknown_to
 from learner.job.reading import job_from_table
-from learner.job.settings import LATER, Data, Job
+from learner.job.settings import Data, Job
+from learner.schema import declared
 
 # The settings with their possible values, as protocol version 12 had them.
 VERSION_12 = json.loads((Path(__file__).parent / "settings_of_version_12.json").read_text())
-NEW = {"training.rounds": 13, "gossip.wire=bf16": 14}
 
 
 def settings(table, prefix=""):
@@ -40,26 +40,29 @@ def test_every_setting_and_value_that_came_after_version_12_is_listed():
         for value in values
         if key in VERSION_12 and value not in VERSION_12[key]
     }
-    assert new | new_values <= ADDED_IN.keys()
-    assert new <= set(LATER)
+    assert new == {one.name for one in declared(Job) if one.since > 12}
+    assert new_values <= {f"{one.name}={v}" for one in declared(Job) for v in one.values_since}
 
 
 @pytest.mark.parametrize(
     ("job", "version", "unknown"),
     [
         (Job(), 12, []),
-        (changed(training={"rounds": 7}), 12, ["training.rounds"]),
-        (changed(training={"rounds": 7}), 13, []),
-        (changed(gossip={"wire": "bf16"}), 13, ["gossip.wire=bf16"]),
-        (changed(gossip={"wire": "int8"}), 12, []),
+        (changed(training={"patience": 7}), 15, ["training.patience"]),
+        (changed(training={"patience": 7}), 16, []),
+        (changed(gossip={"wire": "sparse"}), 14, ["gossip.wire=sparse"]),
+        (changed(gossip={"wire": "sparse"}), 15, []),
+        (changed(training={"rounds": 7}), 12, []),
+        (changed(gossip={"wire": "int8"}), 13, []),
     ],
 )
 def test_only_settings_that_the_job_uses_matter(job, version, unknown):
-    assert unknown_to(version, job, NEW) == unknown
+    assert unknown_to(version, job) == unknown
 
 
 async def test_a_job_that_a_neighbour_cannot_read_is_not_submitted(peers, small_job, monkeypatch):
-    monkeypatch.setitem(older_peers.ADDED_IN, "training.rounds", 99)
+    (rounds,) = (one for one in declared(Job) if one.name == "training.rounds")
+    monkeypatch.setattr(older_peers, "declared", lambda _: [dataclasses.replace(rounds, since=99)])
     async with peers() as start:
         a, bob = await start("a"), await start("bob")
         await a.until(lambda: bob.id in a.overlay.links)
