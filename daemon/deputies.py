@@ -17,7 +17,7 @@ import logging
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from daemon.job.posting.notices import DEPUTIES, DEPUTY
+from daemon.job.state.topics import DEPUTIES, DEPUTY
 from daemon.node import Node
 from overlay.identity.certificates import authority_key, read_chain
 from overlay.identity.keys import public_bytes

@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.notices import RESULTS
+from daemon.job.state.topics import RESULTS
 from daemon.results.shown_figures import Main, Result
 from daemon.results.totals import Estimate
 from daemon.storage.job_store import JobStore

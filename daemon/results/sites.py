@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.notices import RESULTS
+from daemon.job.state.topics import RESULTS
 from daemon.results import comparisons
 from daemon.results.shown_figures import Main, Result
 from daemon.results.totals import Estimate, Part, total

@@ -19,8 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, cast
 
-KEY_BYTES = 32  # X25519
-MOST_MEMBERS = 16
+KEY_BYTES = 32  # X25519, RFC 7748
 MOST_WEIGHT = 2**40  # the least is 1
 # An update of zeros has the least. With the largest, no sum can make a float32 infinite.
 LEAST_EXPONENT, MOST_EXPONENT = -64, 64

@@ -30,6 +30,7 @@ from learner.algorithms.base import Algorithm, Memory
 from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed
+from learner.job.secure_sums import MOST_MEMBERS
 from learner.job.settings import Job
 from learner.protocol import messages, sums
 from learner.protocol.channel import Received
@@ -210,7 +211,7 @@ class SumExchange:
     def _mask(self, round: _Round, update: Update, command: sums.Mask) -> memoryview:
         group, digest = command.group, self._joint_digest()
         context = masked_sum.context_of(command.run, command.round, digest)
-        members = min(max(1, len(group)), sums.MOST_MEMBERS)  # `mask` refuses other groups
+        members = min(max(1, len(group)), MOST_MEMBERS)  # `mask` refuses other groups
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
         if round.steps and (distance := least_distance(self._job, **self._length)):

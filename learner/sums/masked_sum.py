@@ -33,6 +33,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from numpy.typing import NDArray
 
+from learner.job.secure_sums import MOST_MEMBERS
 from learner.protocol import sums
 from learner.protocol.sums import CHECK_BYTES, Term
 
@@ -202,8 +203,8 @@ def context_of(run: str, round: int, digest: str) -> bytes:
 def check_group(group: Sequence[Term]) -> None:
     """Raises SumFailed unless all terms are within the limits and differ from each other. Whether
     the group is large enough to hide an update is the caller's decision."""
-    if not 2 <= len(group) <= sums.MOST_MEMBERS:
-        raise SumFailed(f"a group has 2 to {sums.MOST_MEMBERS} members, not {len(group)}")
+    if not 2 <= len(group) <= MOST_MEMBERS:
+        raise SumFailed(f"a group has 2 to {MOST_MEMBERS} members, not {len(group)}")
     for term in group:
         if not isinstance(term.key, bytes) or len(term.key) != sums.KEY_BYTES:
             raise SumFailed("a member's public key is invalid")

@@ -6,8 +6,8 @@ import pytest
 import torch
 
 from cli.results.history import metrics
-from daemon.job.posting.notices import PACE
 from daemon.job.posting.older_peers import unknown_to
+from daemon.job.state.topics import PACE
 from learner.data.dataset import load
 from learner.job.reading import job_from_table
 from learner.lab import Conditions, Weights

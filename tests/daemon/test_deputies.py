@@ -6,7 +6,7 @@ import trio
 
 from daemon import deputies
 from daemon.identity.credentials import Credentials
-from daemon.job.posting.notices import DEPUTIES, DEPUTY
+from daemon.job.state.topics import DEPUTIES, DEPUTY
 from overlay.enrolment.protocol import Enrolled
 
 

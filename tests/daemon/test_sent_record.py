@@ -8,9 +8,8 @@ import torch
 
 from cli.report.privacy import KINDS
 from daemon.job.exchange.inbox import MODEL, NEWEST
-from daemon.job.posting import notices
 from daemon.job.state import messages
-from daemon.job.state.local_peer import TELLING_TOPICS
+from daemon.job.state.topics import FIGURES, RESULTS, TOPICS
 from learner.job.settings import Training
 from learner.protocol.messages import Mix
 
@@ -46,7 +45,7 @@ async def test_figures_in_messages_are_on_record_at_their_author_only(peers, sma
         b, c = await start("b"), await start("c")
         for peer in (a, b, c):
             await peer.until_state("finished")
-        topics = notices.FIGURES, notices.RESULTS
+        topics = FIGURES, RESULTS
         for topic in topics:
             a.job.notices.post(topic, "1", run=a.progress.run)
         await b.until(lambda: all(any(b.job.notices.newest(t)) for t in topics))
@@ -62,4 +61,6 @@ def test_each_kind_of_message_is_recorded_or_known_to_have_no_figures():
     names = {note.__name__ for note in typing.get_args(messages.Note)}
     of_sums = {"GroupTerms", "SumState"}  # the state, with an update's key, weight and power of two
     assert names == recorded | others | of_sums | {"Fetched", "InJob"}
-    assert TELLING_TOPICS == (notices.FIGURES, notices.RESULTS, notices.END, notices.RECORDS)
+    revealing = {name for name, topic in TOPICS.items() if topic.reveals_figures}
+    assert revealing == {"figures", "results", "end", "records"}
+    assert revealing <= KINDS.keys()

@@ -7,7 +7,7 @@ import torch
 import trio
 
 from cli.control.training import status
-from daemon.job.posting.notices import RECORDS
+from daemon.job.state.topics import RECORDS
 from learner.job import sizes
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Meet, RunLocal

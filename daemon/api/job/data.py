@@ -15,8 +15,8 @@ from daemon.control.declaring import method
 from daemon.control.errors import RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
-from daemon.job.posting.notices import FIGURES
 from daemon.job.state.messages import MAX_NOTICE
+from daemon.job.state.topics import FIGURES
 from learner.job import columns
 from learner.job.columns import Column
 from learner.job.scales import LEAST_ROWS, Figures, agreed, as_table, read

@@ -45,6 +45,7 @@ from daemon.job.state.messages import (
     Passed,
 )
 from daemon.job.state.neighbours import tolerated_lead
+from daemon.job.state.topics import MERGE
 from daemon.job.state.trust import NOT_FINITE
 from learner.job.sizes import weighs_records
 from learner.protocol.messages import Meet, Met
@@ -57,7 +58,7 @@ from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
 # are requested when their round begins.
 EARLY_BYTES = CHUNK_BYTES
 # The merge after the last round (`daemon.job.merging`), with its sketches and its order.
-MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=("merge",))
+MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE,))
 
 
 class RoundExchange:

@@ -19,9 +19,10 @@ from collections.abc import Mapping
 
 from daemon.job.monitors.choice import Choice
 from daemon.job.monitors.monitor import Verdict
-from daemon.job.posting.notices import END, Notices
+from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
+from daemon.job.state.topics import END
 from gossipd.tasks.withholding import why_withheld
 from learner.job.settings import Training
 

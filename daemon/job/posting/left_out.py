@@ -6,8 +6,9 @@ Reasons are codes with fixed texts (`learner.job.reasons`).
 from __future__ import annotations
 
 from daemon.job.posting.board import JobBoard
-from daemon.job.posting.notices import REASON, SLOW, Notices
+from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import REASON, SLOW
 from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.

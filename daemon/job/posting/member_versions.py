@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import re
 
-from daemon.job.posting.notices import PROGRAM, Notices
+from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
 
 TOLD_SINCE, EARLIER_RELEASES = 18, "0.1.0"

@@ -5,7 +5,8 @@ Rules kept here:
 - a notice that its member did not sign ends the link to the neighbour that sent it;
 - a newer notice replaces one that waits to be forwarded, so a member cannot make other peers send
   more than one notice per topic every PASS_S;
-- a notice about a run is forgotten when a later run begins. Orders survive a restart of the daemon.
+- a notice about a run is forgotten when a later run begins. `daemon.job.state.topics` says which
+  notices survive a restart of the daemon.
 """
 
 from __future__ import annotations
@@ -20,24 +21,12 @@ import trio
 
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, Notice, Proof
+from daemon.job.state.topics import PACE, PROGRAM, RESULTS, topic_named
 from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
 FIRST_VERSION = 13  # the first protocol version with notices
 PURPOSE = "notice"
-# The topics. FIGURES: rounded statistics of an owner's numeric columns. REASON, SLOW: why a peer
-# does not train, or is slow (`learner.job.reasons`). ORDER, MERGE: an order to all peers, and the
-# order to end with one model (`orders`). DEPUTIES, DEPUTY: the authority's key, encrypted for its
-# deputies, and a deputy's confirmation that it has the key (`daemon.deputies`). RESULTS: what a
-# site has gained by joining (`sites`). END: the round in which a peer would stop early
-# (`early_end`).
-FIGURES, REASON, SLOW, ORDER, MERGE = "figures", "reason", "slow", "order", "merge"
-DEPUTIES, DEPUTY, RESULTS, END = "deputies", "deputy", "results", "end"
-JOBS = "jobs"  # which added jobs a member trains (`daemon.job.posting.participation`)
-PROGRAM = "program"  # the version of gossipd that a member runs (`member_versions`)
-RECORDS = "records"  # how many training records a member has (`sizes`)
-PACE = "pace"  # how many steps a member takes in a round by the clock (`daemon.job.round.paces`)
-KEPT = (ORDER, MERGE, DEPUTIES, RESULTS, END, JOBS, RECORDS)  # topics that are stored
 STORED = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
@@ -157,8 +146,8 @@ class Notices:
         self._known[key], self._due[key] = notice, sender
         self.version += 1
         self._news.set()
-        if notice.topic in KEPT:
-            kept = [n for n in self._known.values() if n.topic in KEPT]
+        if topic_named(notice.topic).is_stored:
+            kept = [n for n in self._known.values() if topic_named(n.topic).is_stored]
             texts = [base64.b64encode(NOTES.encode(n)).decode() for n in kept]
             self._local.remember({STORED: json.dumps(texts)})
         if notice.topic == RESULTS:

@@ -10,9 +10,10 @@ Rules kept here:
 from __future__ import annotations
 
 from daemon.job.posting.authors import Authors, NotAnAuthor
-from daemon.job.posting.notices import MERGE, ORDER, Notices
+from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
+from daemon.job.state.topics import MERGE, ORDER
 
 PAUSE, STOP, GO_ON, REMOVE = "pause", "stop", "go on", "remove"
 FOR_GOOD = "for good, "

@@ -13,7 +13,8 @@ from typing import Annotated
 
 import msgspec
 
-from daemon.job.posting.notices import JOBS, Notices
+from daemon.job.posting.notices import Notices
+from daemon.job.state.topics import JOBS
 from overlay.membership.revocations import Revocations
 from overlay.membership.table import Membership
 from overlay.wire.records import Member, Record

@@ -10,8 +10,9 @@ Rules kept here:
 
 from __future__ import annotations
 
-from daemon.job.posting.notices import PACE, Notices
+from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import PACE
 from learner.job.pace import OwnPace, Pace, effective_steps
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records

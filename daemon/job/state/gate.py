@@ -22,15 +22,16 @@ from daemon.job.state.messages import (
     Shared,
     TrainState,
 )
+from daemon.job.state.topics import TOPICS
 
 
 @dataclass(frozen=True, slots=True)
 class AllowedMessages:
-    """Ways out of a peer. A stream is named by its first word."""
+    """Messages that may leave a peer. A stream is named by its first word."""
 
     streams: tuple[str, ...] = ()
     notes: tuple[type[Note], ...] = ()
-    topics: tuple[str, ...] = ()  # see `daemon.job.posting.notices`
+    topics: tuple[str, ...] = ()  # see `daemon.job.state.topics`
 
     def __add__(self, other: AllowedMessages) -> AllowedMessages:
         return AllowedMessages(
@@ -38,17 +39,14 @@ class AllowedMessages:
         )
 
 
-# Nothing in these is computed from the values of a peer's own model or update.
-WITHOUT_MODEL = AllowedMessages(
+# None of these has values of a peer's own model or update. `Shared` and some topics have figures of
+# its model or records, within its owner's limits.
+ANY_JOB = AllowedMessages(
     # The job's columns, its pretrained base, and the names and shapes of tensors.
     streams=("columns", "base", "tensors"),
-    notes=(JobState, JobRequest, JobOffer, TrainState),
-    topics=("order", "deputies", "deputy", "jobs", "program", "reason", "slow", "records", "pace"),
+    notes=(JobState, JobRequest, JobOffer, TrainState, Shared),
+    topics=tuple(name for name, topic in TOPICS.items() if not topic.needs_exchange),
 )
-# Figures of a peer's model or records, within its owner's limits: `share.metrics`, `data share`,
-# `sites --show`, and the round in which the mixed model has stopped improving.
-FIGURES = AllowedMessages(notes=(Shared,), topics=("figures", "results", "end"))
-ANY_JOB = WITHOUT_MODEL + FIGURES
 
 
 class Gate:

@@ -27,6 +27,7 @@ from daemon.job.state.messages import (
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
 from daemon.job.state.site_sizes import SiteSizes
+from daemon.job.state.topics import topic_named
 from daemon.job.state.trust import Trust
 from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
@@ -42,8 +43,6 @@ from overlay.wire.records import State
 log = logging.getLogger("gossipd.train")
 
 SHARE_S = 2.0  # between two messages with metrics
-# The topics of notices with figures of a peer's model or data (`daemon.job.posting.notices`).
-TELLING_TOPICS = ("figures", "results", "end", "records")
 
 
 class PlannedSteps(dict[str, PrivateSteps]):
@@ -228,7 +227,7 @@ class LocalPeer:
                 what = "metrics"
             case MergeStep():
                 what = "sketch"
-            case Notice(text=text, topic=what) if text and what in TELLING_TOPICS:
+            case Notice(text=text, topic=what) if text and topic_named(what).reveals_figures:
                 if note.peer != self.overlay.my_id:
                     return
             case JobOffer() if not progress.author:  # its columns may have figures of own data

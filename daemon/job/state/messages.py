@@ -299,7 +299,7 @@ class Shared(Packed, frozen=True, tag="shared"):
 
 
 class Notice(Packed, frozen=True, tag="notice"):
-    """A member's signed statement to all other members on a topic (`daemon.job.posting.notices`),
+    """A member's signed statement to all other members on a topic (`daemon.job.state.topics`),
     passed on by neighbours. `run` is the run that it concerns, '' for none. Since protocol version
     13."""
 

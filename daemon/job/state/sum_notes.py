@@ -11,11 +11,10 @@ from typing import Annotated
 
 import msgspec
 
+from learner.protocol.sums import KEY_BYTES
 from overlay.wire.codec import Packed
 
-MAX_GROUP = 16  # the members of one sum
-MAX_HEARD = 32  # the members from which a peer chooses them
-KEY_BYTES = 32  # X25519, RFC 7748
+MAX_HEARD = 32  # the members from which a peer chooses a group
 MAX_EXPONENTS, MAX_EXPONENT = 16, 2048  # beyond those of float64
 MAX_TEXT = 128
 

@@ -10,7 +10,7 @@ import trio.testing
 
 from daemon.config.settings import ShareSettings
 from daemon.control.errors import RpcError
-from daemon.job.posting.notices import RESULTS
+from daemon.job.state.topics import RESULTS
 from learner.job.settings import Partition, Privacy
 
 RESULT = {

@@ -3,7 +3,7 @@
 import pytest
 
 from daemon.job.posting import member_versions, notices
-from daemon.job.posting.notices import PROGRAM
+from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
 from tests.daemon.test_session import linked
 

@@ -6,9 +6,10 @@ import pytest
 import trio
 
 from daemon.job.posting.left_out import LeftOut
-from daemon.job.posting.notices import FIGURES, MAX_TOPICS, PASS_S, REASON, Notices
+from daemon.job.posting.notices import MAX_TOPICS, PASS_S, Notices
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.state.messages import NOTES, Notice, Proof
+from daemon.job.state.topics import FIGURES, REASON
 from overlay.identity.certificates import certify, found_authority
 from overlay.identity.keys import key_id, new_key
 from overlay.membership.signatures import MemberSigner, NoSigner

@@ -11,8 +11,7 @@ import trio
 import daemon
 from daemon.job.exchange.async_rounds import AsyncExchange
 from daemon.job.exchange.rounds import RoundExchange
-from daemon.job.posting import notices
-from daemon.job.state import messages
+from daemon.job.state import messages, topics
 from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
 from daemon.job.state.messages import Announce, MergeStep, Notice, Proof
 from daemon.job.state.sum_notes import GroupTerms, SumState
@@ -55,9 +54,7 @@ def test_every_kind_of_note_is_classified():
 
 
 def test_every_topic_is_classified():
-    texts = {v for name, v in vars(notices).items() if name.isupper() and isinstance(v, str)}
-    topics = texts - {notices.PURPOSE, notices.STORED}
-    assert topics | constants_given_to("post", 0) == set(DECLARED.topics), HINT
+    assert topics.TOPICS.keys() | constants_given_to("post", 0) == set(DECLARED.topics), HINT
 
 
 def test_every_stream_that_a_peer_fetches_by_name_is_classified():
@@ -118,11 +115,11 @@ async def test_a_member_gets_nothing_of_gossip_from_a_secure_run(peers, small_jo
         a.local.send(b.id, Announce(run, 1, "mix", 2))
         a.job.notices.post("new", "0.5", run=run)
         a.job.orders.merge()
-        a.job.notices.post(notices.FIGURES, "the owner's choice", run=run)
+        a.job.notices.post(topics.FIGURES, "the owner's choice", run=run)
         await trio.sleep(1)
         assert b.local.view.merging(a.id) is b.local.view.announced(a.id, 1) is None
-        assert not [*b.job.notices.newest("new"), *b.job.notices.newest(notices.MERGE)]
-        assert [*b.job.notices.newest(notices.FIGURES)]
+        assert not [*b.job.notices.newest("new"), *b.job.notices.newest(topics.MERGE)]
+        assert [*b.job.notices.newest(topics.FIGURES)]
 
 
 @pytest.mark.long

@@ -1,0 +1,57 @@
+"""The topics of notices (`daemon.job.posting.notices`): which are stored, and what each reveals.
+
+A topic is declared here and nowhere else. The gate lets no notice on another topic leave this peer.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """Notices on a topic that `is_stored` survive a restart. If it `reveals_figures` of a peer's
+    model or records, the record of what was sent has them. If it `needs_exchange`, they leave only
+    in a run whose exchange names the topic."""
+
+    is_stored: bool = False
+    reveals_figures: bool = False
+    needs_exchange: bool = False
+
+
+TOPICS: dict[str, Topic] = {}
+
+
+def _declare(name: str, topic: Topic) -> str:
+    TOPICS[name] = topic
+    return name
+
+
+# Rounded statistics of an owner's numeric columns, after `gossipctl data share`.
+FIGURES = _declare("figures", Topic(reveals_figures=True))
+# What a site has gained by joining, after `gossipctl sites --show`.
+RESULTS = _declare("results", Topic(is_stored=True, reveals_figures=True))
+# The round in which a peer would stop early, because the mixed model has stopped improving.
+END = _declare("end", Topic(is_stored=True, reveals_figures=True))
+# How many training records a member has.
+RECORDS = _declare("records", Topic(is_stored=True, reveals_figures=True))
+# How many steps a member takes in a round by the clock.
+PACE = _declare("pace", Topic())
+# Why a peer does not train, and why it is slow (`learner.job.reasons`).
+REASON = _declare("reason", Topic())
+SLOW = _declare("slow", Topic())
+# An author's order to all peers, and the order to end with one model.
+ORDER = _declare("order", Topic(is_stored=True))
+MERGE = _declare("merge", Topic(is_stored=True, needs_exchange=True))
+# The authority's key, encrypted for its deputies, and a deputy's confirmation that it has the key.
+DEPUTIES = _declare("deputies", Topic(is_stored=True))
+DEPUTY = _declare("deputy", Topic())
+# Which added jobs a member trains.
+JOBS = _declare("jobs", Topic(is_stored=True))
+# The version of gossipd that a member runs.
+PROGRAM = _declare("program", Topic())
+
+
+def topic_named(name: str) -> Topic:
+    """Also for a topic of a later release, whose notices this peer only passes on."""
+    return TOPICS.get(name, Topic())
