@@ -1,7 +1,8 @@
 """Learning on one peer: data, models, training, mixing, checkpoints, and the worker process.
 
-It knows neither the network nor Trio. `job`, `metadata`, `programs`, `protocol`, `sandbox` and
-`schema` are free of torch, because the daemon process imports them; everything else may use torch.
+It knows neither the network nor Trio. `job`, `metadata`, `programs`, `protocol`, `questions`,
+`sandbox` and `schema` are free of torch, because the daemon process imports them; everything else
+may use torch.
 """
 
 import importlib

@@ -14,7 +14,8 @@ ROOT = Path(__file__).parents[1]
 ROOMS = ("cli", "daemon", "gossipd", "overlay", "learner")
 # What the other folders may use of the learner: packages that are free of torch.
 LEARNER_CONTRACT = tuple(
-    f"learner.{name}" for name in ("job", "metadata", "programs", "protocol", "sandbox", "schema")
+    f"learner.{name}"
+    for name in ("job", "metadata", "programs", "protocol", "questions", "sandbox", "schema")
 )
 # The laboratory computes its mixing graphs by the overlay's pure functions
 # (docs/architecture.md).

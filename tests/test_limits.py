@@ -3,7 +3,6 @@
 import gzip
 import io
 import json
-import subprocess
 import sys
 import tarfile
 import tomllib
@@ -35,7 +34,9 @@ from learner.lab import experiment
 from learner.lab.run import build
 from learner.lab.weights import Weights
 from learner.model import networks as models
-from learner.sandbox.confinement import Reach, environment, program
+from learner.programs import ask
+from learner.questions import CheckData
+from learner.sandbox.confinement import Reach
 from learner.schema import MAX_PROBLEMS, SchemaError
 
 ROWS = [["age", "y"], [54, 1], [31, 0]]
@@ -175,18 +176,9 @@ def test_a_workbook_that_unpacks_to_too_much_is_refused(tmp_path, monkeypatch):
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Landlock")
 def test_a_confined_process_reads_a_workbook(tmp_path):
     path = book(tmp_path / "a.xlsx", "")
-    asked = {"do": "check", "source": f"csv:{path}", "job": "", "own": {}}
     (tmp_path / "home").mkdir()
     reach = Reach(read=(path,), write=(str(tmp_path / "home"),))
-    done = subprocess.run(
-        program("learner.drafts", reach),
-        input=json.dumps(asked),
-        env=environment(reach),
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
-    assert "2 rows" in done.stdout, done.stderr
+    assert "2 rows" in "\n".join(ask(CheckData(f"csv:{path}"), reach=reach).lines)
 
 
 @pytest.mark.parametrize("ending", ["gz", "bz2", "zst", "lz4"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 from pathlib import Path
 from typing import Any
@@ -11,7 +10,7 @@ from cli.control.command import Arguments, Commands, present
 from cli.tables import duration, size
 from cli.transfers import gather_models
 from cli.whole_files import written
-from gossipd.client import MAX_TIMEOUT_S, REFUSED, USAGE, ControlError, Target, call
+from gossipd.client import MAX_TIMEOUT_S, USAGE, ControlError, Target, call
 
 
 def add_commands(commands: Commands) -> None:
@@ -68,21 +67,20 @@ def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
     ControlError."""
     import tempfile  # imported here: few commands need it
 
-    from cli.control.study import study
+    from cli.programs import ask_about
+    from learner.questions import DrawLandscape
 
     patient = target._replace(timeout_s=MAX_TIMEOUT_S)
     with tempfile.TemporaryDirectory(prefix="gossipctl-") as folder:
         gathered = gather_models(patient, Path(folder), moments=moments)
         drawn = Path(folder, f"picture{picture.suffix}")
-        done = study("learner.study.live", Path(folder), str(drawn))
-        if done.returncode != 0:
-            raise ControlError(REFUSED, done.stderr.strip() or "the picture could not be drawn")
+        drawing = ask_about(Path(folder), DrawLandscape(folder, str(drawn)))
         try:
             with written(picture) as file:
                 file.write(drawn.read_bytes())
         except OSError as error:
             raise ControlError(USAGE, f"cannot write {picture}: {error.strerror}") from None
-    return {"file": str(picture), **gathered, "drawing": json.loads(done.stdout)}
+    return {"file": str(picture), **gathered, "drawing": drawing}
 
 
 def landscape(answer: dict[str, Any]) -> str:

@@ -3,15 +3,13 @@ reset."""
 
 from __future__ import annotations
 
-import json
-import sys
 import textwrap
 import time
 from typing import Any
 
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
 from cli.tables import pairs, size, table
-from gossipd.client import REFUSED, USAGE, ControlError, Target, call
+from gossipd.client import USAGE, ControlError, Target, call
 
 NOT_YET = (
     "What neighbours can learn about single records was not measured yet. This happens every\n"
@@ -88,25 +86,18 @@ def _with_spent(answer: dict[str, Any]) -> dict[str, Any]:
     if taken:
         mine = [row[1:] for row in taken if row[0] == answer["run"]]
         of_job = answer["job"] or answer["owner"]
-        asked = [
-            {"steps": [row[1:] for row in taken], "delta": answer["owner"]["delta"]},
-            {"steps": mine, "delta": of_job["delta"]},
-        ]
-        answer["spent"], answer["spent_by_job"] = computed({"spent": asked})["spent"]
+        answer["spent"], answer["spent_by_job"] = epsilons(
+            ([row[1:] for row in taken], answer["owner"]["delta"]), (mine, of_job["delta"])
+        )
     return answer
 
 
-def computed(question: dict[str, Any]) -> dict[str, Any]:
-    """Ask `learner.privacy.report`: torch and opacus are not loaded here. Raises ControlError."""
-    import subprocess  # imported here: few commands need it
+def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float]:
+    """See `SpentEpsilon`: torch and opacus are not loaded here. Raises ControlError."""
+    from cli.programs import ask  # imported here: few commands need them
+    from learner.questions import SpentEpsilon
 
-    program = [sys.executable, "-P", "-W", "ignore", "-m", "learner.privacy.report"]
-    done = subprocess.run(program, input=json.dumps(question), capture_output=True, text=True)
-    if done.returncode:
-        reason = done.stderr.strip().rpartition("\n")[2]
-        raise ControlError(REFUSED, reason or "the budget could not be computed")
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    return ask(SpentEpsilon(list(parts)))
 
 
 def privacy(answer: dict[str, Any]) -> str:
@@ -226,7 +217,10 @@ def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
     if not wanted["records"]:
         message = "this peer has loaded no records yet; say how many with --records"
         raise ControlError(USAGE, message)
-    return {**wanted, **computed({"spent": [], "plan": wanted})}
+    from cli.programs import ask  # imported here: few commands need them
+    from learner.questions import AffordableRounds
+
+    return {**wanted, "spent": [], "rounds": ask(AffordableRounds(**wanted))}
 
 
 def plan(answer: dict[str, Any]) -> str:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
 from cli.arguments import described, job_of
+from gossipd.printable import printable, printable_lines
+from learner.questions import Answer, CheckData, Question
 
 
 def add_command(commands: Any) -> None:
@@ -103,22 +103,28 @@ def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
     return {**own, **{key: value for key, value in chosen.items() if value}}
 
 
-def look(**asked: Any) -> subprocess.CompletedProcess[str]:
-    """Ask `learner.drafts` in a process of its own, which may need PyTorch. Its errors are
-    printed."""
+def look(question: Question[Answer]) -> Answer | None:
+    """Ask about data in a child process, which may need PyTorch. Returns None if they cannot be
+    used, and prints the reason."""
+    from learner.programs import ProgramFailed, ask
     from learner.protocol.libraries import NO_TORCH, lacks_torch
 
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
-    # -P: a module of the current folder may be called `learner` as well.
-    return subprocess.run(
-        [sys.executable, "-P", "-m", "learner.drafts"],
-        input=json.dumps(asked),
-        env={**os.environ, "PYTHONIOENCODING": "utf-8:backslashreplace"},
-        stdout=subprocess.PIPE,
-        encoding="utf-8",
-        check=False,
-    )
+    sys.stdout.flush()  # the child writes to the same terminal
+    try:
+        return ask(question)
+    except ProgramFailed as error:
+        print(f"gossipd: {printable_lines(str(error))}", file=sys.stderr)
+        return None
+
+
+def show_check(question: CheckData) -> int:
+    """Print what a model will see of the data. Returns the exit code."""
+    if (checked := look(question)) is None:
+        return 1
+    print("\n".join(map(printable, checked.lines)))
+    return 0 if checked.fits else 1
 
 
 def _check(arguments: argparse.Namespace) -> int:
@@ -136,9 +142,7 @@ def _check(arguments: argparse.Namespace) -> int:
     own = own_table(arguments)
     if is_invited:
         return _check_invited(arguments, source, own)
-    done = look(do="check", source=source, job=job, own=own)
-    print(done.stdout, end="")
-    return done.returncode
+    return show_check(CheckData(source, job, own))
 
 
 def _check_invited(arguments: argparse.Namespace, source: str, own: dict[str, Any]) -> int:
@@ -146,7 +150,6 @@ def _check_invited(arguments: argparse.Namespace, source: str, own: dict[str, An
     from cli.peer.invited_job import invited_job  # only --join needs the network
     from gossipd.bases.libraries import lacking
     from gossipd.client import ControlError
-    from gossipd.printable import printable
 
     try:
         job, others = invited_job(arguments.join, arguments.job or "")
@@ -168,7 +171,4 @@ def _check_invited(arguments: argparse.Namespace, source: str, own: dict[str, An
     if job.trains_script:
         print("gossipd: no check: in this job, your script reads the data", file=sys.stderr)
         return 1
-    sys.stdout.flush()
-    done = look(do="check", source=source, job=job.to_json(), own=own)
-    print(done.stdout, end="")
-    return done.returncode
+    return show_check(CheckData(source, job.to_json(), own))

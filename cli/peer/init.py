@@ -15,6 +15,7 @@ from cli.peer.data import add_notation, look, own_table
 from gossipd.bases.pin import is_folder
 from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.questions import DraftJob
 
 MOST_RECORDS = 10**12  # as training.rows
 
@@ -201,8 +202,8 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     source = source_of(arguments.data)
     flags = "predict", "kind", "owners", "rows", "time", "classes", "base", "secure_aggregation"
     wishes = {name: getattr(arguments, name) for name in flags} | {"events": arguments.event}
-    done = look(do="draft", source=source, own=own, least=arguments.least_records, **wishes)
-    if done.returncode:
+    text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))
+    if text is None:
         return {}
     kind, _, path = source.partition(":")
     lines = [
@@ -219,7 +220,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
         lines += ["[share]", f"least_records = {arguments.least_records}"]
     if arguments.secure_aggregation:
         lines += ["[privacy]", "secure_aggregation = true  # this peer trains no other job"]
-    return {"gossipd.toml": "\n".join(lines) + "\n", "job.toml": done.stdout}
+    return {"gossipd.toml": "\n".join(lines) + "\n", "job.toml": text}
 
 
 def _explained(arguments: argparse.Namespace) -> dict[str, str]:

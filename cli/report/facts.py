@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from cli.control.jobs import job as toml_of
-from cli.control.privacy import computed
+from cli.control.privacy import epsilons
 from cli.printable import printable, printable_answer
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from gossipd.tasks import DEFAULT, Task, task_named
@@ -143,11 +143,11 @@ def _known(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any
 def _spent(privacy: dict[str, Any], record: dict[str, Any]) -> float | None:
     """The ε that this peer's records have spent in the run; None if nothing was counted, or if the
     library that computes it is missing."""
-    steps = [[one["noise"], one["rate"], one["steps"]] for one in record.get("taken", ())]
+    steps = [(one["noise"], one["rate"], one["steps"]) for one in record.get("taken", ())]
     if not steps:
         return None
     try:
-        answer = computed({"spent": [{"steps": steps, "delta": privacy["delta"]}]})
+        (spent,) = epsilons((steps, privacy["delta"]))
     except ControlError:
         return None
-    return float(answer["spent"][0]) + float(record.get("declared", 0.0))
+    return spent + float(record.get("declared", 0.0))

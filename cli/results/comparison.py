@@ -83,7 +83,7 @@ def joint_figures(target: Target) -> dict[str, Any]:
     """A comparison without training: of the last and the best model, and the constant answer.
     Raises ControlError, also for the job of a training script."""
     with gathered(target) as folder:
-        return studied(folder, "0", "--train")
+        return studied(folder, train=[])
 
 
 def _models(target: Target, limit_s: float, into: Path | None) -> dict[str, Any]:
@@ -92,7 +92,7 @@ def _models(target: Target, limit_s: float, into: Path | None) -> dict[str, Any]
         with write_errors(into):  # before the training
             into.mkdir(parents=True, exist_ok=True)
     with gathered(target) as folder:
-        answer = studied(folder, str(limit_s), *(["--export"] if into else []))
+        answer = studied(folder, seconds=limit_s, export=into is not None)
         for name, file in FILES.items():
             if into is not None and name in answer["models"]:
                 copy_model(folder / f"{name}.safetensors", into / file)
@@ -125,7 +125,7 @@ def _script(target: Target, script: list[str]) -> dict[str, Any]:
                 "expected": figures if is_evaluated else {},
             }
             (folder / "about.json").write_text(json.dumps(about))
-            return studied(folder, "0", "--script") | {"seconds": time.monotonic() - began}
+            return studied(folder, is_script=True) | {"seconds": time.monotonic() - began}
         found, has_outputs = json.loads(file.read_text()), (folder / "alone.json").exists()
     for figure in ("accuracy", "loss"):
         if figure in found and together[figure] is not None:

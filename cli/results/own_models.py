@@ -13,13 +13,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from cli.control.study import study
 from cli.transfers import export_model, gather_models, write_errors
 from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 from learner.metadata.model_figures import about_export
 
-PROGRAM = "learner.results.comparison"
 LIMIT_S = 600
 LOOKED_AT = 10_000  # rounds
 
@@ -28,7 +26,7 @@ def export_own(target: Target, path: Path, name: str) -> dict[str, Any]:
     """Train a model as `gossipctl compare` does, and write it to a file. The result is that of
     model.export, and says `which` model it is."""
     with gathered(target) as folder:
-        answer = studied(folder, str(LIMIT_S), "--export", "--train", name)
+        answer = studied(folder, seconds=LIMIT_S, train=[name], export=True)
         if name not in answer["models"]:
             raise ControlError(REFUSED, "there is no joint model yet; wait for the first round")
         if not answer["models"][name]["picked"]["complete"]:
@@ -77,13 +75,12 @@ def export_joint(target: Target, folder: Path, names: Sequence[str]) -> None:
                 raise
 
 
-def studied(folder: Path, *arguments: str) -> dict[str, Any]:
-    """The result of the learner's program for a gathered folder."""
-    done = study(PROGRAM, folder, *arguments)
-    if done.returncode != 0:
-        raise ControlError(REFUSED, done.stderr.strip() or "the models could not be compared")
-    answer: dict[str, Any] = json.loads(done.stdout)
-    return answer
+def studied(folder: Path, **wishes: Any) -> dict[str, Any]:
+    """The comparison of the models in a gathered folder; `wishes` as in `Compare`."""
+    from cli.programs import ask_about  # imported here: few commands need them
+    from learner.questions import Compare
+
+    return ask_about(folder, Compare(str(folder), **wishes))
 
 
 def history_of(target: Target) -> list[dict[str, Any]]:

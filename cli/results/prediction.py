@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import functools
 import io
-import json
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -135,30 +134,22 @@ def _answers(
     arguments: Arguments, own: dict[str, Any], network: Network, base: str
 ) -> dict[str, Any]:
     """What the model says. Raises ControlError."""
-    import subprocess  # imported here: few commands need them
+    from cli.programs import ask  # imported here: few commands need them
+    from learner.questions import Predict
 
-    from learner.sandbox.confinement import environment, program, with_home
-
-    asked = {
-        "file": str(arguments.file), "records": arguments.records, "own": own,
-        "keep": arguments.keep, "network": network.name, "code": network.text,
-        "trained_by": arguments.trained_by, "threshold": arguments.threshold,
-        "event": arguments.event, "base": base,
-    }  # fmt: skip
-    with with_home(network.reach) as reach:  # the library torch is not loaded in this process
-        done = subprocess.run(
-            program("learner.results.prediction", reach),
-            env=environment(reach),
-            input=json.dumps(asked),
-            capture_output=True,
-            text=True,
-            errors="backslashreplace",
-        )
-    try:
-        found: dict[str, Any] = json.loads(done.stdout)
-    except ValueError:
-        reason = f"the model gave no answer (exit code {done.returncode})"
-        raise ControlError(REFUSED, done.stderr.strip() or reason) from None
+    question = Predict(
+        file=str(arguments.file),
+        records=arguments.records,
+        own=own,
+        keep=arguments.keep,
+        network=network.name,
+        code=network.text,
+        trained_by=arguments.trained_by,
+        threshold=arguments.threshold,
+        event=arguments.event,
+        base=base,
+    )
+    found = ask(question, reach=network.reach)
     if arguments.output is not None and arguments.records:
         try:
             write_csv(found, arguments.output)

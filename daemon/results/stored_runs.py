@@ -6,7 +6,6 @@ torch, and the learner may be training another job, or there is none.
 
 from __future__ import annotations
 
-import json
 import shlex
 from pathlib import Path
 from typing import Any
@@ -15,12 +14,15 @@ import trio
 
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
-from learner.sandbox.confinement import Reach, environment, program, with_home
+from learner.programs import ProgramFailed
+from learner.questions import Answer, Question, SavedModel, ScriptFolder
+from learner.sandbox.confinement import Reach
 from learner.schema import SchemaError
 
 # A job whose columns are in no file here and at no neighbour is used without them.
@@ -66,11 +68,9 @@ class StoredRuns:
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
         """Make the folder of a script's library from an exported file of this run. Returns the
         names in it. Raises RpcError."""
-        config = self._job.config
-        paths = {"file": file, "run": checkpoint_dir(config.data_dir, run), "folder": folder}
-        question = {name: str(path) for name, path in paths.items()} | {"nice": config.learner.nice}
-        answer = await self._run("learner.script.folder", question, None)  # it runs no job's code
-        return list(answer["files"])
+        checkpoints = checkpoint_dir(self._job.config.data_dir, run)
+        question = ScriptFolder(str(file), str(checkpoints), str(folder))
+        return await self._run(question, None)  # it runs no job's code
 
     async def evaluate(self, saved: SavedRun) -> dict[str, Any]:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
@@ -99,39 +99,25 @@ class StoredRuns:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
         version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
-        question = {
-            "folder": str(saved.folder),
-            "job": await trio.to_thread.run_sync(job.to_json),
-            "export": export,
-            "unknown_preparation": "" if version else preparation.QUESTION.format(run=saved.run),
-            "nice": config.learner.nice,
-            "source": config.data.source,
-            "data_dir": str(config.datasets),
-            "own": config.own_table,
-            "bases": str(config.bases_dir),
-        }
-        reach = reach_of(config, job, saved.folder)
-        return await self._run("learner.results.saved_model", question, reach)
+        question = SavedModel(
+            folder=str(saved.folder),
+            job=await trio.to_thread.run_sync(job.to_json),
+            export=export,
+            unknown_preparation="" if version else preparation.QUESTION.format(run=saved.run),
+            source=config.data.source,
+            data_dir=str(config.datasets),
+            own=config.own_table,
+            bases=str(config.bases_dir),
+        )
+        return await self._run(question, reach_of(config, job, saved.folder))
 
-    async def _run(
-        self, module: str, question: dict[str, Any], confined: Reach | None
-    ) -> dict[str, Any]:
-        """The answer of a program of the learner. Raises RpcError."""
+    async def _run(self, question: Question[Answer], reach: Reach | None) -> Answer:
+        """Another job may be training, so this has a learner's priority. Raises RpcError."""
         async with self._job.checkpoint_reader:
-            with with_home(confined) as reach:
-                done = await trio.run_process(
-                    program(module, reach), env=environment(reach),
-                    stdin=json.dumps(question).encode(), capture_stdout=True, capture_stderr=True,
-                    check=False,
-                )  # fmt: skip
-        try:
-            answer: dict[str, Any] = json.loads(done.stdout)
-        except ValueError:
-            reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-            answer = {"kind": "died", "message": reason or f"exit code {done.returncode}"}
-        if done.returncode:
-            raise RpcError(Code.LEARNER_FAILED, answer["message"], cause=answer["kind"])
-        return answer
+            try:
+                return await ask(question, reach=reach, nice=self._job.config.learner.nice)
+            except ProgramFailed as error:
+                raise RpcError(Code.LEARNER_FAILED, str(error), cause=error.kind) from None
 
 
 def _readable(saved: SavedRun) -> Path:

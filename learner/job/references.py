@@ -13,12 +13,13 @@ import linecache
 import re
 import sys
 import traceback
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from types import ModuleType
 from typing import Any
 
 from learner.errors import Kind, LearnerError
 from learner.job.brought_code import sandbox_hint
+from learner.questions import CheckCode
 from learner.schema import suggestion
 
 BROUGHT = "brought_by_the_job"  # the module of such code in sys.modules
@@ -114,19 +115,13 @@ def check_tensor(given: Any, shape: Iterable[int], who: str, wanted: str = "torc
         )  # fmt: skip
 
 
-def main(references: Sequence[str]) -> int:
-    """Whether they can be imported, and whether the text on standard input has the one that a job
-    brings: the exit code, and what is wrong."""
-    try:
-        for reference in references:
-            if reference.partition(":")[0].endswith(".py"):
-                load_text(reference, sys.stdin.read(), kind="job")
-            else:
-                load(reference, kind="job")
-    except LearnerError as error:
-        print(error.message)
-        return 1
-    return 0
+def check_code(question: CheckCode) -> None:
+    """Import each reference. Raises LearnerError (job)."""
+    for reference in question.references:
+        if reference.partition(":")[0].endswith(".py"):
+            load_text(reference, question.code, kind="job")
+        else:
+            load(reference, kind="job")
 
 
 def _not_found(reference: str, module_name: str, missing: str) -> str:
@@ -134,7 +129,3 @@ def _not_found(reference: str, module_name: str, missing: str) -> str:
     if module_name == missing or module_name.startswith(f"{missing}."):
         return f"{reference}: there is no module {missing!r}; {advice}"
     return f"{reference}: {module_name} imports {missing!r}, which is not there; {advice}"
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

@@ -1,45 +1,26 @@
-"""Answer questions about privacy budgets: `gossipctl privacy` starts this program.
-
-Reads one JSON object from standard input: `spent`, a list of {steps: [[noise, rate, count], …],
-delta}, and perhaps `plan`: {records, batch_size, steps, epsilon, delta}. Prints one JSON object:
-`spent`, the ε of each, and `rounds`, a list of [noise, the rounds that it affords].
-"""
+"""Answer questions about privacy budgets, for `gossipctl privacy` and the report."""
 
 from __future__ import annotations
 
-import json
-import sys
 from dataclasses import replace
-from typing import Any
 
-from learner.errors import LearnerError
 from learner.privacy.budget import Budget, Steps, epsilon, most
+from learner.questions import AffordableRounds, SpentEpsilon
 
 NOISES = (1.0, 1.5, 2.0, 3.0, 5.0)
 MOST_ROUNDS = 1 << 20
 
 
-def main() -> int:
-    """Returns the exit status: 0, or 1 with the reason on standard error."""
-    question = json.load(sys.stdin)
-    try:
-        answer: dict[str, Any] = {
-            "spent": [
-                epsilon([Steps(*one) for one in part["steps"]], part["delta"])
-                for part in question["spent"]
-            ]
-        }
-        if asked := question.get("plan"):
-            limit = Budget(asked["epsilon"], asked["delta"])
-            rate = min(1.0, asked["batch_size"] / asked["records"])
-            answer["rounds"] = [
-                [noise, affordable(Steps(noise, rate, asked["steps"]), limit)] for noise in NOISES
-            ]
-    except LearnerError as error:
-        print(error, file=sys.stderr)
-        return 1
-    print(json.dumps(answer))
-    return 0
+def spent(question: SpentEpsilon) -> list[float]:
+    """Raises LearnerError (job)."""
+    return [epsilon([Steps(*one) for one in steps], delta) for steps, delta in question.parts]
+
+
+def affordable_rounds(question: AffordableRounds) -> list[tuple[float, int]]:
+    """Raises LearnerError (job)."""
+    limit = Budget(question.epsilon, question.delta)
+    rate = min(1.0, question.batch_size / question.records)
+    return [(noise, affordable(Steps(noise, rate, question.steps), limit)) for noise in NOISES]
 
 
 def affordable(round: Steps, limit: Budget) -> int:
@@ -53,7 +34,3 @@ def affordable(round: Steps, limit: Budget) -> int:
     while high < MOST_ROUNDS and fits(high):
         high *= 4
     return most(fits, high)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,6 +1,4 @@
-"""Answers of an exported model for new records: `gossipctl predict` starts this.
-
-Reads a JSON object from standard input, with the keys of `answered`, and prints one.
+"""Answers of an exported model for new records, for `gossipctl predict`.
 
 Rules kept here:
 - what cannot be read is named, and the other records are answered;
@@ -10,10 +8,8 @@ Rules kept here:
 
 from __future__ import annotations
 
-import json
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stdout
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -28,21 +24,17 @@ from learner.errors import LearnerError
 from learner.job import references
 from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable
+from learner.questions import Predict
 from learner.results.bare_weights import complete
 from learner.results.new_records import portions
-from learner.schema import SchemaError
 
 
-def main() -> int:
-    """Answer the request on standard input. Returns the exit code."""
+def answer(question: Predict) -> dict[str, Any]:
+    """`answered` for the command line. Raises LearnerError, OSError."""
     try:
-        with redirect_stdout(sys.stderr):  # a network's code may print
-            found = answered(**json.load(sys.stdin))
-    except (LearnerError, SchemaError, ValueError, OSError) as error:
-        print(error, file=sys.stderr)
-        return 1
-    print(json.dumps(found))
-    return 0
+        return answered(**vars(question))
+    except ValueError as error:  # `gossipd.load` and its models raise these
+        raise LearnerError("model", str(error)) from None
 
 
 def answered(
@@ -171,7 +163,3 @@ def _metrics(
         for name in names
         if name != "loss" and name in constant
     }
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

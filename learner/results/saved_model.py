@@ -1,28 +1,20 @@
-"""Export or evaluate the model of a stored run without its learner. The daemon starts this program.
+"""Export or evaluate the model of a stored run without its learner (`questions.SavedModel`).
 
-Reads one JSON object from standard input (`Question`), and prints one: `path` and `size_bytes` of
-the exported file, or the figures of the evaluation. What cannot be done is printed with its `kind`.
+The answer has `path` and `size_bytes` of the exported file, or the figures of the evaluation.
 
 Rules kept here:
 - the newest intact checkpoint counts, and nothing in the run's folder changes;
 - an export needs no data, only the model's code. Checkpoints of earlier releases do not say what
-  the inputs of their model are, so for them the data are loaded;
-- another job may be trained beside it, so it has the learner's priority and one thread.
+  the inputs of their model are, so for them the data are loaded.
 """
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
-import json
-import os
-import sys
 import time
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import torch
 from torch import nn
 
 from gossipd.inputs.preparation import AS_STORED
@@ -37,7 +29,7 @@ from learner.metadata.model_figures import LAST
 from learner.model import checkpoint, model_file, networks
 from learner.model.checkpoint import Checkpoint
 from learner.model.origin import origin
-from learner.schema import SchemaError
+from learner.questions import SavedModel
 from learner.script.shared_model import NamedTensors, SharedModel, stored_layout
 from learner.session.figures import figures_of, last_chosen_on, why_not_chosen
 from learner.session.files import meaning_of
@@ -45,41 +37,7 @@ from learner.training.evaluation import evaluate, scored, scoring_of
 from learner.training.objective import Objective
 
 
-@dataclass(frozen=True, slots=True)
-class Question:
-    """`folder` has the run's checkpoints, `job` is its job as JSON. `export`: the file to write, ''
-    to evaluate the model. `nice`: the setting learner.nice. The others are this peer's data, as in
-    `messages.Configure`. `unknown_preparation`: what to ask the owner if the version of the
-    preparation matters, '' if the job has it."""
-
-    folder: str
-    job: str
-    export: str = ""
-    nice: int = 0
-    source: str = ""
-    data_dir: str = ""
-    own: dict[str, Any] = field(default_factory=dict)
-    unknown_preparation: str = ""
-    bases: str = ""
-
-
-def main() -> int:
-    """Returns the exit status: 0, or 1 if it could not be done."""
-    question = Question(**json.load(sys.stdin))
-    os.nice(question.nice)
-    torch.set_num_threads(1)
-    try:
-        with contextlib.redirect_stdout(sys.stderr):  # a model's own code may print
-            found = answer(question)
-        print(json.dumps(found))
-    except (LearnerError, SchemaError) as error:
-        kind = error.kind if isinstance(error, LearnerError) else "job"
-        print(json.dumps({"kind": kind, "message": str(error)}))
-        return 1
-    return 0
-
-
-def answer(question: Question) -> dict[str, Any]:
+def answer(question: SavedModel) -> dict[str, Any]:
     """See the module. Raises LearnerError, or SchemaError for a job that this version cannot
     read."""
     job = job_from_json(question.job, source="the run's job", limit=MAX_WHOLE_JOB_BYTES)
@@ -128,7 +86,7 @@ def answer(question: Question) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _check_preparation(job: Job, question: Question) -> None:
+def _check_preparation(job: Job, question: SavedModel) -> None:
     """Raises LearnerError with the question to the owner if its answer matters. A model whose data
     are gone is taken as its checkpoint describes it."""
     try:
@@ -147,7 +105,7 @@ def _meaning(job: Job, found: Checkpoint) -> dict[str, Any]:
     return found.meaning
 
 
-def _data(job: Job, question: Question) -> Dataset:
+def _data(job: Job, question: SavedModel) -> Dataset:
     own, run = OwnTable(**question.own), Path(question.folder)
     return data.load_job(
         job, question.source, question.data_dir, own, run, bases_dir=question.bases
@@ -179,7 +137,3 @@ def _script_model(folder: Path, found: Checkpoint) -> nn.Module:
     shared = SharedModel(layout, has_delay=False)
     shared.x.copy_(found.tensors["x"])
     return NamedTensors(shared)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

@@ -1,8 +1,5 @@
 """A script's model as the folder that its library loads: an exported file, put together with what
-the script has said (`gossipd.exports.archive`). The daemon starts this program.
-
-Reads one JSON object from standard input: the exported `file`, the `run`'s folder, and the empty
-`folder` to write. Prints the names of the `files`, or what cannot be done with its `kind`.
+the script has said (`gossipd.exports.archive`).
 
 A run has one archive for each layout, because its best model may be from before layers were
 unfrozen.
@@ -14,10 +11,8 @@ import json
 import math
 import os
 import shutil
-import sys
 import zipfile
 from pathlib import Path
-from typing import Any
 
 import safetensors
 import torch
@@ -27,6 +22,7 @@ from gossipd.exports.archive import FILES, MAX_BYTES, RECIPE, TENSORS, check_fil
 from gossipd.inputs.model_file import METADATA
 from learner.errors import LearnerError
 from learner.model import checkpoint
+from learner.questions import ScriptFolder
 
 NAME = "folder-{}.zip"
 NO_ARCHIVE = (
@@ -118,19 +114,6 @@ def _frozen(archive: zipfile.ZipFile, name: str, dtype: torch.dtype, shape: list
     return torch.frombuffer(bytearray(archive.read(member)), dtype=dtype).reshape(shape)
 
 
-def main() -> int:
-    """Returns the exit status: 0, or 1 if it could not be done."""
-    question: dict[str, Any] = json.load(sys.stdin)
-    os.nice(question["nice"])
-    torch.set_num_threads(1)
-    try:
-        files = assemble(*(Path(question[key]) for key in ("file", "run", "folder")))
-    except LearnerError as error:
-        print(json.dumps({"kind": error.kind, "message": str(error)}))
-        return 1
-    print(json.dumps({"files": files}))
-    return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())
+def answer(question: ScriptFolder) -> list[str]:
+    """`assemble` for the daemon."""
+    return assemble(Path(question.file), Path(question.run), Path(question.folder))

@@ -1,19 +1,16 @@
-"""Draw the loss around the models of a running network: `gossipctl landscape` starts this.
+"""Draw the loss around the models of a running network, for `gossipctl landscape`.
 
-    python -m learner.study.live FOLDER FILE
-
-FOLDER has the models that the daemon gathered. The picture shows the plane of their largest
-differences, evaluated on this peer's held-out data, with this peer's way through the last rounds.
-Prints one JSON object with the cost.
+The question's folder has the models that the daemon gathered. The picture shows the plane of their
+largest differences, evaluated on this peer's held-out data, with this peer's way through the last
+rounds.
 """
 
 from __future__ import annotations
 
 import json
-import os
-import sys
 import time
 from pathlib import Path
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -21,7 +18,7 @@ from torch import Tensor
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
-from learner.schema import SchemaError
+from learner.questions import DrawLandscape
 from learner.study.landscape.drawing import AVERAGE, on_plane
 from learner.study.landscape.evaluator import Evaluator
 from learner.study.landscape.planes import principal_plane
@@ -31,18 +28,11 @@ SIZE, SAMPLES = 17, 300
 ME = "this peer"
 
 
-def main(folder: str, picture: str) -> int:
-    """Returns the exit status: 0, or 1 with the reason on standard error."""
+def answer(question: DrawLandscape) -> dict[str, Any]:
+    """Draw the picture, and return its cost. Raises LearnerError, SchemaError, OSError."""
     began = time.perf_counter()
-    os.nice(19)  # the learner goes first
-    torch.set_num_threads(1)
-    try:
-        evaluated = picture_of(Path(folder), Path(picture))
-    except (LearnerError, SchemaError, OSError) as error:
-        print(error, file=sys.stderr)
-        return 1
-    print(json.dumps({"points": evaluated, "seconds": time.perf_counter() - began}))
-    return 0
+    evaluated = picture_of(Path(question.folder), Path(question.picture))
+    return {"points": evaluated, "seconds": time.perf_counter() - began}
 
 
 def picture_of(folder: Path, picture: Path) -> int:
@@ -79,7 +69,3 @@ def picture_of(folder: Path, picture: Path) -> int:
 
 def _read(path: Path) -> Tensor:
     return torch.frombuffer(bytearray(path.read_bytes()), dtype=torch.float32)
-
-
-if __name__ == "__main__":
-    raise SystemExit(main(*sys.argv[1:]))

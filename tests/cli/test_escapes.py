@@ -3,15 +3,18 @@
 import csv
 import io
 import json
-import sys
+import subprocess
 import tomllib
 
 import pytest
 
 from cli import gossipd
 from cli.local.run import Line
+from cli.peer.data import look, show_check
 from gossipd.printable import escape_output, escaping
-from learner.drafts import __main__ as data
+from learner import programs
+from learner.drafts.bases import NO_BASE
+from learner.questions import CheckData, DraftJob
 
 HOSTILE = "\x1b[31m\x9b2J\u202e"
 SHOWN = r"\x1b[31m\x9b2J\u202e"
@@ -22,14 +25,14 @@ def harmless(text):
 
 
 @pytest.fixture
-def look(monkeypatch, capsys):
-    """The program behind `data check` and `init`, in this process: its exit code and outputs."""
+def without_process(monkeypatch):
+    """The program behind `data check` and `init`, in this process."""
 
-    def run(**asked):
-        monkeypatch.setattr(sys, "stdin", io.StringIO(json.dumps({"own": {}, "job": "", **asked})))
-        return data.main(), *capsys.readouterr()
+    def run(command, *, input, **_):
+        answer = programs.reply(programs.function_named(command[-1]), input)
+        return subprocess.CompletedProcess(command, 0, answer)
 
-    return run
+    monkeypatch.setattr(programs.subprocess, "run", run)
 
 
 @pytest.fixture
@@ -41,23 +44,25 @@ def table(tmp_path):
     return f"csv:{path}"
 
 
-def test_names_and_cells_are_shown_escaped_and_make_no_line(look, table):
-    code, out, _ = look(do="check", source=table)
+def test_names_and_cells_are_shown_escaped_and_make_no_line(without_process, table, capsys):
+    code, out = show_check(CheckData(table)), capsys.readouterr().out
     assert (code, harmless(out), out.count(SHOWN), out.count("\n")) == (0, True, 2, 4)
 
 
-def test_an_error_of_a_draft_is_escaped_and_the_drafted_job_has_no_control_characters(look, table):
-    draft = {"do": "draft", "source": table, "kind": "", "owners": 2}
-    code, _, err = look(**draft, predict=[])
-    assert (code, harmless(err), SHOWN in err) == (1, True, True)
-    code, out, _ = look(**draft, predict=["outcome"])
-    assert "age[31m2J" in tomllib.loads(out)["data"]["columns"]
+def test_an_error_of_a_draft_is_escaped_and_the_drafted_job_has_no_control_characters(
+    without_process, table, capsys
+):
+    text, err = look(DraftJob(table, [], "", 2, NO_BASE)), capsys.readouterr().err
+    assert (text, harmless(err), SHOWN in err) == (None, True, True)
+    text = look(DraftJob(table, ["outcome"], "", 2, NO_BASE))
+    assert "age[31m2J" in tomllib.loads(text)["data"]["columns"]
 
 
-def test_names_of_folders_and_pictures_are_escaped(look, tmp_path):
+def test_names_of_folders_and_pictures_are_escaped(without_process, tmp_path, capsys):
     (tmp_path / HOSTILE).mkdir()
     (tmp_path / HOSTILE / f"{HOSTILE}.png").write_text("no picture")
-    _, out, err = look(do="check", source=f"folder:{tmp_path}")
+    show_check(CheckData(f"folder:{tmp_path}"))
+    out, err = capsys.readouterr()
     assert (harmless(out + err), SHOWN in out + err) == (True, True)
 
 

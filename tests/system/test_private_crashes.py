@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.control.privacy import computed
+from cli.control.privacy import epsilons
 from cli.local.daemons import local_peer
 from tests.system.waiting import wait_until
 
@@ -126,6 +126,6 @@ def test_a_script_spends_no_more_than_is_on_record_through_crashes(tmp_path_fact
     for noise in noises:
         theirs.step(noise_multiplier=noise, sample_rate=0.1)
     steps = [[counted["noise"], counted["rate"], counted["steps"]]]
-    (shown,) = computed({"spent": [{"steps": steps, "delta": 1e-5}]})["spent"]
+    (shown,) = epsilons((steps, 1e-5))
     with warnings.catch_warnings(action="ignore"):  # it advises to change its own parameters
         assert 2.5 < theirs.get_epsilon(1e-5) < shown <= 3

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import sys
 from contextlib import suppress
 from typing import Any
 
@@ -15,12 +14,15 @@ from daemon.control.declaring import method
 from daemon.control.errors import RpcError, job_invalid
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
+from daemon.job.processes.programs import ask
 from daemon.job.state.messages import MAX_NOTICE
 from daemon.job.state.topics import FIGURES
 from learner.job import columns
 from learner.job.columns import Column
 from learner.job.scales import LEAST_ROWS, Figures, agreed, as_table, read
 from learner.job.settings import Job
+from learner.programs import ProgramFailed
+from learner.questions import ColumnFigures
 from learner.schema import SchemaError
 
 NO_COLUMNS = "the network's job does not say what columns mean (data.columns)"
@@ -35,22 +37,13 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
     `logarithms` those whose figures are of their logarithms."""
     posted = _agreeing(job)
     whole = await _whole(job, posted)
-    asked = {
-        "do": "figures", "job": whole.to_json(), "own": job.config.own_table,
-        "source": job.config.data.source or whole.data.source,
-        "least": job.config.share.least_records,
-    }  # fmt: skip
-    done = await trio.run_process(
-        [sys.executable, "-P", "-m", "learner.drafts"],
-        stdin=json.dumps(asked).encode(),
-        capture_stdout=True,
-        capture_stderr=True,
-        check=False,
-    )
-    if done.returncode:
-        raise job_invalid(done.stderr.decode(errors="replace").strip()[-1000:])
+    config = job.config
+    source, least = config.data.source or whole.data.source, config.share.least_records
+    try:
+        found: Figures = await ask(ColumnFigures(source, whole.to_json(), config.own_table, least))
+    except ProgramFailed as error:
+        raise job_invalid(str(error)[-1000:]) from None
     wanted = await _columns_of(whole)
-    found: Figures = json.loads(done.stdout)
     jobs = {name: [wanted[name].typical, wanted[name].spread] for name in found}
     scaled = [name for name, column in wanted.items() if column.kind in ("number", "date")]
     return {
@@ -59,7 +52,7 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
         "in_job": jobs,
         "logarithms": [name for name in found if wanted[name].log_around],
         "withheld": [name for name in scaled if name not in found],
-        "least": max(LEAST_ROWS, job.config.share.least_records),
+        "least": max(LEAST_ROWS, least),
     }
 
 

@@ -4,7 +4,6 @@ peers."""
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -20,6 +19,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
 from daemon.node import Node
@@ -30,7 +30,9 @@ from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import LEAST_MEMBERS
 from learner.job.settings import Job
-from learner.sandbox.confinement import environment, not_prevented, program, readable_places
+from learner.programs import DIED, ProgramFailed
+from learner.questions import CheckCode
+from learner.sandbox.confinement import Reach, not_prevented, readable_places
 from learner.schema import SchemaError, as_table
 
 NO_ORDERS = (
@@ -256,27 +258,21 @@ async def _check_code(config: Config, job: Job) -> None:
     peers."""
     names = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
     if names:
-        await _try([*program("learner.job.references"), *names], environment())
+        await _try(CheckCode(names))
     if job.brings_code:
         with TemporaryDirectory(prefix="gossipd-") as folder:
-            reach = reach_of(config, job, Path(folder))
-            await _try(
-                [*program("learner.job.references", reach), job.model.name],
-                environment(reach),
-                job.model.code,
-            )
+            question = CheckCode([job.model.name], job.model.code)
+            await _try(question, reach_of(config, job, Path(folder)))
 
 
-async def _try(command: list[str], variables: Mapping[str, str], given: str = "") -> None:
-    """Raises RpcError if a program finds something wrong, which it then prints."""
+async def _try(question: CheckCode, reach: Reach | None = None) -> None:
+    """Raises RpcError if the code cannot be imported. Code that takes too long passes."""
     with trio.move_on_after(CHECK_S):
-        done = await trio.run_process(
-            command, env=variables, stdin=given.encode(), capture_stdout=True, capture_stderr=True,
-            check=False,
-        )  # fmt: skip
-        if done.returncode:
-            message = done.stdout.decode(errors="replace").strip() or "its code cannot be imported"
-            raise job_invalid(f"{message}; the job was not submitted", message)
+        try:
+            await ask(question, reach=reach)
+        except ProgramFailed as error:
+            message = "its code cannot be imported: " * (error.kind == DIED) + str(error)
+            raise job_invalid(f"{message}; the job was not submitted", message) from None
 
 
 @method("job.pause")

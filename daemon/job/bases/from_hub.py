@@ -7,7 +7,6 @@ a service may write, the growth shows the progress, and no second copy stays beh
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import shutil
 from collections.abc import Callable
@@ -15,8 +14,10 @@ from pathlib import Path
 
 import trio
 
+from daemon.job.processes.programs import ask
 from gossipd.bases.pin import Base, BaseError
-from learner.sandbox.confinement import program
+from learner.programs import ProgramFailed
+from learner.questions import DownloadBase
 
 LOOK_S = 1.0
 STALLED_S = 120.0  # the client writes in bursts of up to 64 MB
@@ -33,7 +34,6 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
     """Put a base into the peer's `folder` of bases. `on_progress` gets the number of bytes so far,
     whenever it has grown. Raises BaseError."""
     cache, problem = cache_of(folder, base), ""
-    command = [*program("gossipd.bases"), "take", str(folder), json.dumps(base.as_table())]
     variables = {"HF_HUB_CACHE": str(cache / "hub"), "HF_XET_CACHE": str(cache / "xet")}
 
     async def watch() -> None:
@@ -54,14 +54,10 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)
         try:
-            done = await trio.run_process(
-                [*command, "--download"],
-                env={**os.environ, **variables},
-                capture_stdout=True,
-                capture_stderr=True,
-                check=False,
-            )
-            problem = _error_in(done.stdout, done.returncode) if done.returncode else ""
+            await ask(DownloadBase(base.as_table(), str(folder)), variables=variables)
+            problem = ""
+        except ProgramFailed as error:
+            problem = str(error)
         except OSError as error:
             problem = f"the download cannot be started: {error}"
         nursery.cancel_scope.cancel()
@@ -70,13 +66,6 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
         if await trio.to_thread.run_sync(_size_of, cache / "hub") >= base.size:
             await trio.to_thread.run_sync(shutil.rmtree, cache, True)
         raise BaseError(problem)
-
-
-def _error_in(output: bytes, exit_code: int) -> str:
-    try:
-        return str(json.loads(output.splitlines()[-1])["reason"])
-    except (ValueError, LookupError):
-        return f"the download has ended with exit code {exit_code}"
 
 
 def _size_of(folder: Path) -> int:

@@ -8,16 +8,14 @@ Rules kept here:
 
 from __future__ import annotations
 
-import json
 import os
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 from gossipd.bases.pin import Base, BaseError, is_folder
 from gossipd.bases.storage import find, take, wrong_files
 from learner.job.bases.checks import ANEW
+from learner.questions import PinBase
 from learner.schema import Problem, SchemaError
 
 # With a base, a job trains only a small head unless it says otherwise.
@@ -81,16 +79,10 @@ def _keep(base: Base, folder: Path, bases_dir: Path | None) -> None:
 
 
 def _pinned_apart(written: str, bases_dir: Path | None) -> Base:
-    options = [] if bases_dir is None else ["--bases-dir", str(bases_dir)]
-    command = [sys.executable, "-P", "-m", "gossipd.bases", "pin", *options, "--", written]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
+    from learner.programs import DIED, ProgramFailed, ask  # imported here: few jobs need it
+
     try:
-        answer = json.loads(done.stdout.splitlines()[-1])
-    except (ValueError, IndexError):
-        raise BaseError(
-            f"the process that tried {written} ended with code {done.returncode}; if memory ran"
-            " out, take a smaller base"
-        ) from None
-    if "error" in answer:
-        raise BaseError(answer["error"])
-    return Base.read(answer["pinned"])
+        return Base.read(ask(PinBase(written, str(bases_dir or ""))))
+    except ProgramFailed as error:
+        advice = f"; if {written} is too large, take a smaller base" * (error.kind == DIED)
+        raise BaseError(f"{error}{advice}") from None

@@ -84,7 +84,7 @@ def daemon(monkeypatch):
             raise ControlError(1, "no such method", {"kind": "method_not_found"})
         return answers[method]
 
-    def studied(folder, *_):
+    def studied(folder, **_):
         try:
             return compared_script(folder)
         except LearnerError as error:

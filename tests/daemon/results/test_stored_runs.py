@@ -2,7 +2,6 @@
 
 import contextlib
 import dataclasses
-import json
 import subprocess
 
 import pytest
@@ -11,9 +10,10 @@ import torch
 import trio
 
 from daemon.control.errors import Code, RpcError
-from learner.errors import LearnerError
 from learner.job.settings import Model, Training
-from learner.results.saved_model import Question, answer
+from learner.programs import reply
+from learner.questions import SavedModel
+from learner.results.saved_model import answer
 from tests.daemon.method_table import method_table
 
 
@@ -22,13 +22,9 @@ def inline(monkeypatch):
     """The program that reads checkpoints, without a process."""
 
     async def run(command, *, stdin, **_):
-        assert command[-1] == "learner.results.saved_model"
+        assert SavedModel.answered_by in command
         await trio.lowlevel.checkpoint()
-        try:
-            found, code = answer(Question(**json.loads(stdin))), 0
-        except LearnerError as error:
-            found, code = {"kind": error.kind, "message": str(error)}, 1
-        return subprocess.CompletedProcess(command, code, json.dumps(found).encode(), b"")
+        return subprocess.CompletedProcess(command, 0, reply(answer, stdin), b"")
 
     monkeypatch.setattr(trio, "run_process", run)
 

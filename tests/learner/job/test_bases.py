@@ -118,7 +118,8 @@ def test_the_laboratory_pins_each_base_of_a_grid_once(base, pinned, tmp_path):
 
 
 def test_the_refusal_of_the_process_that_pins_is_the_jobs(monkeypatch):
-    for printed, reason in ((b'{"error": "is gated"}', "base: is gated"), (b"", "with code -9")):
+    refusal = b'{"kind": "model", "message": "is gated"}'
+    for printed, reason in ((refusal, "base: is gated"), (b"", "memory ran out.*smaller base")):
         done = subprocess.CompletedProcess([], -9, printed)
         monkeypatch.setattr(subprocess, "run", lambda *_, done=done, **__: done)
         with pytest.raises(SchemaError, match=reason):

@@ -12,7 +12,8 @@ from learner.metadata.checkpoint_facts import Facts
 from learner.model import checkpoint
 from learner.model.checkpoint import Checkpoint
 from learner.protocol import messages
-from learner.results.saved_model import Question, answer
+from learner.questions import SavedModel
+from learner.results.saved_model import answer
 from learner.script.shared_model import SharedModel, layout_of
 
 COLUMNS = {
@@ -28,14 +29,14 @@ def normed(input_shape, classes):
 
 @pytest.fixture
 def trained(ready, tmp_path):
-    """trained(job) does a round, saves it, and returns the learner and a Question about it."""
+    """trained(job) does a round, saves it, and returns the learner and a SavedModel about it."""
 
     def train(job):
         learner = ready(job)
         learner.answer(messages.RunLocal(1), b"")
         learner.answer(messages.Mix(1, 1.0, ()), b"")
         learner.answer(messages.SaveCheckpoint(), b"")
-        return learner, Question(str(tmp_path / "peer-0"), job.to_json())
+        return learner, SavedModel(str(tmp_path / "peer-0"), job.to_json())
 
     return train
 
@@ -107,7 +108,7 @@ def test_a_scripts_model_has_the_scripts_names(tmp_path):
     facts = Facts(3, "{}", shared.layout.digest, 3)
     checkpoint.save(tmp_path / "run", Checkpoint(facts, shared.state(copy=True)))
     job = Job(model=Model("script"), data=Data("none"), partition=Partition("none"))
-    question = Question(str(tmp_path / "run"), job.to_json(), str(tmp_path / "m"))
+    question = SavedModel(str(tmp_path / "run"), job.to_json(), str(tmp_path / "m"))
     answer(question)
     found = safetensors.torch.load_file(tmp_path / "m")
     assert found["body.weight"].tolist() == [[0, 1, 2], [3, 4, 5]]

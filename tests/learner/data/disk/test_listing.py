@@ -1,8 +1,6 @@
 """Every file under a folder of pictures is used or counted."""
 
-import json
 import os
-import subprocess
 import sys
 
 import pytest
@@ -12,6 +10,8 @@ from learner.data.disk import folders, left_out
 from learner.drafts.check import check
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
+from learner.programs import ask
+from learner.questions import CheckData
 from learner.sandbox import confinement
 
 
@@ -153,12 +153,7 @@ def test_links_out_of_the_confinement_are_counted(scans, tmp_path):
 
     def checked(*secrets):
         reach = confinement.Reach((str(scans),), (str(tmp_path / "home"),), secrets)
-        asked = json.dumps({"do": "check", "source": f"folder:{scans}", "job": "", "own": {}})
-        command, names = (
-            confinement.program("learner.drafts", reach),
-            confinement.environment(reach),
-        )
-        return subprocess.check_output(command, input=asked, env=names, text=True, timeout=60)
+        return "\n".join(ask(CheckData(f"folder:{scans}"), reach=reach).lines)
 
     said = checked(str(tmp_path / "archive"))
     assert f"1 folder is not used: {left_out.FORBIDDEN}" in said

@@ -8,7 +8,6 @@ import importlib.util
 import io
 import json
 import lzma
-import subprocess
 import sys
 import zipfile
 
@@ -26,7 +25,9 @@ from learner.data.tables.files.reading import read
 from learner.data.tables.groups import ids_in
 from learner.errors import LearnerError
 from learner.job.data_sources import path_of, source_of
-from learner.sandbox.confinement import Reach, environment, program
+from learner.programs import ask
+from learner.questions import CheckData
+from learner.sandbox.confinement import Reach
 
 PLAIN = b"age,sex\n54,f\n31,m\n"
 RIGHT = {"age": ["54", "31"], "sex": ["f", "m"]}
@@ -266,16 +267,7 @@ def test_a_confined_process_reads_a_packed_file_of_stata(saved, tmp_path):
     (path := tmp_path / "a.zip").write_bytes(zipped({"a.dta": saved("dta", RIGHT)}))
     (tmp_path / "home").mkdir()
     reach = Reach(read=(str(path),), write=(str(tmp_path / "home"),))
-    asked = {"do": "check", "source": f"csv:{path}", "job": "", "own": {}}
-    done = subprocess.run(
-        program("learner.drafts", reach),
-        input=json.dumps(asked),
-        env=environment(reach),
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
-    assert "2 rows" in done.stdout, done.stderr
+    assert "2 rows" in "\n".join(ask(CheckData(f"csv:{path}"), reach=reach).lines)
 
 
 @pytest.mark.long

@@ -4,8 +4,9 @@ import json
 
 import pytest
 
-from cli.control.study import study
+from cli.programs import ask_about
 from gossipd.client import ControlError
+from learner.questions import Compare
 from learner.sandbox import confinement
 
 
@@ -14,4 +15,4 @@ def test_code_does_not_run_with_less_protection_than_was_approved(tmp_path, monk
     (tmp_path / "about.json").write_text(json.dumps(about))
     monkeypatch.setattr(confinement, "_landlock_level", lambda: 0)
     with pytest.raises(ControlError, match="cannot keep it from your files"):
-        study("learner.results.comparison", tmp_path)
+        ask_about(tmp_path, Compare(str(tmp_path)))

@@ -1,0 +1,36 @@
+"""Pin or download a base (`learner.questions`), for programs that import neither torch nor the
+hub's client."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+from gossipd.bases.pin import Base, BaseError
+from gossipd.bases.pinning import pin
+from gossipd.bases.storage import take
+from learner.errors import LearnerError
+from learner.questions import DownloadBase, PinBase
+
+
+def pinned(question: PinBase) -> dict[str, Any]:
+    """Raises LearnerError (model), OSError."""
+    bases_dir = Path(question.bases_dir) if question.bases_dir else None
+    try:
+        return pin(question.written, bases_dir=bases_dir, say=_say).as_table()
+    except BaseError as error:
+        raise LearnerError("model", str(error)) from None
+
+
+def download(question: DownloadBase) -> None:
+    """Raises LearnerError (model) with the cause alone, because the daemon adds its own advice;
+    OSError."""
+    try:
+        take(Path(question.bases_dir), Base.read(question.pinned), may_download=True, say=_say)
+    except BaseError as error:
+        raise LearnerError("model", str(error.__cause__ or error)) from None
+
+
+def _say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)

@@ -1,0 +1,153 @@
+"""Ask a question (`learner.questions`) of a child process, which may load PyTorch or a job's code.
+
+    python -m learner.programs MODULE:FUNCTION [NICE]
+
+The child reads the question as JSON from standard input. It prints one JSON object: the `answer`,
+or the `kind` and `message` of a mistake that the owner can correct.
+
+Rules kept here:
+- whatever else the child prints goes to standard error, also from libraries in C;
+- with a `Reach`, it is confined before it imports the function;
+- with a priority it runs beside a learner, so it takes one thread;
+- an answer is checked against its type, because a job's code may have written it;
+- a child that ends without an answer fails with the kind DIED.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+import importlib
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, get_args, get_type_hints
+
+import msgspec
+
+from learner.errors import LearnerError
+from learner.questions import Answer, Question
+from learner.sandbox.confinement import Reach, environment, program, with_home
+from learner.schema import SchemaError
+
+DIED = "died"
+LOWEST_PRIORITY = 19  # nice(2)
+
+
+class ProgramFailed(Exception):
+    """`kind` is that of a LearnerError, or DIED; then `output` is all that the child printed."""
+
+    def __init__(self, kind: str, message: str, output: str = "") -> None:
+        super().__init__(message)
+        self.kind, self.output = kind, output
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """How to start the child."""
+
+    command: list[str]
+    environment: dict[str, str]
+    stdin: bytes
+
+
+def ask(
+    question: Question[Answer], *, reach: Reach | None = None, nice: int | None = None
+) -> Answer:
+    """Wait for the answer. Raises ProgramFailed, OSError."""
+    with prepared(question, reach=reach, nice=nice) as call:
+        done = subprocess.run(
+            call.command,
+            env=call.environment,
+            input=call.stdin,
+            stdout=subprocess.PIPE,
+            stderr=None if question.tells_progress else subprocess.PIPE,
+            check=False,
+        )
+    return answer_in(done, question)
+
+
+@contextmanager
+def prepared(
+    question: Question[Any], *, reach: Reach | None = None, nice: int | None = None
+) -> Iterator[Call]:
+    """The call for a question. A confined child has its home until the block ends. `nice` lowers
+    its priority. Raises OSError."""
+    arguments = [question.answered_by] + ([] if nice is None else [str(nice)])
+    with with_home(reach) as confined:
+        command = [*program("learner.programs", confined), *arguments]
+        yield Call(command, environment(confined), _encoded(question))
+
+
+def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answer]) -> Answer:
+    """The answer of a child that has ended. Raises ProgramFailed."""
+    (base,) = type(question).__orig_bases__  # type: ignore[attr-defined]  # Question[Answer]
+    try:
+        match json.loads(done.stdout):
+            case {"kind": str(kind), "message": str(message)}:
+                raise ProgramFailed(kind, message)
+            case {"answer": found}:
+                answer: Answer = msgspec.convert(found, get_args(base)[0])
+                return answer
+    except (ValueError, RecursionError, msgspec.ValidationError):
+        pass  # reported below
+    output = (done.stderr or b"").decode(errors="backslashreplace").strip()
+    if done.returncode == -signal.SIGKILL:
+        reason = "was killed, probably because memory ran out"
+    else:
+        last = output.rpartition("\n")[2][:1000]
+        reason = f"gave no answer (exit code {done.returncode})" + f": {last}" * bool(last)
+    raise ProgramFailed(DIED, f"gossipd's child process {reason}", output)
+
+
+def _encoded(value: object) -> bytes:
+    """By `json`, which keeps NaN, infinity and the undecodable bytes of file names."""
+    return json.dumps(value, default=dataclasses.asdict).encode()
+
+
+# The child's side.
+
+
+def function_named(name: str) -> Callable[[Any], object]:
+    """The function MODULE:NAME, whose parameter is called `question`."""
+    module, _, function = name.partition(":")
+    found: Callable[[Any], object] = getattr(importlib.import_module(module), function)
+    return found
+
+
+def reply(function: Callable[[Any], object], asked: bytes) -> bytes:
+    """What the child prints for a question. An exception that it lets pass is a bug."""
+    question = msgspec.convert(json.loads(asked), get_type_hints(function)["question"])
+    try:
+        return _encoded({"answer": function(question)})
+    except LearnerError as error:
+        return _encoded({"kind": error.kind, "message": error.message})
+    except (SchemaError, OSError) as error:
+        kind = "job" if isinstance(error, SchemaError) else "disk"
+        return _encoded({"kind": kind, "message": str(error)})
+
+
+def main(name: str, nice: str = "") -> None:
+    """Answer the question on standard input."""
+    with open(os.dup(sys.stdout.fileno()), "wb") as answers:
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+        sys.stdout = sys.stderr
+        gc.disable()  # as in `learner.worker`: what the imports create stays until the end
+        function = function_named(name)
+        gc.freeze()
+        gc.enable()
+        if nice:
+            import torch
+
+            os.nice(int(nice))
+            torch.set_num_threads(1)
+        answers.write(reply(function, sys.stdin.buffer.read()))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

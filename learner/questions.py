@@ -1,0 +1,217 @@
+"""What the daemon and the command line ask of the learner's programs (`learner.programs`).
+
+A new program is a question here, and a function that takes it and returns its answer. Questions and
+answers are written as JSON, so paths are texts, and a job is its canonical JSON. Answers that go
+unchanged to the owner, as results of the control API or with --json, are dictionaries.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Generic, TypeVar
+
+from gossipd.tasks.withholding import LEAST_RECORDS
+
+Answer = TypeVar("Answer")
+Table = dict[str, Any]
+
+
+class Question(Generic[Answer]):
+    """`answered_by` names the function as MODULE:NAME. If it `tells_progress`, a caller in a
+    terminal lets the owner see what it prints."""
+
+    answered_by: ClassVar[str]
+    tells_progress: ClassVar[bool] = False
+
+
+# Data. `source` is as in `data.source`, `own` as `learner.job.columns.OwnTable`, and `least` is the
+# owner's `share.least_records`.
+
+
+@dataclass(frozen=True)
+class Checked:
+    """Whether the data can be used, and what the owner reads. The lines are not escaped."""
+
+    fits: bool
+    lines: list[str]
+
+
+@dataclass(frozen=True)
+class CheckData(Question[Checked]):
+    """What a model will see of data, and whether they fit the `job`, if there is one."""
+
+    answered_by = "learner.drafts.answers:checked"
+    tells_progress = True
+
+    source: str
+    job: str = ""
+    own: Table = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class DraftJob(Question[str]):
+    """The TOML text of a job for these data; see `learner.drafts.drafted_job.draft_job`."""
+
+    answered_by = "learner.drafts.answers:drafted"
+    tells_progress = True
+
+    source: str
+    predict: list[str]
+    kind: str
+    owners: int
+    base: str
+    own: Table = field(default_factory=dict)
+    least: int = LEAST_RECORDS
+    rows: int = 0
+    time: str = ""
+    events: list[str] = field(default_factory=list)
+    classes: list[str] = field(default_factory=list)
+    secure_aggregation: bool = False
+
+
+@dataclass(frozen=True)
+class ColumnFigures(Question[Table]):
+    """The rounded means and spreads of a table that fits the job."""
+
+    answered_by = "learner.drafts.answers:column_figures"
+
+    source: str
+    job: str
+    own: Table
+    least: int
+
+
+# Code and bases.
+
+
+@dataclass(frozen=True)
+class CheckCode(Question[None]):
+    """Whether the `references` can be imported. `code` is the text of the one that a job brings."""
+
+    answered_by = "learner.job.references:check_code"
+
+    references: list[str]
+    code: str = ""
+
+
+@dataclass(frozen=True)
+class PinBase(Question[Table]):
+    """The pin of what `model.base` names. Its files go into `bases_dir`, '' for the user's."""
+
+    answered_by = "learner.job.bases.answers:pinned"
+    tells_progress = True
+
+    written: str
+    bases_dir: str = ""
+
+
+@dataclass(frozen=True)
+class DownloadBase(Question[None]):
+    """Put a pinned base into `bases_dir`, from the hub if it is not on this machine."""
+
+    answered_by = "learner.job.bases.answers:download"
+
+    pinned: Table
+    bases_dir: str
+
+
+# Trained models.
+
+
+@dataclass(frozen=True)
+class SavedModel(Question[Table]):
+    """Export or evaluate the model of a stored run. `folder` has the run's checkpoints. `export`:
+    the file to write, '' to evaluate the model. `unknown_preparation`: what to ask the owner if the
+    version of the preparation matters, '' if the job has it. The others are this peer's data, as in
+    `messages.Configure`."""
+
+    answered_by = "learner.results.saved_model:answer"
+
+    folder: str
+    job: str
+    export: str = ""
+    source: str = ""
+    data_dir: str = ""
+    own: Table = field(default_factory=dict)
+    unknown_preparation: str = ""
+    bases: str = ""
+
+
+@dataclass(frozen=True)
+class ScriptFolder(Question[list[str]]):
+    """Write the empty `folder` from a script's exported `file` and the folder of its `run`. The
+    answer has the names of the files."""
+
+    answered_by = "learner.script.folder:answer"
+
+    file: str
+    run: str
+    folder: str
+
+
+@dataclass(frozen=True)
+class Predict(Question[Table]):
+    """A model's answers for new records; see `learner.results.prediction.answered`."""
+
+    answered_by = "learner.results.prediction:answer"
+
+    file: str
+    records: str
+    own: Table
+    keep: list[str]
+    network: str
+    code: str
+    trained_by: str
+    threshold: float | None
+    event: str
+    base: str
+
+
+@dataclass(frozen=True)
+class Compare(Question[Table]):
+    """Compare the joint model in `folder`, as the daemon wrote it, with the models in `train`
+    (None: all), which train for `seconds` at most. With `export`, they are written to the folder.
+    If it `is_script`, the folder has the outputs of a script instead."""
+
+    answered_by = "learner.results.comparison.answers:answer"
+
+    folder: str
+    seconds: float = 0.0
+    train: list[str] | None = None
+    export: bool = False
+    is_script: bool = False
+
+
+@dataclass(frozen=True)
+class DrawLandscape(Question[Table]):
+    """Draw the loss around the models in `folder` into `picture`. The answer has the cost."""
+
+    answered_by = "learner.study.live:answer"
+
+    folder: str
+    picture: str
+
+
+# Privacy budgets.
+
+
+@dataclass(frozen=True)
+class SpentEpsilon(Question[list[float]]):
+    """The ε of each part, which is its steps as (noise, sampling rate, count), and its δ."""
+
+    answered_by = "learner.privacy.report:spent"
+
+    parts: list[tuple[list[tuple[float, float, int]], float]]
+
+
+@dataclass(frozen=True)
+class AffordableRounds(Question[list[tuple[float, int]]]):
+    """For some noise multipliers, how many rounds of `steps` steps stay within the budget."""
+
+    answered_by = "learner.privacy.report:affordable_rounds"
+
+    records: int
+    epsilon: float
+    delta: float
+    batch_size: int
+    steps: int
