@@ -17,7 +17,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*/*/))
 
-.PHONY: install wheel demo test test-all test-quick types reference site check-python clean
+.PHONY: install install-dev install-all wheel demo test test-all test-long test-system test-alone \
+	test-quick types reference site check-python clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -26,6 +27,10 @@ wheel: check-python
 
 # Only what users need.
 install: $(PROGRAM)
+
+# What `make test` needs, and what `make test-all` needs.
+install-dev: $(INSTALLED)
+install-all: $(TRAINERS)
 
 demo: $(PROGRAM)
 	$(BIN)/gossipd demo
@@ -38,11 +43,17 @@ test: types
 types: $(INSTALLED)
 	$(BIN)/mypy
 
+test-all: test test-long test-system test-alone
+
+test-long: $(TRAINERS)
+	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs --ignore tests/system
+
 # Real daemons run apart from the tests that compute: they notice within a second that another
 # daemon does not answer.
-test-all: test $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs --ignore tests/system
-	$(BIN)/python -m pytest -n 3 --dist loadfile -m "long and not alone" -rs tests/system
+test-system: $(TRAINERS)
+	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs tests/system
+
+test-alone: $(TRAINERS)
 	$(BIN)/python -m pytest -m alone -rs
 
 # The reference in docs/, from the code.
