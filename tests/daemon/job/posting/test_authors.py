@@ -24,11 +24,11 @@ def authority(tmp_path):
 def make(authority):
     """make(member, least): a member's Authors. `make.out` are the revocations that it knows."""
 
-    def authors(member, least="issuer", clock=time.time):
+    def authors(member, least="issuer", clock=time.time, job=""):
         signer = MemberSigner(member.key, member.chain, authority.certificate, clock=clock)
         table = SimpleNamespace(revocations=authors.out)
         overlay = SimpleNamespace(signer=signer, members=table)
-        return Authors(least, overlay)
+        return Authors(least, overlay, job)
 
     authors.out = Revocations()
     return authors
@@ -55,6 +55,14 @@ def test_jobs_are_accepted_from_the_configured_role_and_higher_ones(authority, m
         if objection:
             assert f"is a plain {role}" in objection
             assert "learner.jobs_from" in objection
+
+
+def test_a_job_is_valid_only_in_the_place_for_which_it_was_signed(authority, make):
+    """Otherwise any member could replace one job of the network by another one."""
+    issuer, reader, jobs = authority.member("issuer"), authority.member(), ("", "one", "other")
+    for signed_for in jobs:
+        offer = offer_of(make(issuer, job=signed_for))
+        assert [job for job in jobs if not make(reader, job=job).objection(offer)] == [signed_for]
 
 
 def test_the_lowest_role_can_be_changed(authority, make):

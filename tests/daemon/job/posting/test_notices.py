@@ -183,6 +183,17 @@ def test_a_notice_counts_only_as_its_author_signed_it(members):
             other.on_note("n", forged)
 
 
+def test_a_member_cannot_sign_a_notice_in_the_name_of_another(members):
+    """The signature is valid and covers the false name."""
+    liar, victim = members
+    true = posted(victim, "true")
+    words = (true.peer, "figures", "3-b", "false", true.proof.at + 1)
+    proof = Proof(words[-1], *liar._local.overlay.signer.word("notice", words))
+    with pytest.raises(WireError, match="in the name of another member"):
+        victim.on_note("n", Notice(*words[:-1], proof))
+    assert list(victim.about("figures", "3-b")) == [true]
+
+
 def test_the_newest_notice_wins_whatever_the_order_of_arrival(members):
     one, other = members
     first, second = posted(one, "1"), posted(one, "2")
