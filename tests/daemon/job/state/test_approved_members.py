@@ -1,8 +1,11 @@
-"""Which groups an approval admits."""
+"""Which groups an approval admits, and that it lasts."""
+
+from contextlib import closing
 
 import pytest
 
-from daemon.job.state.approved_members import ApprovedMembers
+from daemon.job.state.approved_members import ApprovedMembers, MemberApprovals
+from daemon.storage.store import Store
 
 
 @pytest.mark.parametrize(
@@ -22,3 +25,11 @@ from daemon.job.state.approved_members import ApprovedMembers
 def test_only_updates_of_approved_members_count(group, counting, repeats, is_admitted):
     approved = ApprovedMembers(frozenset("abcd"), 3)
     assert approved.admits(set(group), set(counting), repeats=repeats) == is_admitted
+
+
+def test_members_that_came_after_the_first_sum_do_not_count_after_a_restart(tmp_path):
+    for present in ("abc", "abcxy"):
+        with closing(Store(tmp_path / "state.db")) as store:
+            approvals = MemberApprovals(store, lambda present=present: frozenset(present))
+            approvals.begin_run("1-a", 3)
+            assert approvals.close() == ApprovedMembers(frozenset("abc"), 3)

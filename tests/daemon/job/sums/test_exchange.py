@@ -337,3 +337,20 @@ async def test_an_added_job_sums_beside_the_first_one(peers, job, small_job):
             assert (added.local.progress.round, added.local.progress.sums.counting) == (ROUNDS, 3)
             models.append((await added.running().ask(Snapshot(), SnapshotTaken))[1])
         assert models[0] == models[1] == models[2]
+
+
+@pytest.mark.long
+async def test_no_update_is_masked_for_a_group_that_has_just_become_too_small(peers, job):
+    """A member stops counting after the group is agreed, and before the learner masks."""
+    async with peers() as start:
+        a, _, c = await begin(start, "abc", job, work_s=0.1)
+        approvals, close = a.local.approvals, a.local.approvals.close
+
+        def close_after_a_revocation():
+            approvals.named -= {c.id}
+            return close()
+
+        approvals.close = close_after_a_revocation
+        await a.until(lambda: a.saw("sum.failed") or (a.learners and sums_of(a)))
+        assert not sums_of(a)
+        assert "the approved members have changed" in a.saw("sum.failed")[0]["reason"]
