@@ -271,6 +271,34 @@ async def test_what_the_owner_declares_counts_for_the_run_too(peers, private_job
         assert one.saw("privacy.spent")
 
 
+async def test_what_the_owner_declares_is_taken_from_the_limit_for_all_jobs(peers, private_job):
+    alone = dataclasses.replace(private_job.training, rounds=2, min_peers=1)
+    async with peers() as start:
+        one = await start("a", privacy={"epsilon": 3.0})
+        await one.call("privacy.confirm", epsilon=2.5)  # before this job, whose own limit is 2
+        await one.job.spreader.submit(dataclasses.replace(private_job, training=alone))
+        await one.until_state("finished")
+        assert 0.49 < budget.epsilon(as_steps(one), 1e-5) <= 0.5
+
+
+async def test_an_added_job_also_waits_after_a_restore_and_keeps_to_what_is_left(
+    peers, private_job
+):
+    alone = dataclasses.replace(private_job.training, rounds=2, min_peers=1)
+    async with peers() as start:
+        one = await start(
+            "a", privacy={"epsilon": 3.0}, prepare=lambda peer: peer.store.put({RESTORED: "yes"})
+        )
+        added = await one.catalogue.add(dataclasses.replace(private_job, training=alone), Terms())
+        assert added is not one.job
+        await one.until(lambda: steps(one) or added.local.progress.state == "failed")
+        assert not steps(one)
+        assert "gossipctl privacy confirm" in added.local.progress.reason
+        await one.call("privacy.confirm", about=one.job, epsilon=2.5)
+        await one.until(lambda: added.local.progress.state.startswith("finished"))
+        assert 0.49 < budget.epsilon(as_steps(one), 1e-5) <= 0.5
+
+
 @pytest.mark.parametrize("part", ["head", "adapters"])
 async def test_another_job_goes_on_with_a_partly_trained_model(peers, small_job, part):
     model = Model("mlp", {"hidden": [8]}, trained=part, freezing=1)

@@ -327,6 +327,15 @@ def test_a_batch_norm_without_fixed_statistics_is_refused():
         gossipd.private.attach(model, torch.optim.SGD(model.parameters()), loader, alone=True)
 
 
+def test_a_script_of_several_processes_is_refused(monkeypatch):
+    """Each process would draw its own batch, so a record could be in one step several times."""
+    monkeypatch.setattr(torch.distributed, "is_initialized", lambda: True)
+    monkeypatch.setattr(gossipd.private, "attach_plain", lambda *_, **__: pytest.fail("attached"))
+    model, loader = nn.Linear(4, 1), DataLoader(TensorDataset(torch.zeros(8, 4)), 4)
+    with pytest.raises(gossipd.Refused, match="a private script must be one process"):
+        gossipd.private.attach(model, torch.optim.SGD(model.parameters()), loader)
+
+
 def test_a_script_that_trains_alone_takes_its_steps():
     model = nn.Linear(4, 1)
     before = model.weight.detach().clone()
