@@ -26,6 +26,7 @@ from learner.learner import Learner
 from learner.metadata.constant_answer import is_ahead, shortfall
 from learner.protocol import messages
 from learner.results.comparison import compared
+from learner.results.comparison.models import facts_in
 from learner.results.prediction import answered
 from learner.script.answers import evaluation_of
 from learner.training import assembly
@@ -81,6 +82,19 @@ def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
     assert head.startswith("record,hazard ratio,risk by ")
     assert head.endswith("right time,right state")
     assert [*map(float, first.split(",")[-2:])] == y[0].tolist()
+
+
+@pytest.mark.parametrize(("least", "has_baseline"), [(10, True), (101, False)])
+def test_a_file_has_no_baseline_of_too_few_records(tmp_path, least, has_baseline):
+    x, y = records(100)
+    numpy.savez(tmp_path / "own.npz", x=x.numpy(), y=y.numpy())
+    job, file, run = job_of(f"npz:{tmp_path}/own.npz"), tmp_path / "model", str(tmp_path / "1-a")
+    configure = messages.Configure(job.to_json(), "", "", 0, run, False, 1, least_records=least)
+    learner = Learner()
+    for command in (configure, messages.Export(str(file))):
+        reply, _ = learner.answer(command, bytearray())
+        assert not isinstance(reply, messages.Failed), reply
+    assert ("baseline" in facts_in(file)) == has_baseline
 
 
 def test_the_held_out_loss_does_not_depend_on_the_portions():

@@ -208,6 +208,20 @@ def test_held_out_records_have_no_say_in_the_models_which_can_be_exported(tmp_pa
         assert torch.equal(load_file(folder / f"{name}.safetensors")["1.weight"], before)
 
 
+@pytest.mark.long
+def test_exported_models_have_no_figures_of_too_few_records(tmp_path):
+    job, _ = table(tmp_path, training=20, held_out=30)
+    # There are enough held-out records, but too few of the rarer class.
+    folder = gathered(tmp_path, job, TRUE, run="1-0123456789abcdef", least_records=20)
+    found = compared(folder, 60, export=True, only=())
+    for name in ("alone", "at home"):
+        assert "auroc" in found["models"][name]["figures"]
+        facts = facts_in(folder / f"{name}.safetensors")
+        assert "accuracy" in facts["figures"]
+        assert "auroc" not in facts["figures"]
+        assert "auroc" in facts["withheld"]
+
+
 def test_models_without_noise_are_not_exported_from_a_private_job(tmp_path):
     job, _ = table(tmp_path, privacy=Privacy("records", epsilon=3))
     with pytest.raises(LearnerError, match="trained without noise"):
