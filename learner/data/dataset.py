@@ -157,10 +157,11 @@ def load_job(
     run: Path | None = None,
     *,
     bases_dir: str = "",
+    shelf: str = "",
 ) -> Dataset:
     """As `load`, with the inputs that the job's base makes, if it has one. `bases_dir`: a peer's
-    folder of bases, '' for this user's. Raises LearnerError."""
-    past, setting = _past(run, source_override), Setting(bases_dir)
+    folder of bases, '' for this user's (`shelf` in 0.2.0). Raises LearnerError."""
+    past, setting = _past(run, source_override), Setting(bases_dir or shelf)
     return load_job_for_run(settings, source_override, data_dir, own, past, setting)[0]
 
 

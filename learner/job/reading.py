@@ -63,16 +63,21 @@ def default_script_job() -> Job:
 
 
 def job_from_table(
-    table: dict[str, Any], *, source: str, is_posted: bool = False, bases_dir: Path | None = None
+    table: dict[str, Any],
+    *,
+    source: str,
+    is_posted: bool = False,
+    bases_dir: Path | None = None,
+    shelf: Path | None = None,
 ) -> Job:
     """A checked job from a plain table. Raises SchemaError with every problem. A job that
     `is_posted` may name a figure that it does not have, which earlier releases allowed. The base
-    of any other is pinned, see `base_for` for this and the `bases_dir`."""
+    of any other is pinned, see `base_for` for this and the `bases_dir` (`shelf` in 0.2.0)."""
     job = _parsed(table, source, is_posted)
     written, pinned = job.model.base, job.model.pinned
     if not written or (pinned and not is_folder(written)):
         return job
-    base = base_for(written, pinned, source, bases_dir)
+    base = base_for(written, pinned, source, bases_dir or shelf)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
     return _parsed({**table, "model": model}, source, is_posted)
 
@@ -99,9 +104,13 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     return parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
 
 
-def job_from_toml(text: str, *, source: str, bases_dir: Path | None = None) -> Job:
+def job_from_toml(
+    text: str, *, source: str, bases_dir: Path | None = None, shelf: Path | None = None
+) -> Job:
     """A checked job from TOML text. Raises SchemaError, also for broken TOML."""
-    return job_from_table(parse_toml(text, source=source), source=source, bases_dir=bases_dir)
+    return job_from_table(
+        parse_toml(text, source=source), source=source, bases_dir=bases_dir or shelf
+    )
 
 
 def job_from_file(path: Path, *, bases_dir: Path | None = None) -> Job:
