@@ -9,10 +9,10 @@ from packaging.requirements import Requirement
 
 from daemon.version import VERSION
 from tests.deploy.installations import Environment, build_wheel, copy_source, run, wheel_of
-from tests.releases.programs import COMMITS, ROOT, TODAY
+from tests.releases.programs import ROOT, TODAY
 
 long = pytest.mark.long
-BEFORE = COMMITS[-1]
+BEFORE = "0396abb"  # the last release with a daemon/__init__.py, which an update must remove
 THEIRS = "import daemon, daemon.pidfile; print(daemon.DaemonContext is daemon.daemon.DaemonContext)"
 OURS = "import cli, daemon.job.posting, daemon.version; print(daemon.version.VERSION)"
 

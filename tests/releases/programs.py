@@ -7,16 +7,19 @@ that the program does not take.
 """
 
 import atexit
+import fcntl
 import functools
 import io
 import json
 import math
 import os
-import shutil
+import select
+import signal
 import subprocess
 import sys
 import tarfile
 import tempfile
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -41,54 +44,101 @@ RELEASES = (
     Release("0410fba", "0.1.0", 5),
     Release("10f101a", "0.1.0", 12),
     Release("0396abb", "0.1.0", 17),
+    Release("f1725ee7", "0.2.0", 18),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 
-# An editable installation would supply today's modules where a release has none of that name.
-RUNNER = """
-import json, runpy, sys
-sys.meta_path[:] = [f for f in sys.meta_path if "__editable__" not in getattr(f, "__module__", "")]
-result, sys.argv = sys.argv[1], sys.argv[2:]
-observed = runpy.run_path(sys.argv[0], run_name="__main__")["OBSERVED"]
-with open(result, "w") as file:
-    json.dump(observed, file)
-"""
+# What the probes import besides PyTorch, in this order. The server imports it once for all.
+LIBRARIES = {
+    "jobs": ("sklearn.datasets",),
+    "models": ("torchvision", "timm"),
+    "scripts": (
+        "torchvision",
+        "lightning",
+        "peft",
+        "transformers.trainer",
+        "transformers.models.gpt2.modeling_gpt2",
+        "opacus",
+        "sklearn.datasets",
+    ),
+}
+LIMIT_S = 1200
+# The workers of xdist share this folder, which `conftest` makes and removes.
+SOURCES = Path(os.environ["XDG_CACHE_HOME"]) / "gossipd-releases"
+
+
+def source_of(commit):
+    """A folder with all files of a release, for PYTHONPATH; tests must not change them. Skips the
+    test without git history."""
+    if commit == TODAY:
+        return ROOT
+    SOURCES.mkdir(exist_ok=True)
+    with (SOURCES / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (SOURCES / commit).exists():
+            packed = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True)
+            if packed.returncode:
+                pytest.skip(f"no git history with {commit}: {packed.stderr.decode()[:200].strip()}")
+            folder = Path(tempfile.mkdtemp(dir=SOURCES))
+            with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
+                tar.extractall(folder, filter="data")
+            folder.rename(SOURCES / commit)
+    return SOURCES / commit
 
 
 @functools.cache
-def source_of(commit):
-    """A folder with all files of a release, for PYTHONPATH. Skips the test without git history."""
-    if commit == TODAY:
-        return ROOT
-    packed = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True)
-    if packed.returncode:
-        pytest.skip(f"no git history with {commit}: {packed.stderr.decode()[:200].strip()}")
-    folder = Path(tempfile.mkdtemp(prefix=f"gossipd-{commit}-"))
-    atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
-        tar.extractall(folder, filter="data")
-    return folder
+def _server():
+    """The process that runs the probes (`probe_server`); it ends with this one."""
+    variables = os.environ | {"GOSSIPD_OVERLAY_MAP_PORT": "false"}
+    variables.pop("PYTHONDONTWRITEBYTECODE", None)  # each release is compiled once
+    server = subprocess.Popen(
+        [sys.executable, "-P", Path(__file__).with_name("probe_server.py")],
+        env=variables,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    )
+    atexit.register(_end, server)
+    return server
+
+
+def _end(server):
+    """End the server, and a probe that still runs."""
+    if server.returncode is None:
+        with suppress(subprocess.TimeoutExpired):
+            server.communicate(timeout=5)
+    if server.returncode is None:
+        os.killpg(server.pid, signal.SIGKILL)
+        server.communicate()
+
+
+def _exit_code(request):
+    server = _server()
+    try:
+        print(json.dumps(request, default=str), file=server.stdin, flush=True)
+        assert select.select([server.stdout], [], [], LIMIT_S)[0], "the probe hangs"
+        return int(server.stdout.readline())
+    except BaseException:
+        _server.cache_clear()
+        _end(server)
+        raise
 
 
 def observe(probe, commit, *arguments, path=(), cwd=None):
     """What a probe observes with one program. `path`: more folders with modules, which come
     first."""
-    variables = {
-        "PYTHONPATH": os.pathsep.join(map(str, [*path, source_of(commit)])),
-        "GOSSIPD_OVERLAY_MAP_PORT": "false",
-    }
     with tempfile.TemporaryDirectory() as folder:
-        result = Path(folder) / "observed.json"
-        command = [sys.executable, "-P", "-c", RUNNER, result, PROBES / f"{probe}.py", commit]
-        done = subprocess.run(
-            [*command, *map(str, arguments)],
-            env=os.environ | variables,
-            cwd=cwd or folder,
-            capture_output=True,
-            text=True,
-            timeout=1200,
-        )
-        assert done.returncode == 0, f"{probe} with {commit}:\n{done.stderr[-3000:]}"
+        result, log = Path(folder) / "observed.json", Path(folder) / "errors.log"
+        request = {
+            "libraries": ["torch", *LIBRARIES.get(probe, ())],
+            "path": [*path, source_of(commit)],
+            "cwd": cwd or folder,
+            "arguments": [*map(str, [PROBES / f"{probe}.py", commit, *arguments])],
+            "result": result,
+            "log": log,
+        }
+        assert _exit_code(request) == 0, f"{probe} with {commit}:\n{log.read_text()[-3000:]}"
         return json.loads(result.read_text())
 
 

@@ -5,7 +5,7 @@ import textwrap
 
 from tests.releases.programs import source_of
 
-RELEASES = ("10f101a", "0396abb")  # the one before had no training scripts
+RELEASES = ("10f101a", "0396abb", "f1725ee7")  # the one before had no training scripts
 
 START = """
 import torch, gossipd

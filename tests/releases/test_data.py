@@ -12,7 +12,8 @@ from tests.releases.programs import COMMITS, ROOT, TODAY, is_refused, observe, u
 pytestmark = pytest.mark.long
 
 UNNAMED = 0
-PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED}
+PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED, "f1725ee7": 3}
+NAMED_BY_RELEASE = {"f1725ee7": 3}  # a daemon of the release names it in a new job
 
 
 @pytest.fixture(scope="module")
@@ -34,21 +35,22 @@ def seen(tmp_path_factory):
 
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_preparation_of_a_release_gives_its_tensors_and_its_models(seen, commit):
-    then = seen(commit)
+    then = seen(commit, NAMED_BY_RELEASE.get(commit, UNNAMED))
     assert sum(not is_refused(found) for found in then.values()) >= 40
     assert not unexplained("data", commit, then, seen(TODAY, PREPARATION[commit]))
 
 
 @pytest.mark.parametrize("commit", COMMITS)
 def test_a_new_run_takes_the_tables_of_every_release_as_they_were(seen, commit):
-    tables = {name: found for name, found in seen(commit).items() if name.startswith("tables")}
-    assert not unexplained("new tables", commit, tables, seen(TODAY, UNNAMED))
+    preparation = NAMED_BY_RELEASE.get(commit, UNNAMED)
+    tables = {k: found for k, found in seen(commit, preparation).items() if k.startswith("tables")}
+    assert not unexplained("new tables", commit, tables, seen(TODAY, preparation))
 
 
 def test_one_changed_scale_is_found(seen, tmp_path):
     shutil.copytree(ROOT / "learner", tmp_path / "learner")
     arrays = tmp_path / "learner" / "data" / "disk" / "arrays.py"
     arrays.write_text(arrays.read_text().replace("x.float() / 255", "x.float() / 256"))
-    then = {"arrays: int64": seen("0396abb")["arrays: int64"]}
+    then = {"arrays: int64": seen("0396abb", UNNAMED)["arrays: int64"]}
     (line,) = unexplained("scale", "0396abb", then, seen(TODAY, cases="one", before=(tmp_path,)))
     assert line.startswith("arrays: int64['x_train']: was")

@@ -170,7 +170,7 @@ def test_predict_gives_its_outputs(seen, folder, monkeypatch, commit, with_job):
         )
         now[name] = by_output(row["values"] for row in found["rows"])
         is_assumed = any("are taken for" in note for note in found["notes"])
-        assert is_assumed == (commit != "0396abb" and not with_job)
+        assert is_assumed == (commit in ("0410fba", "10f101a") and not with_job)
     assert not unexplained("predict", commit, then, now)
 
 

@@ -44,7 +44,9 @@ KNOWN = {
     "0410fba": ("grid", "liars", "async", "arrays"),
     "10f101a": tuple(EXPERIMENTS),
     "0396abb": ("grid", "liars", "async", "arrays", "models"),
+    "f1725ee7": tuple(EXPERIMENTS),
 }
+WITHOUT_METRICS = ("0410fba", "10f101a", "0396abb")
 COMPUTED_AGAIN = {
     ("0410fba", "async"): reuse.CORRECTED,
     ("10f101a", "async"): reuse.CORRECTED,
@@ -105,7 +107,7 @@ def test_the_stores_of_each_release_go_on(tmp_path, lab):
             else:
                 assert (said, rows(store)) == ("", before), (commit, name)
                 found = json.loads(printed)
-                for line in found["table"]:  # releases have stored no metrics
+                for line in found["table"] if commit in WITHOUT_METRICS else ():
                     assert not any([line.pop(key) for key in ("metrics", "main", "warning")])
                 assert found == tables[commit][str(files[name])], (commit, name)
         listed, said = lab(store, "list")
@@ -117,7 +119,7 @@ def test_the_stores_of_each_release_go_on(tmp_path, lab):
     assert len(before[0]) == 11, "0396abb gave the run a key, and did not compute it again"
     assert (lab(twice, "run", files["liars"], "--json").err, rows(twice)) == ("", before)
 
-    for commit in ("10f101a", "0396abb"):
+    for commit in COMMITS[1:]:
         results = Results(tmp_path / commit / "lab-results")
         assert [shot.round for shot in results.snapshots(*results.find("models"))] == [2, 3]
 

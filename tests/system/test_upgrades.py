@@ -214,3 +214,20 @@ def test_earlier_releases_are_told_to_upgrade_and_do_not_count_for_secure_aggreg
     assert [member["name"] for member in new.call("job.show")["sums"]["members"]] == ["new"]
     with pytest.raises(ControlError, match=r"privacy\.secure_aggregation; upgrade gossipd at"):
         new.call("job.submit", toml=job.read_text())
+
+
+def test_a_secure_run_goes_on_with_one_peer_upgraded(upgrades):
+    job, before = upgrades.folder / "job.toml", source_of("f1725ee7")
+    job.write_text(ON_ARRAYS.format(rate=0.1) + "[privacy]\nsecure_aggregation = true\n")
+    ticket = upgrades.start("a", before, "--job", str(job)).ticket
+    for name in "bc":
+        upgrades.start(name, before, "--join", ticket)
+    for peer in upgrades.peers.values():
+        wait_until(lambda p=peer: p.call("node.status")["members"] == 3, START_S, "all have met")
+        peer.approve()
+    upgrades.trains_with_others("a")
+    approved = upgrades["a"].call("job.show")["sums"]["members"]
+    upgrades.start("a", NEW)
+    for name in "ab":
+        upgrades.trains_with_others(name)
+    assert upgrades["a"].call("job.show")["sums"]["members"] == approved

@@ -30,6 +30,7 @@ else:
     EVALUATE = {}
 # The version of the preparation that a job names to go on with a release's model.
 PREPARATION = {"0410fba": {"preparation": 1}, "10f101a": {"preparation": 1}, "0396abb": {}}
+PREPARATION["f1725ee7"] = {}
 
 
 def ask(learner, command):
@@ -77,6 +78,8 @@ def imported(commit, name, table):
 
 
 JOBS = json.loads(CASES.read_text())
+if COMMIT == "f1725ee7":  # it freezes a random body only if the job says so
+    JOBS["adapters"]["model"]["freezing"] = 1
 if COMMIT == "today":
     OBSERVED = {
         commit: {name: imported(commit, name, table) for name, table in JOBS.items()}
