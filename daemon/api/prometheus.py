@@ -5,14 +5,17 @@ Rules kept here:
   as Unix time;
 - no label takes more than a few dozen values over weeks: figures by peer are in the control API;
 - a metric of a job has the label `job_name` for each added job that this peer trains;
+- while rounds of one job are expected, the time of the last round of each other job that rests is
+  NaN (`_hide_resting`);
 - the names that the first release served stay beside those that replaced them.
 """
 
 from __future__ import annotations
 
+import math
 import shutil
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 from prometheus_client import ProcessCollector, generate_latest
@@ -135,6 +138,11 @@ OF_PEER: tuple[Figure[Node], ...] = (
     Figure("control_received_bytes", 'The same as gossipd_received_bytes_total{link="control"}',
            lambda node: node.overlay.traffic().control_received, is_counter=True),
 )  # fmt: skip
+LAST_ROUND: Figure[LocalJob] = Figure(
+    "last_round_timestamp_seconds",
+    "End of the last round, as Unix time; NaN while only rounds of other jobs are expected",
+    lambda job: job.local.progress.round_at,
+)
 OF_JOB: tuple[Figure[LocalJob], ...] = (
     Figure("training_expected",
            "1 if rounds should follow each other: there is a job, and the owner lets it run",
@@ -143,8 +151,7 @@ OF_JOB: tuple[Figure[LocalJob], ...] = (
            lambda job: int(job.local.progress.state == "training")),
     Figure("round", "Completed rounds of the job", lambda job: job.local.progress.round),
     Figure("rounds", "All rounds of the job", lambda job: job.local.progress.rounds),
-    Figure("last_round_timestamp_seconds", "End of the last round, as Unix time",
-           lambda job: job.local.progress.round_at),
+    LAST_ROUND,
     Figure("round_duration_seconds", "Duration of the last round", _of_round("round_s")),
     Figure("round_wait_seconds", "Time of the last round that passed with waiting for neighbours",
            _of_round("wait_s")),
@@ -186,9 +193,25 @@ class _Collected:
         return self.metrics
 
 
+def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
+    """LAST_ROUND for a peer with these jobs.
+
+    The alert GossipdNoRound of release 0396abb knows no `job_name`. It fires if any job expects
+    rounds and any last round is old, and takes the start of the process for a first job without
+    one. NaN keeps a resting job's series, and is never old."""
+    if not any(job.local.progress.state in BUSY for job in jobs):
+        return LAST_ROUND
+    return replace(
+        LAST_ROUND,
+        read=lambda job: LAST_ROUND.read(job) if job.local.progress.state in BUSY else math.nan,
+    )
+
+
 def render(node: Node) -> str:
     """The exposition text. Figures that are not known have a name, but no value."""
     added = [(job, {JOB_LABEL: job.name}) for job in node.catalogue.trained() if job.id]
     found = [figure.collect([(node, {})]) for figure in OF_PEER]
-    found += [figure.collect([(node.catalogue.first, {}), *added]) for figure in OF_JOB]
+    jobs = [(node.catalogue.first, {}), *added]
+    last_round = _hide_resting(job for job, _ in jobs)
+    found += [(last_round if one is LAST_ROUND else one).collect(jobs) for one in OF_JOB]
     return generate_latest(_Collected([*found, *_PROCESS.collect()])).decode()

@@ -1,3 +1,4 @@
+import json
 import re
 import shutil
 import subprocess
@@ -10,6 +11,7 @@ from daemon.events import EventLog
 from daemon.job.state.local_peer import LocalPeer
 from overlay.transfer.data_link import Speeds
 from overlay.transport.traffic import Traffic
+from tests.releases.programs import TODAY, source_of
 
 SAMPLE = re.compile(r"(gossipd|process)_[a-z_]+(\{([a-z]+=\"[^\"]+\",?)+\})? \S+")
 
@@ -111,3 +113,49 @@ def test_names_and_help_follow_the_conventions(busy):
             [promtool, "check", "metrics"], input=text, capture_output=True, text=True
         )
         assert (done.returncode, done.stdout + done.stderr) == (0, "")
+
+
+NOW_S = 7200  # since the start of the process
+# State and end of the last round, of the first job and of an added one; whether a job is late.
+TWO_JOBS = [
+    (("training", NOW_S), ("finished", 60), False),
+    (("training", NOW_S), ("paused", 60), False),
+    (("finished", 60), ("training", NOW_S), False),
+    (("stopped", None), ("training", NOW_S), False),
+    (("finished", 60), ("finished", 60), False),
+    (("training", 60), ("finished", 60), True),
+    (("waiting", None), ("finished", 60), True),
+    (("finished", 60), ("training", 60), True),
+]
+
+
+def with_two_jobs(node, *jobs):
+    added = LocalPeer(node.overlay, None, EventLog(), None, None)
+    node.catalogue.trained = lambda: [SimpleNamespace(id="2", name="second", local=added)]
+    for local, (state, round_at) in zip((node.local, added), jobs, strict=True):
+        local.progress.state, local.progress.round_at = state, round_at
+    return dict(line.rsplit(" ", 1) for line in render(node).splitlines() if line[0] != "#")
+
+
+def test_a_resting_job_keeps_its_series_and_has_its_time_when_all_rest(node):
+    name = 'gossipd_last_round_timestamp_seconds{job_name="second"}'
+    assert with_two_jobs(node, ("training", 90), ("finished", 60))[name] == "NaN"
+    assert with_two_jobs(node, ("finished", 90), ("finished", 60))[name] == "60.0"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
+@pytest.mark.parametrize("commit", ["0396abb", "f1725ee7", TODAY])
+def test_the_alert_of_each_release_fires_only_if_a_job_is_late(node, tmp_path, commit):
+    tests = []
+    for *jobs, is_late in TWO_JOBS:
+        found = with_two_jobs(node, *jobs) | {"process_start_time_seconds": "0"}
+        series = [{"series": name, "values": f"{value} " * 121} for name, value in found.items()]
+        firing = 'count(ALERTS{alertname="GossipdNoRound", alertstate="firing"}) > bool 0'
+        check = {"expr": firing, "eval_time": "2h", "exp_samples": [{"value": 1}] * is_late}
+        tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [check]})
+    rules = source_of(commit) / "deploy" / "prometheus" / "alerts.yml"
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps({"rule_files": [str(rules)], "tests": tests}))
+    done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
