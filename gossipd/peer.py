@@ -89,7 +89,7 @@ class Peer:
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._handover, self._ranks = Handover(trained, optimizers), ranks
         self._connection, self._privately = Connection(attach, ranks), privately
-        self._evaluations = Evaluations(evaluate)
+        self._evaluations = Evaluations(evaluate, trained.modules)
         self._optimizers = optimizers
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         # Whether `step` was, since the last optimizer step. `may_step` lets private scripts assume

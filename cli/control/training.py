@@ -117,6 +117,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         *(_last(train) if "last" in train else _last_of_older_daemon(train)),
         ("best model", _best(train)),
         ("patience", train.get("patience_off") or None),
+        *(("not shared", reason) for reason in train.get("not_shared") or ()),
         ("consensus", number(train["consensus_distance"], 3)),
         ("spectral gap", number(train["spectral_gap"], 3)),
         ("staleness", _staleness(train["staleness"])),

@@ -240,6 +240,7 @@ class LocalJob:
         self.base.reconfigure(config)
         self.local.shares_metrics = config.share.metrics
         self.local.least_records = config.share.least_records
+        self.local.progress.not_shared.clear()  # the next round decides again
         self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
         self.orders.obey()

@@ -28,6 +28,7 @@ from gossipd.peer import Peer
 from gossipd.script.attached import is_alone
 from gossipd.script.plan import USUAL_ROUNDS, check_weighting, plan_fits
 from gossipd.script.protocol import Refused
+from gossipd.script.record_count import CountedFigures
 from gossipd.script.speaking import say
 
 __all__ = ["run"]
@@ -92,7 +93,7 @@ def run(
 
     def evaluate() -> dict[str, float]:
         result = calls.evaluate(current.for_client(), max(1, number))
-        return calls.figures(result.metrics) if result.count else {}
+        return CountedFigures(calls.figures(result.metrics), result.count) if result.count else {}
 
     peer = attach(
         current.exchanged,

@@ -13,9 +13,10 @@ import hashlib
 import itertools
 import random
 from array import array
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.record_count import CountedFigures, RecordCount
 from gossipd.script.speaking import say
 
 if TYPE_CHECKING:
@@ -34,13 +35,17 @@ SMALLEST = 1e-7  # a probability of 0 or 1 has no logit
 class Evaluations:
     """Calls a script's `evaluate`."""
 
-    def __init__(self, evaluate: Callable[[], Figures] | None) -> None:
+    def __init__(self, evaluate: Callable[[], Figures] | None, models: Sequence[Any] = ()) -> None:
+        """`models`: the torch modules that it evaluates."""
         self._evaluate = evaluate
+        self._count = RecordCount(models)
 
     def answer(self) -> dict[str, Any]:
         """The `figures` of the current weights, and their `predictions` (see `packed`) if the
-        script gives any. After an unreadable result, `evaluate` is not called again."""
-        given: Any = self._evaluate() if self._evaluate is not None else {}
+        script gives any. Without them, `counted` is how many records the accuracy rests on at
+        least, if that is known. After an unreadable result, `evaluate` is not called again."""
+        with self._count.watching():
+            given: Any = self._evaluate() if self._evaluate is not None else {}
         try:
             arrays = {k: v for k, v in given.items() if k in ARRAYS and _is_array(v)}
             figures = {str(k): float(v) for k, v in given.items() if k not in arrays}
@@ -52,6 +57,12 @@ class Evaluations:
                 " network's metrics have no evaluation"
             )
             return {"figures": {}}
+        if not arrays and "accuracy" in figures:
+            is_told = isinstance(given, CountedFigures)
+            counted = given.records if is_told else self._count.behind(figures["accuracy"])
+            return {"figures": figures} | ({"counted": counted} if counted else {})
+        if arrays or figures:  # there is nothing to count
+            self._count.stop()
         try:
             return {"figures": figures} | ({"predictions": packed(arrays)} if arrays else {})
         except (TypeError, ValueError) as error:

@@ -24,7 +24,7 @@ From the script:
   all weights are; `ends`: whether the script trains no further. It may have done no step then;
   `samples`: unless 0, the size of its training set from now on;
 - written: the answer to `write`;
-- figures: the answer to `evaluate`: `figures`, and perhaps `predictions`
+- figures: the answer to `evaluate`: `figures`, and perhaps `predictions` or `counted`
   (`gossipd.script.evaluations`).
 
 From the learner:

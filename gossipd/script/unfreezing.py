@@ -31,6 +31,7 @@ class Trained:
         """Raises Refused if there is nothing to train."""
         self._model, self._ranks = model, ranks
         self.weights: Weights = weights_of(model, ranks, say)
+        self.modules = modules_of(model)
         self.has_grown_before = False
         self.has_stepped = False
         """Whether the weights are known to have steps on this owner's records."""

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 LEAST_RECORDS = 10  # the default
 SETTING = "share.least_records"
+TRAINING_LOSS = "training loss"
 MEANS_OVER_ALL = frozenset({"accuracy", "loss", "log_loss", "brier"})
 
 
@@ -25,9 +26,11 @@ def why_withheld(figure: str, least: int, groups: int, of_classes: Sequence[int]
     if least <= 1:
         return ""
     if not groups:
+        how = "let your script's `evaluate` return its outputs and targets"
+        how = "give `attach` your script's `samples`" if figure == TRAINING_LOSS else how
         return (
             f"the number of its records is not known, and {SETTING} is {least}; set it to 0, or"
-            " let your script's `evaluate` return its outputs and targets"
+            f" {how}"
         )
     if groups < least:
         return f"it rests on {groups} records or groups, and {SETTING} is {least}"

@@ -365,6 +365,7 @@ class Evaluated:
     scores: Scores | None = None  # None for a script that gives no outputs
     last: dict[str, Any] = field(default_factory=dict)  # as the owner gets them (`model_figures`)
     not_chosen: str = ""  # why no best model can be chosen, '' if one can
+    counted: int = 0  # a script's own accuracy rests on at least so many records
 
     def __post_init__(self) -> None:
         if isinstance(given := cast("object", self.scores), dict):  # as it is decoded

@@ -52,7 +52,8 @@ def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
     figures = finite(answer["figures"])
     seen = Evaluation(figures.pop("accuracy", None), figures.pop("loss", None), 0, figures)
     if "predictions" not in answer:
-        return seen, ""
+        counted = answer.get("counted")
+        return replace(seen, counted=counted if type(counted) is int else 0), ""
     try:
         found = unpacked(answer["predictions"], task)
     except ValueError as error:

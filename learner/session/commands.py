@@ -304,6 +304,7 @@ class Session:
             seen.scores,
             last=model.figures(seen),
             not_chosen=why_not_chosen(seen, self._job.training.best_by),
+            counted=seen.counted,
         )
         return reply, NO_PAYLOAD
 

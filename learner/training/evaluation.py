@@ -41,7 +41,8 @@ VALUES_FOR_BASELINE, FEW_FOR_BASELINE = 1 << 23, 2000
 class Evaluation:
     """`accuracy` is a fraction (None if the task has none), `loss` the task's mean loss, `figures`
     its other metrics, which `scored` computes from the `predictions`. A training script may leave
-    any out, and give figures of its own."""
+    any out, and give figures of its own; without predictions, its accuracy rests on at least
+    `counted` records."""
 
     accuracy: float | None
     loss: float | None
@@ -49,6 +50,7 @@ class Evaluation:
     figures: dict[str, float] = field(default_factory=dict)
     predictions: Predictions | None = field(default=None, compare=False, repr=False)
     scores: Scores | None = None
+    counted: int = 0
 
 
 def kept_samples(count: int, width: int) -> Tensor | None:

@@ -4,7 +4,11 @@ import dataclasses
 
 import pytest
 
+from cli.control.status import findings, status
+from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Training
+from learner.protocol.messages import Evaluated
+from tests.daemon.test_session import linked
 
 
 @pytest.mark.long
@@ -31,3 +35,32 @@ async def test_the_owner_decides_what_neighbours_see(peers, small_job, share, se
         assert {name for name, value in seen.items() if value is not None} == seen_figures
         assert bool(a.saw("share.withheld")) == ("least_records" in share)
         assert a.local.view.shared(b.id) == {"accuracy": None, "loss": None}
+
+
+@pytest.mark.parametrize(("counted", "is_shared"), [(10, True), (9, False), (0, False)])
+async def test_a_scripts_own_accuracy_is_shared_or_the_owner_reads_why_not(
+    peers, counted, is_shared
+):
+    async with peers() as start:
+        a, b = await start("a", share={"metrics": True}), await start("b")
+        await linked(a, b)
+        sent = []
+        a.local.send = lambda peer, note: sent.append(note)
+        seen = Evaluated(1, 0.7, None, 0, counted=counted)
+        a.progress.add(RoundResult(1, accuracy_after=0.7, seen=seen))
+        a.local.share_metrics(0, 0)
+        assert [note.accuracy for note in sent] == [0.7 if is_shared else None]
+        for shown in status(await a.call("node.status")), findings(await a.call("node.doctor")):
+            why = "do not get your accuracy: the number of its records is not known"
+            assert (why in shown, "outputs and targets" in shown) == (not is_shared,) * 2
+        a.job.reconfigure(b.config)  # which shares nothing
+        assert not a.progress.not_shared
+
+
+async def test_a_script_without_samples_is_told_how_to_share_its_loss(peers):
+    async with peers() as start:
+        a = await start("a", share={"metrics": True})
+        a.progress.add(RoundResult(1, loss=0.3))
+        a.local.share_metrics(0, 0)
+        (reason,) = (await a.call("train.status"))["not_shared"]
+        assert reason.endswith("give `attach` your script's `samples`")

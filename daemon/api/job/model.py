@@ -53,7 +53,7 @@ async def evaluate(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     if (saved := await _without_learner(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
-    return asdict(reply)
+    return {key: value for key, value in asdict(reply).items() if key != "counted"}
 
 
 @method("model.export")

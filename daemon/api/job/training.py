@@ -26,6 +26,8 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
     `shares`: if the job's sites tell their training records, for each member by id its `name`, the
     `records` that it claims, how many of them are `counted`, and its `share` of the joint model.
 
+    `not_shared`: why the neighbours do not get figures that `share.metrics` allows.
+
     `features`, while a pretrained base computes them: `done` of `total` pictures or different
     texts, and the seconds `left_s` (null at first)."""
     local, posted = job.local, job.posted

@@ -32,7 +32,7 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
-from gossipd.tasks.withholding import LEAST_RECORDS, why_withheld
+from gossipd.tasks.withholding import LEAST_RECORDS, TRAINING_LOSS, why_withheld
 from learner.job.sizes import about
 from learner.protocol.messages import Judged
 from overlay.identity.ids import short
@@ -95,7 +95,6 @@ class LocalPeer:
         self.shares_metrics = False  # with neighbours
         self.least_records = LEAST_RECORDS  # behind a figure that others get
         self._shared_at = -SHARE_S
-        self._withheld: dict[str, str] = {}  # why, by the figure's name
         # How many live members have each name, in this version of the member table.
         self._names, self._named_at = Counter[str](), -1
         self._changed, self._news = trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot()
@@ -263,11 +262,14 @@ class LocalPeer:
         if not self.shares_metrics or now - self._shared_at < SHARE_S:
             return
         self._shared_at = now
+        # A script's count is a lower bound: below the limit, it says nothing.
+        if not held_out and progress.counted >= self.least_records:
+            held_out = progress.counted
         # The groups of the training records are not counted: few held-out ones stand for them.
         values = [
             self._unless_too_few("accuracy", progress.figures.get("accuracy_after"), held_out),
             self._unless_too_few(
-                "training loss",
+                TRAINING_LOSS,
                 progress.figures.get("loss"),
                 min(trained_on, held_out or trained_on),
             ),
@@ -279,11 +281,14 @@ class LocalPeer:
     def _unless_too_few(self, name: str, value: float | None, groups: int) -> float | None:
         """A figure of so many groups, if others may get it. The owner is told once if not."""
         why = "" if value is None else why_withheld(name, self.least_records, groups)
-        if why and why != self._withheld.get(name):
-            reason = f"neighbours do not get your {name}: {why}"
+        not_shared, reason = self.progress.not_shared, f"neighbours do not get your {name}: {why}"
+        if not why:
+            not_shared.pop(name, None)
+            return value
+        if reason != not_shared.get(name):
+            not_shared[name] = reason
             self.report("share.withheld", {"what": "metrics", "reason": reason})
-        self._withheld[name] = why
-        return None if why else value
+        return None
 
     def train_state(self) -> TrainState:
         """This peer's state of training. Until the learner is ready, the round is 0."""

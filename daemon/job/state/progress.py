@@ -92,6 +92,8 @@ class Progress:
     notes: tuple[str, ...] = ()  # on this peer's data
     fingerprint: str = ""  # of this peer's records; it is never sent
     held_out: int = 0  # groups of held-out records, 0 if that is not known
+    counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
+    not_shared: dict[str, str] = field(default_factory=dict)  # "why; remedy", by a figure's name
     data_since: int = 0  # the rounds up to this one were evaluated on other data
     data_changed: str = ""  # how the data have changed during the run, '' if they have not
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
@@ -126,6 +128,7 @@ class Progress:
         self.changes_in_version_3 = False
         self.frozen, self.freezing = "", 0
         self.model_bytes = self.held_out = self.data_since = 0
+        self.counted, self.not_shared = 0, {}
         self.fingerprint = self.data_changed = ""
         self.notes, self.merged, self.best, self.last = (), None, None, None
         self.not_chosen = self.patience_off = self.first_weights = ""
@@ -139,6 +142,8 @@ class Progress:
         if result.reported:
             newest["reported"] = {**self.figures.get("reported", {}), **result.reported}
         self.figures |= newest
+        if result.accuracy_after is not None:
+            self.counted = result.seen.counted if result.seen is not None else 0
         if result.seen is not None:
             self.on_evaluated(result.seen, is_mixed=False)
         self.round_at, round_s = time.time(), result.round_s or 0.0
@@ -153,6 +158,7 @@ class Progress:
         self.not_chosen = seen.not_chosen
         if is_mixed:
             self.figures |= {"accuracy_after": seen.accuracy, "test_loss": seen.test_loss}
+            self.counted = seen.counted
             if seen.figures:
                 self.figures["reported"] = {**self.figures.get("reported", {}), **seen.figures}
 
@@ -193,6 +199,7 @@ class Progress:
             "best": self.best,
             "not_chosen": self.not_chosen,
             "patience_off": self.patience_off,
+            "not_shared": list(self.not_shared.values()),
             "learner_pid": self.learner_pid,
             "learner_problem": self.failing,
             "checkpoint_round": self.checkpoint_round,

@@ -1,0 +1,95 @@
+"""The records behind a script's own accuracy are never counted too high."""
+
+import copy
+import pickle
+
+import pytest
+import torch
+from torch import nn
+
+from gossipd.script.evaluations import Evaluations
+from gossipd.script.record_count import CountedFigures
+from learner.protocol.messages import Evaluate
+
+
+def counts(batches, *accuracies, model=None):
+    """The count of each evaluation, in which batches of these sizes pass through the model."""
+    model, left = model or nn.Linear(2, 2), iter(accuracies)
+
+    def evaluate():
+        for size in batches:
+            model(torch.zeros(size, 2))
+        return {"accuracy": torch.tensor(next(left))}  # in float32
+
+    evaluations = Evaluations(evaluate, [model])
+    return [evaluations.answer().get("counted", 0) for _ in accuracies]
+
+
+@pytest.mark.parametrize(
+    ("batches", "accuracy", "count"),
+    [
+        pytest.param([500], 377 / 500, 500, id="one batch"),
+        pytest.param([32, 32, 7], 50 / 71, 71, id="several batches"),
+        pytest.param([5] * 20, 4 / 5, 5, id="the same records again and again"),
+        pytest.param([2000, 5], 4 / 5, 5, id="training records pass too"),
+        pytest.param([3_000_001], 2 / 3, 3, id="so many rows that every number fits"),
+        pytest.param([3], 0.9137, 0, id="a mean over pixels"),
+        pytest.param([4, 3], (3 / 4 + 1 / 3) / 2, 0, id="a mean over unequal batches"),
+        pytest.param([500], 1.0, 1, id="all are right"),
+        pytest.param([500], 75.4, 0, id="per cent"),
+        pytest.param([500], float("nan"), 0, id="no number"),
+        pytest.param([], 377 / 500, 0, id="the model is not called"),
+    ],
+)
+def test_the_count_is_one_that_the_accuracy_proves(batches, accuracy, count):
+    assert counts(batches, accuracy) == [count]
+
+
+def test_a_count_holds_while_the_rows_stay_the_same():
+    assert counts([500], 0.75, 0.754, 1.0, 0.7541) == [4, 500, 500, 0]
+    model, given = nn.Linear(2, 2), iter([(500, 0.754), (4, 0.75)])
+
+    def evaluate():
+        rows, accuracy = next(given)
+        model(input=torch.zeros(rows, 2))
+        return {"accuracy": accuracy}
+
+    evaluations = Evaluations(evaluate, [model])
+    assert [evaluations.answer()["counted"] for _ in range(2)] == [500, 4]
+
+
+def test_a_flower_client_tells_its_count():
+    assert Evaluations(lambda: CountedFigures({"accuracy": 1.0}, 70)).answer()["counted"] == 70
+
+
+def test_the_model_and_its_copies_keep_nothing_of_gossipd():
+    model, saved = nn.Linear(2, 2), []
+
+    def evaluate():
+        saved.append(pickle.dumps(copy.deepcopy(model)))
+        return {"accuracy": 1.0}
+
+    Evaluations(evaluate, [model]).answer()
+    assert not model._forward_pre_hooks
+    assert b"gossipd" not in saved[0]
+    assert pickle.loads(saved[0])(torch.zeros(1, 2)).shape == (1, 2)
+
+
+@pytest.mark.long
+def test_a_compiled_model_is_not_compiled_for_each_evaluation():
+    model, graphs = nn.Sequential(nn.Linear(2, 2)), []
+    compiled = torch.compile(lambda x: model(x), backend=lambda g, _: graphs.append(g) or g)
+    evaluations = Evaluations(lambda: {"accuracy": len(compiled(torch.zeros(4, 2))) / 8}, [model])
+    for _ in range(5):
+        assert evaluations.answer() == {"figures": {"accuracy": 0.5}}
+    assert len(graphs) <= 2
+
+
+def test_the_daemon_gets_the_count_and_the_owner_sees_none(learner, script):
+    model = nn.Linear(2, 2)
+    one = script(model, evaluate=lambda: {"accuracy": 377 / len(model(torch.zeros(500, 2)))})
+    learner.configure()
+    seen, _ = learner.ask(Evaluate())
+    assert (seen.counted, seen.last["records"]) == (500, 0)
+    learner.finish()
+    assert one.ended().error is None
