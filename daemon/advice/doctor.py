@@ -15,9 +15,11 @@ from typing import Literal
 from daemon.advice import secure_sums
 from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.identity_watch import other_daemon
+from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.identity.joining import NEW_TICKET
 from daemon.job.bases.job_base import progress_of
 from daemon.job.local_job import LocalJob
+from daemon.job.posting.member_versions import EARLIER_RELEASES
 from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
 from daemon.node import Node
@@ -38,6 +40,7 @@ WRONG_COPY = (
     "tell its owner: a restart of gossipd there replaces a damaged copy. If you distrust it:"
     " gossipctl block {}"
 )
+UPGRADE = "ask its owner to upgrade gossipd at {}"
 SEE_REACH = "see docs/operations.md"
 SEE_OPERATIONS = "see docs/operations.md"
 
@@ -67,6 +70,9 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
     yield _members(node)
     yield from left_out(job)
     yield from _preparations(job)
+    yield from _older_members(node, job)
+    yield from _silent_members(node, job)
+    yield from _not_shared(job)
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", conflict.found, conflict.remedy)
     if node.signer is not None:
@@ -110,13 +116,13 @@ def failing_learner(progress: Progress) -> Finding | None:
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
     """The problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
-        for finding in _of_training(other) if other is not job else ():
+        for finding in _of_training(node, other) if other is not job else ():
             if finding.state == "problem":
                 yield replace(in_job(finding, other), subject="other jobs")
 
 
-def _of_training(job: LocalJob) -> list[Finding]:
-    return [training(job), *no_better(job), *_preparations(job)]
+def _of_training(node: Node, job: LocalJob) -> list[Finding]:
+    return [training(job), *no_better(job), *_preparations(job), *_older_members(node, job)]
 
 
 def in_job(finding: Finding, job: LocalJob) -> Finding:
@@ -198,6 +204,31 @@ def left_out(job: LocalJob) -> list[Finding]:
         Finding("others", "note", f"{name_of(peer)} is slow: {why}", CHANGE_JOB)
         for peer, why in sorted(found.slow().items()) if peer != me
     ]  # fmt: skip
+
+
+def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """The members that cannot read the job. That is a problem while training lacks them: members
+    choose whether they train an added job, so only the first job expects all."""
+    lacking = ("waiting",) if job.id else ("waiting", "training")
+    is_problem = job.local.progress.state in lacking and unapproved_members(job) is None
+    for peer, why in too_old(node, job).items():
+        name = job.local.name_of(peer)
+        found, remedy = f"{name} does not train: {why}", UPGRADE.format(name)
+        yield Finding("versions", "problem" if is_problem else "note", found, remedy)
+
+
+def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
+    for peer, why in perhaps_too_old(node, job).items():
+        name = job.local.name_of(peer)
+        found = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"
+        yield Finding("versions", "note", found, f"ask its owner: gossipd --version at {name}")
+
+
+def _not_shared(job: LocalJob) -> Iterator[Finding]:
+    """The figures that `share.metrics` allows, and that the neighbours still do not get."""
+    for reason in job.local.progress.not_shared.values():
+        found, _, remedy = reason.partition("; ")
+        yield Finding("sharing", "note", found, remedy)
 
 
 def _preparations(job: LocalJob) -> Iterator[Finding]:

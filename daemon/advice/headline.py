@@ -45,6 +45,8 @@ AWAITED = (
 )
 RESUMED = "Training starts when it is here. After a cut or a restart, the download goes on."
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
+UNREADABLE = "job.unreadable"
+UPGRADE = "It may need a later version: upgrade gossipd here. The reason: gossipctl events."
 NOT_YET = "The model has not yet beaten the constant answer, which looks at no input."
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
@@ -108,6 +110,8 @@ def _training(job: LocalJob) -> Headline:
             return Headline("quiet", f"Training waits: {progress.reason}.", AWAITED)
         case "waiting":
             return _waiting(job)
+        case "idle" if job.board.posted is None and job.local.events.since(0, prefix=UNREADABLE):
+            return Headline("attention", "This peer cannot read the network's job.", UPGRADE)
         case "idle" if job.board.posted is None:
             advice = "Give the network one: gossipctl job submit job.toml."
             return Headline("quiet", "There is no job yet.", advice)

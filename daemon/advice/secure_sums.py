@@ -182,9 +182,6 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, str, str]]:
     elif uncounted := job.approval_keeper.uncounted():
         found = f"these members came later, and do not count: {_names(job, uncounted)}"
         yield False, found, APPROVE
-    for name in sorted(map(local.name_of, job.approval_keeper.older())):
-        found = f"{name} cannot take part: its release has no secure aggregation"
-        yield False, found, f"ask its owner to upgrade gossipd at {name}"
     if (count := len(local.able_to_sum())) > MOST_MEMBERS:
         found = f"{count} members train the job, and only {MOST_MEMBERS} of them add updates"
         yield False, found, "some can leave it: gossipctl job leave NAME"

@@ -11,6 +11,7 @@ from typing import Any
 
 import trio
 
+from daemon.advice.older_members import too_old
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.deputies import deputies
@@ -85,7 +86,7 @@ async def members(node: Node, job: LocalJob, /) -> list[dict[str, Any]]:
     state of a neighbour's training; `left_out`: why a member does not train, ''.
     `deputy`: whether it can take over from the founder. `version`: of its gossipd, null if it
     has not told this peer."""
-    left_out, having_key = job.left_out.members(), deputies(node)
+    left_out, having_key = job.left_out.members() | too_old(node, job), deputies(node)
     versions = node.catalogue.versions.known()
     return [
         _member(

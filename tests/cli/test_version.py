@@ -2,6 +2,7 @@ import pytest
 from packaging.version import Version
 
 from cli import gossipctl, gossipd
+from daemon.job.posting.member_versions import PROTOCOLS, TOLD_SINCE
 from daemon.version import VERSION
 from overlay.wire.messages import PROTOCOL_VERSION
 from tests.releases.programs import RELEASES
@@ -20,3 +21,7 @@ def test_the_version_is_higher_than_that_of_each_release(release):
     """`pip install -U` keeps an installation of the same version, whatever its code is."""
     assert Version(VERSION) > Version(release.version), "raise the version in pyproject.toml"
     assert release.protocol <= PROTOCOL_VERSION
+
+
+def test_the_daemon_knows_the_protocol_of_each_release_that_tells_its_version():
+    assert {r.version: r.protocol for r in RELEASES if r.protocol >= TOLD_SINCE} == PROTOCOLS

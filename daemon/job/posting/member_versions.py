@@ -4,7 +4,8 @@ Rules kept here:
 - a notice names the incarnation of its member. It is ignored once the member has a higher
   incarnation, because the member may have been downgraded to a release that does not send its
   version;
-- the releases before protocol version 18 do not send their version, and were all called 0.1.0;
+- the releases before protocol version 18 do not send their version, and were all called 0.1.0.
+  Only a link shows their protocol version, which is remembered for the member's incarnation;
 - the text of a member is shown only if it has the form of a version.
 """
 
@@ -12,11 +13,13 @@ from __future__ import annotations
 
 import re
 
-from daemon.job.posting.notices import PROGRAM, Notices
+from daemon.job.posting.notices import MAX_PROGRAMS, PROGRAM, Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.version import VERSION
 
 TOLD_SINCE, EARLIER_RELEASES = 18, "0.1.0"
+# The protocol version of each release that tells its version, the oldest first.
+PROTOCOLS = {"0.2.0": 18}
 TEXT = re.compile(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})")
 
 
@@ -25,22 +28,66 @@ class MemberVersions:
 
     def __init__(self, local: LocalPeer, notices: Notices) -> None:
         self._local, self._notices = local, notices
+        self._linked: dict[str, tuple[int, int]] = {}  # incarnation and protocol at the last link
 
     def known(self) -> dict[str, str]:
         """The versions by member id, as far as they are known."""
+        older = (peer for peer, protocol in self._of_links().items() if protocol < TOLD_SINCE)
+        me = self._local.overlay.my_id
+        return self._told() | dict.fromkeys(older, EARLIER_RELEASES) | {me: VERSION}
+
+    def protocols(self) -> dict[str, int]:
+        """The protocol versions of other members by id, as far as they are known. That of a link is
+        never above this peer's."""
+        told = {peer: PROTOCOLS[name] for peer, name in self._told().items() if name in PROTOCOLS}
+        told.pop(self._local.overlay.my_id, None)
+        return told | self._of_links()
+
+    def silent(self) -> set[str]:
+        """The live members of unknown version, in a network that passes versions on. They run an
+        earlier release, are linked only to such members, or have just joined."""
+        members = self._local.overlay.members
+        if members.live_count > MAX_PROGRAMS:
+            return set()
+        live = {record.peer_id for record in members.live()}
+        return live - self.known().keys() - self._of_links().keys()
+
+    def _of_links(self) -> dict[str, int]:
+        """The protocol versions of the neighbours, and of former ones that tell no version."""
+        overlay = self._local.overlay
+        now = {peer: overlay.version_of(peer) for peer in overlay.links}
+        told = self._told() if self._linked else {}
+        former = {
+            peer: protocol
+            for peer, (incarnation, protocol) in self._linked.items()
+            if peer not in told
+            and (record := overlay.members.get(peer))
+            and record.incarnation == incarnation
+        }
+        return former | now
+
+    def _remember_links(self) -> None:
+        get = self._local.overlay.members.get
+        self._linked = {
+            peer: (record.incarnation, protocol)
+            for peer, protocol in self._of_links().items()
+            if protocol < TOLD_SINCE and (record := get(peer))
+        }
+
+    def _told(self) -> dict[str, str]:
         overlay = self._local.overlay
         found = {}
         for notice in self._notices.newest(PROGRAM):
             told, record = TEXT.fullmatch(notice.text), overlay.members.get(notice.peer)
             if told and record is not None and int(told[2]) >= record.incarnation:
                 found[notice.peer] = told[1]
-        older = (peer for peer in overlay.links if overlay.version_of(peer) < TOLD_SINCE)
-        return found | dict.fromkeys(older, EARLIER_RELEASES) | {overlay.my_id: VERSION}
+        return found
 
     async def tell(self) -> None:
         """Tell the others this peer's version in each incarnation, until cancelled."""
         overlay = self._local.overlay
         while True:
+            self._remember_links()
             me, last = overlay.members.me, self._notices.own(PROGRAM)
             text = f"{VERSION} {me.incarnation}"
             is_new = last is None or last.text != text

@@ -1,0 +1,148 @@
+"""A member whose gossipd is too old for a job is named, with the version that it needs."""
+
+import dataclasses
+
+import pytest
+
+from cli.control.members import members
+from daemon.advice import older_members
+from daemon.advice.doctor import examine
+from daemon.advice.headline import headline
+from daemon.catalogue import Terms
+from daemon.job.posting import member_versions, older_peers
+from daemon.job.posting.member_versions import MemberVersions
+from daemon.job.posting.spreading import JobSpreader
+from daemon.job.state.messages import JobOffer, Proof
+from daemon.version import VERSION
+from learner.job.settings import Privacy
+from tests.daemon.test_session import linked, training
+
+NEEDS = "bob does not train: its gossipd is too old for this job, which needs an upgrade to {} or"
+
+
+@pytest.fixture
+def job(small_job):
+    """With a setting of protocol version 18."""
+    optimizer = dataclasses.replace(small_job.optimizer, penalty=0.1)
+    return training(dataclasses.replace(small_job, optimizer=optimizer), min_peers=2)
+
+
+@pytest.fixture
+def join_old(monkeypatch):
+    """join_old(start, a, protocol): bob joins, takes no job, and tells no version."""
+    tell, on_note = MemberVersions.tell, JobSpreader.on_note
+
+    def is_old(part):
+        return part._local.overlay.members.me.name == "bob"
+
+    async def tell_if_new(self):
+        if not is_old(self):
+            await tell(self)
+
+    monkeypatch.setattr(MemberVersions, "tell", tell_if_new)
+    monkeypatch.setattr(JobSpreader, "on_note", lambda s, *note: is_old(s) or on_note(s, *note))
+
+    async def join(start, a, protocol):
+        bob = await start("bob")
+        await linked(a, bob)
+        speaks = a.overlay.version_of
+        a.overlay.version_of = lambda peer: protocol if peer == bob.id else speaks(peer)
+        return bob
+
+    return join
+
+
+def findings(peer, job=None, subject="versions"):
+    found = examine(peer.node, job or peer.job)
+    return [(one.state, one.found) for one in found if one.subject == subject]
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+async def test_status_members_and_doctor_name_it(peers, job, join_old, is_secure):
+    if is_secure:
+        job = dataclasses.replace(
+            training(job, min_peers=3),
+            algorithm=dataclasses.replace(job.algorithm, name="dpsgd"),
+            privacy=Privacy(secure_aggregation=True),
+        )
+    async with peers() as start:
+        a = await start("a", job=job)
+        await a.until_state("waiting")
+        assert "Invite others" in headline(a.node, a.job).advice
+        await join_old(start, a, 17)
+        said, needs = headline(a.node, a.job), NEEDS.format("0.2.0")
+        assert needs in said.sentence
+        assert said.advice == "Ask its owner to upgrade gossipd at bob."
+        assert findings(a) == [("problem", f"{needs} later")]
+        assert needs in members(await a.call("overlay.members"))
+
+
+async def test_a_member_that_can_read_the_job_is_not_named(peers, small_job, join_old):
+    async with peers() as start:
+        a = await start("a", job=training(small_job, min_peers=2))
+        await join_old(start, a, 17)
+        assert not findings(a)
+
+
+@pytest.mark.parametrize(("protocol", "is_new_setting"), [(17, True), (16, False)])
+async def test_it_is_named_for_an_added_job(
+    peers, small_job, job, join_old, protocol, is_new_setting
+):
+    async with peers() as start:
+        a = await start("a")
+        settings = job if is_new_setting else training(small_job, min_peers=2)
+        added = await a.catalogue.add(dataclasses.replace(settings, name="second"), Terms())
+        await a.until(lambda: added.local.progress.state == "waiting")
+        await join_old(start, a, 18)
+        a.overlay.version_of = lambda peer: protocol
+        needs = NEEDS.format("0.2.0")
+        assert needs in headline(a.node, added).sentence
+        assert f"in 'second', {needs}" in headline(a.node, a.job).sentence
+        assert needs in members(await a.call("overlay.members", about=added))
+        added.local.progress.state = "training"  # its owner may not want this job at all
+        assert findings(a, added) == [("note", f"{needs} later")]
+
+
+async def test_a_former_neighbour_is_named_until_it_restarts(peers, job, join_old, monkeypatch):
+    async with peers() as start:
+        a = await start("a", job=job)
+        bob = await join_old(start, a, 17)
+        a.catalogue.versions._remember_links()
+        with monkeypatch.context() as patch:
+            patch.setattr(type(a.overlay), "links", {})
+            assert list(older_members.too_old(a.node, a.job)) == [bob.id]
+            assert a.catalogue.versions.known()[bob.id] == "0.1.0"
+        before = a.overlay.members.get(bob.id).incarnation
+        del a.overlay.version_of
+        bob.overlay.describe_me(part=1)
+        await a.until(lambda: a.overlay.members.get(bob.id).incarnation > before)
+        with monkeypatch.context() as patch:
+            patch.setattr(type(a.overlay), "links", {})
+            ((state, found),) = findings(a)
+            assert state == "note"
+            assert found.startswith("bob has not told its version; if that is 0.1.0, its gossipd")
+            patch.setattr(member_versions, "MAX_PROGRAMS", 1)  # versions are not passed on
+            assert not findings(a)
+
+
+async def test_a_distant_member_is_named_by_the_version_that_it_tells(peers, job, monkeypatch):
+    monkeypatch.setattr(member_versions, "VERSION", "0.2.0")
+    async with peers() as start:
+        a, bob = await start("a", job=job), await start("bob")
+        await a.until(lambda: a.catalogue.versions.known().get(bob.id))
+        with monkeypatch.context() as patch:
+            patch.setattr(type(a.overlay), "links", {})
+            assert not findings(a)
+            patch.setattr(older_members, "PROTOCOL_VERSION", 19)
+            patch.setitem(older_peers.ADDED_IN, "optimizer.penalty", 19)
+            ((_, found),) = findings(a)
+            assert NEEDS.format(VERSION) in found
+
+
+async def test_a_peer_that_cannot_read_the_job_does_not_say_that_there_is_none(peers):
+    async with peers() as start:
+        a, b = await start("a"), await start("b")
+        await linked(a, b)
+        a.local.send(b.id, JobOffer(1, '{"of_a_later_version": true}', Proof()))
+        await b.until(lambda: b.saw("job.unreadable"))
+        assert "upgrade gossipd here" in headline(b.node, b.job).advice
