@@ -1,1 +1,1 @@
-"""Tables as people save them, and what models learn from those of several owners."""
+"""Invented tables, and how fast a large one is loaded."""
