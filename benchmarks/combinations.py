@@ -76,7 +76,7 @@ def _cell(name: str, feature: dict[str, Any], seeds: int, rounds: int) -> str:
 
 
 def _job(name: str, feature: dict[str, Any], seed: int, rounds: int) -> Job:
-    table = {"algorithm": name, "seed": seed, **BASE}
+    table: dict[str, Any] = {"algorithm": {"name": name}, "seed": seed, **BASE}
     for key, value in feature.items():
         table[key] = {**table.get(key, {}), **value}
     if "robust" in feature:
