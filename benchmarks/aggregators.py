@@ -1,6 +1,6 @@
 """Compare the speed of our robust aggregators with byzfl's.
 
-    python -m benchmarks.aggregators [--json]
+    python -m benchmarks.aggregators [--only RULE …] [--values N] [--repetitions N] [--json]
 
 Every aggregator and pre-aggregator runs on 20 vectors of 431,080 values with f = 4, alternating
 between our version and byzfl's, with cold caches. The result is the median time. byzfl's SMEA tries
@@ -58,6 +58,9 @@ def main(arguments: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    parser.add_argument("--only", nargs="+", choices=RULES, default=list(RULES), metavar="RULE")
+    parser.add_argument("--values", type=int, default=VALUES, help="of a vector")
+    parser.add_argument("--repetitions", type=int, default=0, help="default: more for quick rules")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
     try:
@@ -65,8 +68,9 @@ def main(arguments: list[str] | None = None) -> int:
     except ModuleNotFoundError as error:
         print(MISSING if error.name == "byzfl" else f"byzfl needs {error.name}", file=sys.stderr)
         return 2
-    table = [measure(name, theirs[name], overwrite=name in OVERWRITING) for name in RULES]
-    beside = [measure(name, theirs[name], overwrite=False) for name in OVERWRITING]
+    row_of = partial(measure, values=given.values, repetitions=given.repetitions)
+    table = [row_of(name, theirs[name], overwrite=name in OVERWRITING) for name in given.only]
+    beside = [row_of(n, theirs[n], overwrite=False) for n in OVERWRITING if n in given.only]
     worst = max(table, key=lambda row: row["ratio"])
     if given.json:
         found = {"worst_ratio_to_byzfl": worst["ratio"], "worst_rule": worst["rule"]}
@@ -85,7 +89,7 @@ def show(table: list[dict[str, Any]]) -> None:
     for row in table:
         print(line(row))
     worst = max(table, key=lambda row: row["ratio"])
-    print(f"d = {VALUES:,}; slowest beside byzfl: {worst['rule']} (ratio at most {BOUND:g})")
+    print(f"d = {worst['d']:,}; slowest beside byzfl: {worst['rule']} (ratio at most {BOUND:g})")
 
 
 def line(row: dict[str, Any]) -> str:
@@ -93,10 +97,12 @@ def line(row: dict[str, Any]) -> str:
     return f"{row['rule']:<18}{row['n']:>4}{row['f']:>4}{times}"
 
 
-def measure(name: str, their_rule: type, *, overwrite: bool) -> dict[str, Any]:
+def measure(
+    name: str, their_rule: type, *, overwrite: bool, values: int, repetitions: int
+) -> dict[str, Any]:
     """One row of the table. `overwrite`: use our version that overwrites its input."""
     count = FEWER if name == "SMEA" else VECTORS
-    vectors = torch.randn(count, VALUES, generator=torch.Generator().manual_seed(1))
+    vectors = torch.randn(count, values, generator=torch.Generator().manual_seed(1))
     parameters = PARAMETERS.get(name, {"f": F})
 
     def ours() -> float:
@@ -110,11 +116,11 @@ def measure(name: str, their_rule: type, *, overwrite: bool) -> dict[str, Any]:
         given = vectors.clone() if name in OVERWRITING else vectors
         return timed(their_rule(**parameters), given)
 
-    our_s, their_s = alternately(ours, byzfl)
+    our_s, their_s = alternately(ours, byzfl, repetitions)
     return {
         "rule": name,
         "n": count,
-        "d": VALUES,
+        "d": values,
         "f": parameters.get("f", 0),
         "ours_ms": round(1000 * our_s, 2),
         "byzfl_ms": round(1000 * their_s, 2),
@@ -122,12 +128,14 @@ def measure(name: str, their_rule: type, *, overwrite: bool) -> dict[str, Any]:
     }
 
 
-def alternately(one: Callable[[], float], other: Callable[[], float]) -> tuple[float, float]:
+def alternately(
+    one: Callable[[], float], other: Callable[[], float], repetitions: int
+) -> tuple[float, float]:
     """Call the functions in turn, after one warm-up each. Returns the median seconds of each."""
     one()
     took = other()
-    repetitions = QUICK_REPETITIONS if took < QUICK_S else REPETITIONS if took < SLOW_S else 1
-    pairs = [(one(), other()) for _ in range(repetitions)]
+    usual = QUICK_REPETITIONS if took < QUICK_S else REPETITIONS if took < SLOW_S else 1
+    pairs = [(one(), other()) for _ in range(repetitions or usual)]
     first, second = zip(*pairs, strict=True)
     return statistics.median(first), statistics.median(second)
 

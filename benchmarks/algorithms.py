@@ -1,6 +1,6 @@
 """Compare the accuracy of all algorithms on the digits, with 16 peers and label skew.
 
-    python -m benchmarks.algorithms [--seeds N] [--json]
+    python -m benchmarks.algorithms [--only NAME …] [--seeds N] [--steps N] [--json]
 
 MLP 64-128-10, Dirichlet 0.1, 400 steps with batches of 32. The result is the mean accuracy of the
 peers' own models on held-out data, with the best of three learning rates. The same seed gives the
@@ -37,7 +37,7 @@ CASES: dict[str, tuple[str, str, tuple[float, ...], dict[str, Any]]] = {
     "ring_gt": ("ring", "gt", FAST, {}),
     "ring_gt_atc": ("ring", "gt-atc", FAST, {}),
     "ring_gtadam": ("ring", "gtadam", SLOW, CLIPPED),
-    "ring_gt_nsgdm": ("ring", "gt-nsgdm", FAST, {"training.rounds": 2 * STEPS}),
+    "ring_gt_nsgdm": ("ring", "gt-nsgdm", FAST, {}),
     "ring_sgp": ("ring", "sgp", FAST, {}),
     "ring_gossip_learning": ("ring", "gossip-learning", FAST, {}),
     "ring_adam": ("ring", "dpsgd", (0.001, 0.003, 0.01), {"optimizer.name": "adam"}),
@@ -52,6 +52,7 @@ CASES: dict[str, tuple[str, str, tuple[float, ...], dict[str, Any]]] = {
     "h20_gossip_nesterov": ("expander", "gossip-nesterov", FAST, {"training.local_steps": 20}),
     "h20_noloco": ("random-matching", "noloco", FAST, {"training.local_steps": 20}),
 }  # fmt: skip
+LONGER = {"ring_gt_nsgdm": 2}  # times the rounds of the others
 # Minimum accuracy in percent.
 BOUNDS = {
     "ring_gtadam": 97.5,
@@ -71,9 +72,10 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--seeds", type=int, default=3, help="number of seeds (default 3)")
     parser.add_argument("--only", nargs="+", choices=CASES, default=list(CASES), metavar="NAME")
+    parser.add_argument("--steps", type=int, default=STEPS, help=f"of a run (default {STEPS})")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
-    lines = measure(given.only, given.seeds)
+    lines = measure(given.only, given.seeds, given.steps)
     report: dict[str, Any] = {name: round(100 * line.accuracy, 2) for name, line in lines.items()}
     missed = sorted(name for name in report if report[name] < BOUNDS.get(name, 0))
     if given.json:
@@ -91,9 +93,9 @@ def main(arguments: list[str] | None = None) -> int:
     return 1 if missed else 0
 
 
-def measure(names: list[str], seeds: int) -> dict[str, Line]:
+def measure(names: list[str], seeds: int, steps: int) -> dict[str, Line]:
     """The best row for each case."""
-    todo = {name: specs(_experiment(name, seeds)) for name in names}
+    todo = {name: specs(_experiment(name, seeds, steps)) for name in names}
     every = [spec for found in todo.values() for spec in found]
     results = iter(list(outcomes(every)))
     lines = {}
@@ -102,15 +104,13 @@ def measure(names: list[str], seeds: int) -> dict[str, Line]:
     return lines
 
 
-def _experiment(name: str, seeds: int) -> Experiment:
+def _experiment(name: str, seeds: int, steps: int) -> Experiment:
     graph, algorithm, rates, more = CASES[name]
     # The same total number of steps, however many a round has.
-    steps = more.get("training.local_steps", 1)
-    rounds = {"training.rounds": STEPS // steps, "training.evaluate_every": STEPS // steps}
-    fixed = {"gossip.topology": graph, "algorithm.name": algorithm, **rounds, **more}
+    rounds = max(1, steps // more.get("training.local_steps", 1)) * LONGER.get(name, 1)
+    length = {"training.rounds": rounds, "training.evaluate_every": rounds}
+    fixed = {"gossip.topology": graph, "algorithm.name": algorithm, **length, **more}
     grid = {key: [value] for key, value in fixed.items()} | {"optimizer.lr": list(rates)}
-    if "training.rounds" in more:
-        grid["training.evaluate_every"] = [more["training.rounds"]]
     return Experiment(
         name=name, seeds=tuple(range(1, seeds + 1)), job=JOB, grid=grid, best_of=("optimizer.lr",)
     )

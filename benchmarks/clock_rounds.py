@@ -31,7 +31,7 @@ from cli.local.daemons import LocalPeer, local_peer, wait_until
 
 STEP_S = (0.1, 0.025, 0.025, 0.025)
 ROUNDS, SHORT = 40, 5
-EQUAL = {21: 10, SHORT: ROUNDS}  # the rounds of the jobs with equal steps, by these steps
+EQUAL = {21: 0.25, SHORT: 1.0}  # by the steps of a job with equal steps: its share of the rounds
 ROUND_S = 0.53  # five steps of the slow site, which compute besides sleeping
 # Single ratios lie between 0.4 and 0.9, so the cheap form has more seeds.
 SEEDS = {"daemons": 5, "lab": 15}
@@ -44,7 +44,7 @@ Curve = list[tuple[float, float]]  # after each round: the seconds so far, and t
 Run = Callable[[dict[str, Any], float], Curve]  # of a job, which may end at this accuracy
 
 
-def compare(form: str, seeds: int = 0) -> dict[str, Any]:
+def compare(form: str, seeds: int = 0, rounds: int = ROUNDS) -> dict[str, Any]:
     """Each seed's ratios in `runs`, and their medians by the number of equal steps: `ratios` for
     the level, `peak_ratios`, and the `control`'s. A ratio is infinite if the target was not
     reached. `form`: one of FORMS. Raises PeerFailed, TimeoutError."""
@@ -53,14 +53,16 @@ def compare(form: str, seeds: int = 0) -> dict[str, Any]:
         run: Run = in_lab if form == "lab" else stack.enter_context(daemons())
         for seed in range(1, (seeds or SEEDS[form]) + 1):
             equal = {
-                steps: run(job_of(seed, rounds=rounds, local_steps=steps), math.inf)
-                for steps, rounds in EQUAL.items()
+                steps: run(
+                    job_of(seed, rounds=math.ceil(share * rounds), local_steps=steps), math.inf
+                )
+                for steps, share in EQUAL.items()
             }
             enough = max(accuracy for curve in equal.values() for _, accuracy in curve)
-            by_clock = run(job_of(seed, rounds=ROUNDS, round_s=ROUND_S), enough)
+            by_clock = run(job_of(seed, rounds=rounds, round_s=ROUND_S), enough)
             runs += [{"seed": seed, "steps": n, **ratios(by_clock, equal[n])} for n in EQUAL]
             if form == "lab":
-                twice = job_of(seed, rounds=ROUNDS, local_steps=2 * SHORT)
+                twice = job_of(seed, rounds=rounds, local_steps=2 * SHORT)
                 control = in_lab(twice, enough, [step_s / 2 for step_s in STEP_S])
                 controls.append(ratios(control, equal[SHORT]))
     medians = {steps: _medians([run for run in runs if run["steps"] == steps]) for steps in EQUAL}
@@ -150,10 +152,11 @@ def _on_daemons(peers: Sequence[LocalPeer], table: dict[str, Any], enough: float
         jobs = [peer.call("train.status")["job"] for peer in peers]
         if not all(job and job["run"] == run for job in jobs):
             return False
-        curve[:] = _curve([peer.call("metrics.get", limit=ROUNDS)["history"] for peer in peers])
-        return len(curve) == table["training"]["rounds"] or seconds_to(enough, curve) < math.inf
+        curve[:] = _curve([peer.call("metrics.get", limit=rounds)["history"] for peer in peers])
+        return len(curve) == rounds or seconds_to(enough, curve) < math.inf
 
     curve: Curve = []
+    rounds = table["training"]["rounds"]
     run = peers[0].call("job.submit", job={**table, "model": {"name": "slowed:make"}})["run"]
     wait_until(has_ended, LIMIT_S, "all daemons have trained the job", poll_s=2.0)
     return curve

@@ -1,6 +1,6 @@
 """Compare the wire formats of `gossip.wire`: bytes, time and accuracy.
 
-    python -m benchmarks.compression [--seeds N] [--json]
+    python -m benchmarks.compression [--seeds N] [--rounds N] [--model NAME] [--json]
 
 The sizes are those of encoded messages of a ResNet-18 (11 million values), per round and neighbour.
 With topk they include the whole copies that neighbours fetch once, in the first of 200 rounds. The
@@ -44,10 +44,6 @@ FORMATS: dict[str, dict[str, Any]] = {
     "topk 1 %": {"wire": "topk", "fraction": 0.01},
 }
 BOUNDS = {"int8": 3.8, "topk 1 %": 30.0}  # times fewer bytes than fp32
-JOB = {
-    "partition": {"kind": "dirichlet", "alpha": 0.1, "parts": PEERS},
-    "training": {"rounds": ROUNDS, "local_steps": 5, "evaluate_every": ROUNDS},
-}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -58,9 +54,13 @@ def main(arguments: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--seeds", type=int, default=3, help="number of seeds (default 3)")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="of the runs on the digits")
+    parser.add_argument(
+        "--model", default="torchvision:resnet18", help="whose messages are measured"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
-    found = measure(given.seeds)
+    found = measure(given.model, given.seeds, given.rounds)
     if given.json:
         print(json.dumps(found))
     else:
@@ -76,10 +76,10 @@ def main(arguments: list[str] | None = None) -> int:
     return 1 if missed else 0
 
 
-def measure(seeds: int) -> dict[str, dict[str, float]]:
+def measure(network: str, seeds: int, rounds: int) -> dict[str, dict[str, float]]:
     """All figures for each format."""
     torch.set_num_threads(1)
-    model = networks.build(Model("torchvision:resnet18"), (3, 32, 32), 10, seed=1)
+    model = networks.build(Model(network), (3, 32, 32), 10, seed=1)
     layout = Layout.of(model)
     before = layout.flatten(model)
     change = torch.randn(len(before), generator=torch.Generator().manual_seed(1))
@@ -88,7 +88,7 @@ def measure(seeds: int) -> dict[str, dict[str, float]]:
     for name, gossip in FORMATS.items():
         measured = _top_k if gossip["wire"] == "topk" else _rounded
         size_bytes, coding_s = measured(gossip, layout, before, after)
-        accuracy, spread = _accuracy(gossip, seeds)
+        accuracy, spread = _accuracy(gossip, seeds, rounds)
         rows[name] = {
             "bytes": round(size_bytes),
             "line_s": round(8 * size_bytes / LINE_BITS_PER_S, 3),
@@ -130,9 +130,13 @@ def _top_k(
     return (whole.nbytes + (ROUNDS - 1) * changes.nbytes) / ROUNDS, coding_s
 
 
-def _accuracy(gossip: dict[str, Any], seeds: int) -> tuple[float, float]:
+def _accuracy(gossip: dict[str, Any], seeds: int, rounds: int) -> tuple[float, float]:
     """The mean accuracy in the laboratory, and its standard deviation."""
-    job = {**JOB, "gossip": {"topology": "expander", "degree": 6, **gossip}}
+    job = {
+        "partition": {"kind": "dirichlet", "alpha": 0.1, "parts": PEERS},
+        "training": {"rounds": rounds, "local_steps": 5, "evaluate_every": rounds},
+        "gossip": {"topology": "expander", "degree": 6, **gossip},
+    }
     experiment = Experiment("compression", tuple(range(1, seeds + 1)), job=job)
     (line,) = table(list(outcomes(specs(experiment))))
     return line.accuracy, line.spread or 0.0

@@ -1,6 +1,6 @@
 """Measure how many rounds of mixing peers need to agree, and whether they agree on the average.
 
-    python -m benchmarks.consensus [--json]
+    python -m benchmarks.consensus [--only NAME …] [--seeds N] [--json]
 
 Counts rounds until ‖X − x̄‖ has shrunk to 1e-6 of its first value, for the worst of SEEDS random
 starts. Also measures how far the average drifts with symmetric weights, relative to the size of the
@@ -76,17 +76,20 @@ def main(arguments: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    parser.add_argument("--only", nargs="+", choices=CASES, default=list(CASES), metavar="NAME")
+    parser.add_argument("--seeds", type=int, default=SEEDS, help=f"default {SEEDS}")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
     torch.set_num_threads(1)
     rounds: dict[str, int] = {}
     drift = 0.0
-    for name, case in CASES.items():
-        outcomes = [measure(case, seed) for seed in range(1, SEEDS + 1)]
+    cases = {name: CASES[name] for name in given.only}
+    for name, case in cases.items():
+        outcomes = [measure(case, seed) for seed in range(1, given.seeds + 1)]
         rounds[name] = max(count for count, _ in outcomes)
         if case.topology not in ONE_WAY:
             drift = max(drift, *(moved for _, moved in outcomes))
-    missed = [n for n, c in CASES.items() if c.bound is not None and rounds[n] > c.bound]
+    missed = [n for n, c in cases.items() if c.bound is not None and rounds[n] > c.bound]
     if drift > DRIFT_BOUND:
         missed.append("mean_drift_max")
     if given.json:

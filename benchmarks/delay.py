@@ -1,6 +1,7 @@
 """Measure what `training.delay` gives built-in learners, and what it costs.
 
     python -m benchmarks.delay [line] [lab] [--trip-ms N] [--steps N] [--rounds N] [--seeds N]
+        [--delays N …]
 
 line: two daemons on this machine, joined by a line with a round trip of `--trip-ms`, train an MLP
 on the digits. Without a delay and with half of a round's steps: the median time of a round, of the
@@ -41,6 +42,9 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("tables", nargs="*", help="line, lab; default: both")
     parser.add_argument("--trip-ms", type=float, default=50.0)
     parser.add_argument("--steps", type=int, default=400, help="of a round on the line")
+    parser.add_argument(
+        "--delays", type=int, nargs="+", help="on the line; default: 0 and half the steps"
+    )
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seeds", type=int, default=3, help="in the laboratory")
     given = parser.parse_args(argv)
@@ -50,7 +54,8 @@ def main(argv: list[str] | None = None) -> int:
     interrupt_on_sigterm()
     print(machine())
     if "line" in tables:
-        on_a_line(given.trip_ms / 1000, given.steps, given.rounds)
+        delays = given.delays or [0, given.steps // 2]
+        on_a_line(given.trip_ms / 1000, given.steps, given.rounds, delays)
     if "lab" in tables:
         in_the_lab(given.rounds, range(1, given.seeds + 1))
     return 0
@@ -65,10 +70,10 @@ def job_of(parts: int, **training: Any) -> dict[str, Any]:
     }
 
 
-def on_a_line(trip_s: float, steps: int, rounds: int) -> None:
+def on_a_line(trip_s: float, steps: int, rounds: int, delays: list[int]) -> None:
     """Print a row for each delay. Raises PeerFailed, TimeoutError."""
     print("| delay | round, ms | steps, ms | exchange, ms | rounds mixed | accuracy |")
-    for delay in (0, steps // 2):
+    for delay in delays:
         job = job_of(2, rounds=rounds, local_steps=steps, delay=delay, evaluate_every=rounds)
         rows, accuracy = _train(job, trip_s)
         times = [

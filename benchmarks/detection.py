@@ -74,6 +74,8 @@ def measure(arguments: argparse.Namespace) -> dict[str, Any]:
     plan = make_plan(
         names, arguments.kills, arguments.seed, idle_s=arguments.idle_s, busy_s=arguments.busy_s
     )
+    if arguments.no_pauses:
+        plan = plan.without_pauses()
     facts = machine()
     figures = _measure_gossipd(names, plan, arguments.profile)
     return {
@@ -172,6 +174,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seed", type=int, default=1, help="seed for the choice of daemons to kill (default 1)")
     add("--idle-s", type=float, default=20.0, help="seconds to measure idle CPU time (default 20)")
     add("--busy-s", type=float, default=60.0, help="seconds with all cores busy (default 60)")
+    add("--no-pauses", action="store_true", help="ask the daemons at once, which disturbs them")
     add("--json", action="store_true", help="print one JSON object")
     return parser
 

@@ -133,13 +133,13 @@ def way_of(job: Job) -> str:
     return f"{partners},{job.gossip.wire},{job.training.rounds}"
 
 
-def trained(setting: Setting, way: str) -> Result:
+def trained(setting: Setting, way: str, stop_after: int | None = None) -> Result:
     """Run the job in the laboratory."""
     job, count = by_way(setting.job, way), len(setting.parts)
     weights = Weights(job, count, seed=str(job.seed))
     peers = Lockstep(job, setting.records, setting.parts, weights=weights, conditions=Conditions())
     messages = 0
-    for number in range(1, job.training.rounds + 1):
+    for number in range(1, job.training.rounds + 1)[:stop_after]:
         peers.step()
         messages += sum(map(len, weights.at(number).rows))
     values = peers.x.shape[1]
@@ -162,6 +162,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--mnist", type=Path, metavar="DIR", help="if it is not in --data")
     parser.add_argument("--seeds", type=int, default=2, help="number of seeds (default 2)")
     parser.add_argument("--ways", nargs="+", default=WAYS, metavar="WAY")
+    parser.add_argument(
+        "--stop-after", type=int, metavar="ROUNDS", help="merge and end each run early"
+    )
     given = parser.parse_args(arguments)
     torch.set_num_threads(1)
     if unknown := [name for name in given.cases if name not in CASES]:
@@ -173,7 +176,7 @@ def main(arguments: list[str] | None = None) -> int:
         settings = [CASES[name](given.data, given.mnist or given.data, seed) for seed in seeds]
         found, chosen = {}, way_of(settings[0].job)
         for way in dict.fromkeys([PLAIN, *given.ways, chosen]):
-            runs = [astuple(trained(setting, way)) for setting in settings]
+            runs = [astuple(trained(setting, way, given.stop_after)) for setting in settings]
             found[way] = mean = Result(*map(fmean, zip(*runs, strict=True)))
             figures = f"{mean.sent:6.0f}{mean.before:8.1f}{mean.accuracy:10.1f}{mean.loss:8.3f}"
             print(f"{name:<10}{way:<14}{figures}{'  drafted' * (way == chosen)}", flush=True)

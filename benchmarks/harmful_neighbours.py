@@ -151,15 +151,15 @@ def measure(trials: int) -> tuple[str, bool]:
     return table(head, rows), holds
 
 
-def main() -> None:
+def main(arguments: list[str] | None = None) -> int:
     """Print the table; the exit status is 1 if a bound does not hold."""
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--trials", type=int, default=200)
     torch.set_num_threads(1)
-    text, holds = measure(parser.parse_args().trials)
+    text, holds = measure(parser.parse_args(arguments).trials)
     print(text)
-    sys.exit(not holds)
+    return int(not holds)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

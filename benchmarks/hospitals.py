@@ -2,7 +2,7 @@
 what its exported models score on records that no daemon has seen.
 
     python -m benchmarks.hospitals --data DIR [--set NAME] [--predict COLUMN …] [--time COLUMN]
-        [--into FOLDER]
+        [--into FOLDER] [--rounds N]
 
 DIR, or DIR/NAME (default: heart), has a table for each site, and test.csv. If that has a column
 `site` with the tables' names, the models are also scored on the site's own rows, which is what its
@@ -28,6 +28,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benchmarks.helpers.job_files import set_rounds
 from benchmarks.real_tables.joint import trained
 from cli.local.daemons import (
     LocalPeer,
@@ -69,6 +70,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--predict", nargs="+", metavar="COLUMN", help="default: the last column")
     parser.add_argument("--time", metavar="COLUMN", help="predict the time to an event")
     parser.add_argument("--into", type=Path, metavar="FOLDER")
+    parser.add_argument("--rounds", type=int, default=0, help="default: as drafted")
     given = parser.parse_args(arguments)
     data = (given.data if (given.data / TEST).exists() else given.data / given.set).resolve()
     tables = sorted(set(data.glob("*.csv")) - {data / TEST}, key=lambda path: -path.stat().st_size)
@@ -80,7 +82,7 @@ def main(arguments: list[str] | None = None) -> int:
         into = (given.into or folder).resolve()
         into.mkdir(parents=True, exist_ok=True)
         predict = given.predict or _rows(tables[0])[0][-1:]
-        peers = train(tables, predict, folder, stack, given.time)
+        peers = train(tables, predict, folder, stack, given.time, given.rounds)
         found = {peer.name: ask(peer, into) for peer in peers}
         gossipctl(peers[0], "sites")
         show_fewer(peers, folder)
@@ -124,12 +126,14 @@ def train(
     folder: Path,
     stack: ExitStack,
     time: str | None = None,
+    rounds: int = 0,
 ) -> list[LocalPeer]:
     """The first site drafts the job and founds the network, and all train until the end."""
     draft = ["init", str(folder), "--data", str(tables[0]), "--owners", str(len(tables))]
     draft += [word for column in predict for word in ("--predict", column)]
     draft += ["--time", time] if time else []
     subprocess.run([sys.executable, "-m", "cli.gossipd", *draft], check=True, capture_output=True)
+    set_rounds(folder / "job.toml", rounds)
     peers: list[LocalPeer] = []
     for path in tables:
         config = folder / f"{path.stem}.toml"

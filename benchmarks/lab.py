@@ -1,6 +1,6 @@
 """Measure the speed of the laboratory.
 
-    python -m benchmarks.lab [--json]
+    python -m benchmarks.lab [--rounds N] [--json]
 
 `mixing_share_cnn16`: the fraction of a round that is not gradients and optimizer, for 16 peers with
 the CNN on the digits, one step with a batch of 32 each. `rounds_per_s_linear1000`: rounds per
@@ -33,9 +33,16 @@ def main(arguments: list[str] | None = None) -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    parser.add_argument(
+        "--rounds",
+        type=int,
+        default=0,
+        help=f"that are measured; default: {CNN_ROUNDS} and {LINEAR_ROUNDS}",
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
-    share, rate = mixing_share(), linear_rate()
+    share = mixing_share(given.rounds or CNN_ROUNDS)
+    rate = linear_rate(given.rounds or LINEAR_ROUNDS)
     figures = {"mixing_share_cnn16": round(share, 4), "rounds_per_s_linear1000": round(rate, 1)}
     if given.json:
         print(json.dumps(figures))
@@ -45,7 +52,7 @@ def main(arguments: list[str] | None = None) -> int:
     return 0 if share <= SHARE_BOUND and rate >= RATE_BOUND else 1
 
 
-def mixing_share() -> float:
+def mixing_share(rounds: int) -> float:
     """The fraction of a round that is neither gradient nor optimizer step."""
     lab = _lab("cnn", 16, {"channels": [32, 64]})
     trained = 0.0
@@ -59,24 +66,24 @@ def mixing_share() -> float:
             trained += time.perf_counter() - began
 
         group.trainer.run = timed  # type: ignore[method-assign]
-    for _ in range(WARM_UP):
+    for _ in range(min(WARM_UP, rounds)):
         lab.step()
     trained, began = 0.0, time.perf_counter()
-    for _ in range(CNN_ROUNDS):
+    for _ in range(rounds):
         lab.step()
     return 1 - trained / (time.perf_counter() - began)
 
 
-def linear_rate() -> float:
+def linear_rate(rounds: int) -> float:
     """Rounds per second with 1,000 peers."""
     torch.set_num_threads(1)
     lab = _lab("linear", 1000, {})
-    for _ in range(WARM_UP):
+    for _ in range(min(WARM_UP, rounds)):
         lab.step()
     began = time.perf_counter()
-    for _ in range(LINEAR_ROUNDS):
+    for _ in range(rounds):
         lab.step()
-    return LINEAR_ROUNDS / (time.perf_counter() - began)
+    return rounds / (time.perf_counter() - began)
 
 
 def _lab(model: str, peers: int, options: dict[str, Any]) -> Lockstep:

@@ -35,7 +35,6 @@ from typing import Any
 import trio
 
 from benchmarks.helpers.link_peer import (
-    NOWHERE,
     Host,
     beat,
     credentials,
@@ -145,6 +144,8 @@ async def measure_transfers(
                 for _ in range(pairs):
                     ours.append(size_mb / await transfer(size))
                     plain.append(size_mb / await pair.plainly(sign * size))
+                while not pair.host.session.delays_s:  # noqa: ASYNC110 — a short transfer may see no note
+                    await trio.sleep(0.001)
                 delays_s = sorted(pair.host.session.delays_s)
                 ratios = [one / two for one, two in zip(ours, plain, strict=True)]
                 found = (
@@ -168,8 +169,7 @@ async def open_pair(
     """Two connected peers; the other one, with the credentials in `folder`, has its own process.
     With the address of a `relay`, neither can dial the other."""
     data = memoryview(random.Random(1).randbytes(1 << 20) * megabytes)
-    advertise = (NOWHERE,) if relay else ()
-    opened = open_peer(mine, data, tls=kind == "tls", advertise=advertise)
+    opened = open_peer(mine, data, tls=kind == "tls", is_hidden=bool(relay))
     async with opened as host, trio.open_nursery() as nursery:
         if relay:
             await host.overlay.join(relay)
@@ -178,7 +178,7 @@ async def open_pair(
         command = [sys.executable, "-m", "benchmarks.helpers.link_peer", *arguments]
         process = await trio.lowlevel.open_process(command)
         try:
-            with trio.fail_after(30):
+            with trio.fail_after(120):
                 address = (await host.session.replies.receive())["plain"]
             nursery.start_soon(beat, host)
             context = mine.contexts().client if kind == "tls" else None

@@ -1,6 +1,6 @@
 """Three owners, each with a twentieth of MNIST, train a convolutional network together.
 
-    python -m benchmarks.mnist --data DIR [--json]
+    python -m benchmarks.mnist --data DIR [--owners N] [--rounds N] [--json]
 
 Real daemons on loopback. Each owner has 3,000 of the 60,000 images and trains five local epochs
 with D-PSGD, one per round. `min_accuracy` is the accuracy of the worst of the three models on the
@@ -46,14 +46,14 @@ name = "sgd"
 lr = 0.05
 momentum = 0.9
 [training]
-rounds = 5
+rounds = {rounds}
 local_epochs = 1
 batch_size = 32
-min_peers = 3
+min_peers = {owners}
 """
 
 
-def main() -> int:
+def main(argv: list[str] | None = None) -> int:
     """Run the benchmark. Returns the exit code."""
     parser = argparse.ArgumentParser(
         prog="benchmarks.mnist",
@@ -61,38 +61,40 @@ def main() -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--data", type=Path, required=True, help="torchvision folder with MNIST")
+    parser.add_argument("--owners", type=int, default=PEERS, choices=range(1, 21), metavar="N")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    arguments = parser.parse_args()
+    arguments = parser.parse_args(argv)
     interrupt_on_sigterm()
     raw = arguments.data / "MNIST" / "raw"
     missing = [name for name in FILES if not (raw / name).is_file()]
     if missing:
         print(f"MNIST is not there: {raw} lacks {', '.join(missing)}", file=sys.stderr)
         return 2
-    result = measure(arguments.data.absolute())
+    result = measure(arguments.data.absolute(), arguments.owners, arguments.rounds)
     print(json.dumps(result) if arguments.json else _report(result))
     return 0 if result["min_accuracy"] >= TARGET else 1
 
 
-def measure(data: Path) -> dict[str, Any]:
+def measure(data: Path, owners: int, rounds: int) -> dict[str, Any]:
     """Train together, then alone. Returns all results."""
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="gossipd-mnist-") as name, ExitStack() as stack:
         folder = Path(name)
         job = folder / "job.toml"
-        job.write_text(JOB)
+        job.write_text(JOB.format(rounds=rounds, owners=owners))
         peers: list[LocalPeer] = []
-        for index in range(PEERS):
+        for index in range(owners):
             flags = ["--datasets", str(data), "--part", f"{index + 1}/20"]
             flags += ["--join", peers[0].ticket] if peers else ["--job", str(job)]
             peers.append(
                 stack.enter_context(local_peer(f"owner{index + 1}", folder / f"{index}", flags))
             )
-        wait_until(lambda: all(_finished(peer) for peer in peers), LIMIT_S, "five rounds")
+        wait_until(lambda: all(_finished(peer) for peer in peers), LIMIT_S, "the last round")
         wall_s = time.monotonic() - began
         tests = [peer.call("model.evaluate") for peer in peers]
         history = {p.name: p.call("metrics.get")["history"] for p in peers}
-        alone = _alone(folder, data)
+        alone = _alone(job, data, owners)
     accuracy = {peer.name: test["accuracy"] for peer, test in zip(peers, tests, strict=True)}
     return {
         "min_accuracy": min(accuracy.values()),
@@ -115,11 +117,11 @@ def _finished(peer: LocalPeer) -> bool:
     return str(train["state"]).startswith("finished")
 
 
-def _alone(folder: Path, data: Path) -> float:
-    job = folder / "job.json"
-    job.write_text(job_from_toml(JOB, source="benchmark").to_json())
+def _alone(toml: Path, data: Path, owners: int) -> float:
+    job = toml.with_suffix(".json")
+    job.write_text(job_from_toml(toml.read_text(), source="benchmark").to_json())
     command = [sys.executable, "-m", "learner.lab.alone", "--job", str(job),
-               "--parts", ",".join(map(str, range(PEERS))), "--data-dir", str(data)]  # fmt: skip
+               "--parts", ",".join(map(str, range(owners))), "--data-dir", str(data)]  # fmt: skip
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=LIMIT_S)
     return float(json.loads(done.stdout)["mean"])
 

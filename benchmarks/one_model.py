@@ -1,6 +1,6 @@
 """Compare peers that end with one model with peers that do not, and with a server.
 
-    python -m benchmarks.one_model [--seeds N] [--mnist DIR] [--only NAME …] [--json]
+    python -m benchmarks.one_model [--seeds N] [--mnist DIR] [--only NAME …] [--steps N] [--json]
 
 Each setting is very unequal: most owners have two to four of ten classes. Peers and server do the
 same number of steps. "before" is the mean accuracy of the peers before the merge, "sent" how many
@@ -94,12 +94,13 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=3, help="number of seeds (default 3)")
     parser.add_argument("--mnist", default="", metavar="DIR", help="the folder with MNIST")
     parser.add_argument("--only", nargs="+", choices=[*CASES, *ON_MNIST], metavar="NAME")
+    parser.add_argument("--steps", type=int, help="of a round; default: depends on the case")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
     every = CASES | ON_MNIST
     report, missed = {}, []
     for name in given.only or (every if given.mnist else CASES):
-        case = every[name]
+        case = replace(every[name], steps=given.steps or every[name].steps)
         report[name] = row = _row(
             case, [_run(case, s + 1, given.mnist) for s in range(given.seeds)]
         )

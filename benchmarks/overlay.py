@@ -1,6 +1,6 @@
 """Check the requirements for the overlay in simulations with several seeds.
 
-    python -m benchmarks.overlay [--only NAME ...] [--seeds N] [--json]
+    python -m benchmarks.overlay [--only NAME ...] [--seeds N] [--peers N] [--json]
 
 Prints each case when it is done (with `--json`, on standard error). On a core of 2 GHz, a seed of
 `cut` takes 20 minutes, of `slow` an hour, and `half` several hours; `--only crash silence cost`
@@ -121,11 +121,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--only", nargs="+", choices=CASES, default=list(CASES), metavar="NAME",
                         help=", ".join(CASES))  # fmt: skip
     parser.add_argument("--seeds", type=int, help="number of seeds; default: depends on the case")
+    parser.add_argument("--peers", type=int, help="default: depends on the case")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
     results = {}
     for name in given.only:
-        results[name] = _run(CASES[name], given.seeds or CASES[name].seeds)
+        case = CASES[name]
+        settings = replace(case.settings, peers=given.peers or case.settings.peers)
+        results[name] = _run(replace(case, settings=settings), given.seeds or case.seeds)
         for figure in results[name]:
             word = "ok" if figure["holds"] else "MISSED"
             line = f"{name:<8} {figure['name']:<34} {figure['value']:>10.3f} {word}"

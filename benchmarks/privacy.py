@@ -1,6 +1,6 @@
 """What private training costs, and what it protects: MNIST, 16 owners with 400 records each.
 
-    python -m benchmarks.privacy [CHECK …] [--data-dir DIR] [--json]
+    python -m benchmarks.privacy [CHECK …] [--data-dir DIR] [--seeds N] [--rounds N] [--json]
 
 Checks, each with its bound:
 - head: accuracy at ε = 3 of a head on a frozen body, against the same without privacy;
@@ -26,6 +26,8 @@ import time
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -47,7 +49,7 @@ from learner.training.assembly import many_peers
 from learner.training.leaks import Leaks
 
 BODY = Path(__file__).parents[1] / "examples" / "frozen_body"
-OWNERS, RECORDS, SEEDS = 16, 400, (1, 2, 3)
+OWNERS, RECORDS, SEEDS, ROUNDS = 16, 400, 3, 30
 MLP = {"name": "mlp", "options": {"hidden": [64]}}
 HEAD = {"name": "linear"}  # on the frozen body's features
 PRIVATE = {"mechanism": "records", "epsilon": 3.0, "settle": 5}
@@ -55,11 +57,20 @@ PRIVATE = {"mechanism": "records", "epsilon": 3.0, "settle": 5}
 READ = 0.95
 
 
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """Where MNIST is, and how much a check trains. The meter trains twice the `rounds`."""
+
+    data_dir: str
+    seeds: range
+    rounds: int
+
+
 def job(
     model: dict[str, Any],
     *,
     seed: int = 1,
-    rounds: int = 30,
+    rounds: int = ROUNDS,
     records: int = RECORDS,
     **sections: Any,
 ) -> Job:
@@ -107,17 +118,18 @@ def features(data_dir: str) -> Iterator[dict[str, str]]:
         yield {"source": f"npz:{folder}/features.npz"}
 
 
-def head(data_dir: str) -> dict[str, float]:
+def head(setup: Setup) -> dict[str, float]:
     """Accuracy with and without privacy."""
     optimizer = {"lr": 0.2, "momentum": 0.9}
-    with features(data_dir) as found:
-        private = [accuracy(job(HEAD, seed=s, data=found, privacy=PRIVATE), "") for s in SEEDS]
-        plain = [accuracy(job(HEAD, seed=s, data=found, optimizer=optimizer), "") for s in SEEDS]
+    with features(setup.data_dir) as found:
+        head_job = partial(job, HEAD, rounds=setup.rounds, data=found)
+        private = [accuracy(head_job(seed=s, privacy=PRIVATE), "") for s in setup.seeds]
+        plain = [accuracy(head_job(seed=s, optimizer=optimizer), "") for s in setup.seeds]
     cost = statistics.mean(plain) - statistics.mean(private)
     return {**spread("private", private), **spread("plain", plain), "points lost": cost}
 
 
-def by_records(data_dir: str) -> dict[str, float]:
+def by_records(setup: Setup) -> dict[str, float]:
     """Accuracy of the head by each owner's number of records, and by ε."""
     ways: dict[str, dict[str, Any]] = {
         **{
@@ -126,43 +138,48 @@ def by_records(data_dir: str) -> dict[str, float]:
         },
         "plain": {"optimizer": {"lr": 0.2, "momentum": 0.9}},
     }
-    with features(data_dir) as found:
+    with features(setup.data_dir) as found:
+        head_job = partial(job, HEAD, rounds=setup.rounds, data=found)
         return {
-            f"{records} {name}": accuracy(job(HEAD, records=records, data=found, **way), "")
+            f"{records} {name}": accuracy(head_job(records=records, **way), "")
             for records in (50, 100, 200, 400, 1000, 3000)
             for name, way in ways.items()
         }
 
 
-def mlp(data_dir: str) -> dict[str, float]:
+def mlp(setup: Setup) -> dict[str, float]:
     """Accuracy with privacy."""
     optimizer = {"lr": 0.5, "momentum": 0.0}
-    jobs = [job(MLP, seed=seed, privacy=PRIVATE, optimizer=optimizer) for seed in SEEDS]
-    return spread("private", [accuracy(one, data_dir) for one in jobs])
+    jobs = [
+        job(MLP, seed=seed, rounds=setup.rounds, privacy=PRIVATE, optimizer=optimizer)
+        for seed in setup.seeds
+    ]
+    return spread("private", [accuracy(one, setup.data_dir) for one in jobs])
 
 
-def liars(data_dir: str) -> dict[str, float]:
+def liars(setup: Setup) -> dict[str, float]:
     """Accuracy among honest owners, and with two liars among six neighbours."""
     rule, attack = {"liars": 2, "rule": "nna"}, Liars(each=2, attack="SignFlipping")
     honest, attacked = [], []
-    with features(data_dir) as found:
-        for s in SEEDS:
-            honest.append(accuracy(job(HEAD, seed=s, data=found, privacy=PRIVATE), ""))
-            robust = job(HEAD, seed=s, data=found, privacy=PRIVATE, robust=rule)
+    with features(setup.data_dir) as found:
+        head_job = partial(job, HEAD, rounds=setup.rounds, data=found)
+        for s in setup.seeds:
+            honest.append(accuracy(head_job(seed=s, privacy=PRIVATE), ""))
+            robust = head_job(seed=s, privacy=PRIVATE, robust=rule)
             attacked.append(accuracy(robust, "", attack))
     cost = statistics.mean(honest) - statistics.mean(attacked)
     return {**spread("honest", honest), **spread("attacked", attacked), "points lost": cost}
 
 
-def images(data_dir: str) -> dict[str, float]:
+def images(setup: Setup) -> dict[str, float]:
     """The percentage of images that are read from single steps with 8 records."""
-    training = {"rounds": 30, "local_steps": 1, "batch_size": 8}
+    training = {"rounds": setup.rounds, "local_steps": 1, "batch_size": 8}
     optimizer = {"lr": 0.1, "momentum": 0.0}
     plain = job(MLP, training=training, optimizer=optimizer)
     private = job(MLP, training=training, optimizer=optimizer, privacy=PRIVATE | {"settle": 0})
     return {
-        "plain, read": share_read(plain, data_dir),
-        "private, read": share_read(private, data_dir),
+        "plain, read": share_read(plain, setup.data_dir),
+        "private, read": share_read(private, setup.data_dir),
     }
 
 
@@ -212,12 +229,13 @@ def recognised(guesses: Tensor, originals: Tensor) -> int:
     return int(((a @ b.T).amax(0) > READ).sum())
 
 
-def meter(data_dir: str) -> dict[str, float]:
-    """The percentage of owners whose meter is above 55 after 60 rounds of unprotected training, and
+def meter(setup: Setup) -> dict[str, float]:
+    """The percentage of owners whose meter is above 55 after unprotected training, and
     the mean of the meters."""
     guesses: list[float] = []
-    for seed in SEEDS:
-        training = {"rounds": 60, "local_steps": 10, "batch_size": 32}
+    data_dir, rounds = setup.data_dir, 2 * setup.rounds
+    for seed in setup.seeds:
+        training = {"rounds": rounds, "local_steps": 10, "batch_size": 32}
         optimizer = {"lr": 0.05, "momentum": 0.9}
         wanted = job(MLP, seed=seed, training=training, optimizer=optimizer)
         peers = build(wanted, data_dir=data_dir)
@@ -226,8 +244,8 @@ def meter(data_dir: str) -> dict[str, float]:
         model = networks.build(wanted.model, dataset.input_shape, dataset.classes, wanted.seed)
         layout = Layout.of(model)
         leaks = [Leaks(wanted, dataset, owner) for owner in range(OWNERS)]
-        for number in range(1, 61):
-            peers.keeps_local = number % 10 == 0
+        for number in range(1, rounds + 1):
+            peers.keeps_local = (rounds - number) % 10 == 0
             peers.step()
             for owner, one in enumerate(leaks) if peers.keeps_local else ():
                 assert peers.local is not None
@@ -235,13 +253,13 @@ def meter(data_dir: str) -> dict[str, float]:
                 one.measure(model, is_mixed=False)
                 layout.assign(model, peers.x[owner])
                 result = one.measure(model, is_mixed=True)
-                if number == 60 and result is not None:
+                if number == rounds and result is not None:
                     guesses.append(100 * result.right)
     noticed = 100 * sum(guess > 55 for guess in guesses) / len(guesses)
     return {"owners above 55": noticed, **spread("meter", guesses)}
 
 
-def step_time(data_dir: str) -> dict[str, float]:
+def step_time(setup: Setup) -> dict[str, float]:
     """The time of a private step relative to a plain one: stacked MLPs, and one CNN."""
     found: dict[str, float] = {}
     torch.set_num_threads(1)
@@ -249,7 +267,7 @@ def step_time(data_dir: str) -> dict[str, float]:
         training = {"rounds": 30, "local_steps": 5, "batch_size": 32}
         plain = job(model, training=training)
         private = job(model, training=training, privacy=PRIVATE)
-        dataset = data.load(plain.data, "", data_dir, 1)
+        dataset = data.load(plain.data, "", setup.data_dir, 1)
         parts = peer_samples(plain, dataset)[: OWNERS if name == "mlp" else 1]
         trainers = [many_peers(one, dataset, parts)[0] for one in (plain, private)]
         for trainer in trainers:
@@ -272,7 +290,7 @@ def spread(name: str, values: list[float]) -> dict[str, float]:
 
 
 # By check: how to measure it, and the figures with their bounds (at most, if negative: at least).
-CHECKS: dict[str, tuple[Callable[[str], dict[str, float]], dict[str, float]]] = {
+CHECKS: dict[str, tuple[Callable[[Setup], dict[str, float]], dict[str, float]]] = {
     "head": (head, {"points lost": 2.0}),
     "records": (by_records, {}),
     "mlp": (mlp, {"private": -82.0}),
@@ -292,17 +310,21 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("checks", nargs="*", metavar="CHECK", help=", ".join(CHECKS))
     parser.add_argument("--data-dir", default="", help="where torchvision finds MNIST")
+    parser.add_argument(
+        "--seeds", type=int, default=SEEDS, help=f"number of seeds (default {SEEDS})"
+    )
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help=f"of a run (default {ROUNDS})")
     parser.add_argument("--json", action="store_true", help="print JSON")
     chosen = parser.parse_args(arguments)
     if unknown := set(chosen.checks) - CHECKS.keys():
         parser.error(f"unknown: {', '.join(sorted(unknown))}; known: {', '.join(CHECKS)}")
     warnings.filterwarnings("ignore", module="opacus")
     sys.path.insert(0, str(BODY))
-    missed = False
+    setup, missed = Setup(chosen.data_dir, range(1, chosen.seeds + 1), chosen.rounds), False
     for name in chosen.checks or CHECKS:
         measure, bounds = CHECKS[name]
         began = time.perf_counter()
-        figures = measure(chosen.data_dir)
+        figures = measure(setup)
         wrong = [key for key, bound in bounds.items() if not within(figures[key], bound)]
         missed |= bool(wrong)
         if chosen.json:

@@ -1,6 +1,7 @@
 """Measure how peers behind routers reach each other, and what connections through others cost.
 
-    python -m benchmarks.reach [--only CASE ...] [--json]
+    python -m benchmarks.reach [--only CASE ...] [--homes KIND KIND] [--peers N] [--mb N] [--watch
+    F] [--json]
 
 Cases:
 
@@ -31,12 +32,13 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from benchmarks.helpers.link_peer import credentials
+from benchmarks.helpers.link_peer import closed_port, credentials
 from benchmarks.helpers.namespaces import Host, split_network
 from benchmarks.helpers.processes import cpu_s, machine
 from benchmarks.helpers.routers import Internet, open_internet
@@ -52,12 +54,22 @@ HOMES = (
 DELAY_S = 0.005  # on each of the four cables between two homes and back
 DIRECT_S, RELAYED_MB, BACK_S, TWICE = 15.0, 0.01, 5.0, 0.1
 MB_S, PART_OF_TLS, QUIET_PERCENT = 70.0, 1 / 3, 3.0
-SMALL, LARGE = 1_000_000, 100_000_000  # parameters, two bytes each
+SMALL = 1_000_000  # parameters, two bytes each
 LIMIT_MBIT_S = 320
 LIMIT_S = 120.0
 QUIET_PEERS, QUIET_LINKS, QUIET_S = 22, 60, 20.0
 SETTLED_S = 30.0  # at first everybody looks for direct ways
-NOWHERE = ("--advertise", "wss://127.0.0.1:9")
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """The pairs of routers, the peers of `quiet` beside the founder, and the MB of `move` and
+    `speed`. `watch` is a factor for all times in which the benchmark only watches."""
+
+    homes: Sequence[Sequence[str]]
+    peers: int
+    mb: int
+    watch: float
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -68,15 +80,23 @@ def main(argv: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--only", nargs="+", choices=CASES, default=list(CASES), metavar="CASE")
+    parser.add_argument("--homes", nargs=2, metavar="KIND", help="only this pair of routers")
+    parser.add_argument("--peers", type=int, default=QUIET_PEERS, help="of quiet")
+    parser.add_argument("--mb", type=int, default=200, help="of move and speed")
+    parser.add_argument(
+        "--watch", type=float, default=1.0, help="a factor for the times of watching"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args(argv)
     interrupt_on_sigterm()
+    homes = [arguments.homes] if arguments.homes else HOMES
+    size = Size(homes, arguments.peers, arguments.mb, arguments.watch)
     found: dict[str, Any] = {}
     missed = []
     for name in arguments.only:
         measure, is_good = CASES[name]
         with tempfile.TemporaryDirectory(prefix="gossipd-") as folder:
-            found[name] = measure(Path(folder))
+            found[name] = measure(Path(folder), size)
         if not is_good(found[name]):
             missed.append(name)
         if not arguments.json:
@@ -102,12 +122,12 @@ def training(parameters: int) -> tuple[str, ...]:
 # Routers.
 
 
-def measure_routers(folder: Path) -> list[dict[str, Any]]:
+def measure_routers(folder: Path, size: Size) -> list[dict[str, Any]]:
     """One row for each pair of routers."""
     rows = []
-    for number, kinds in enumerate(HOMES):
+    for number, kinds in enumerate(size.homes):
         with open_internet(DELAY_S) as internet:
-            rows.append(_measure_homes(folder / str(number), internet, kinds))
+            rows.append(_measure_homes(folder / str(number), internet, kinds, size.watch))
     return rows
 
 
@@ -117,7 +137,9 @@ def _hosts(internet: Internet, kinds: Sequence[str]) -> list[Host]:
     return [internet.public() if kind == "public" else internet.home(kind)[0] for kind in kinds]
 
 
-def _measure_homes(folder: Path, internet: Internet, kinds: Sequence[str]) -> dict[str, Any]:
+def _measure_homes(
+    folder: Path, internet: Internet, kinds: Sequence[str], watch: float
+) -> dict[str, Any]:
     with ExitStack() as stack:
 
         def start(name: str, host: Host, *flags: str) -> LocalPeer:
@@ -141,13 +163,13 @@ def _measure_homes(folder: Path, internet: Internet, kinds: Sequence[str]) -> di
         wait_until(lambda: bool(way()), LIMIT_S, "a link")
         linked_s = time.monotonic() - began
         since, last = linked_s, way()
-        while time.monotonic() - began < DIRECT_S:
+        while time.monotonic() - began < watch * DIRECT_S:
             if (now := way()) != last:
                 since, last = time.monotonic() - began, now
             time.sleep(0.05)
         wait_until(lambda: one.call("train.status")["round"] > 0, LIMIT_S, "a round")
         passed = hub.call("node.status")["passed_on"]["bytes"]
-        time.sleep(5)
+        time.sleep(watch * 5)
         passed = hub.call("node.status")["passed_on"]["bytes"] - passed
     return {
         "routers": " and ".join(kinds),
@@ -166,12 +188,12 @@ def are_reached(rows: list[dict[str, Any]]) -> bool:
 # A new address.
 
 
-def measure_move(folder: Path) -> dict[str, float]:
+def measure_move(folder: Path, size: Size) -> dict[str, float]:
     """A peer moves to another network in the middle of a transfer."""
     limit = ("env", f"GOSSIPD_OVERLAY_UPLOAD_LIMIT={LIMIT_MBIT_S}")
     with split_network(1, 1) as network, ExitStack() as stack:
         hosts = (*network.left, *network.right)
-        flags = ("--listen", "*:0", *training(LARGE))
+        flags = ("--listen", "*:0", *training(size.mb * 500_000))
 
         def start(name: str, host: Host, *more: str) -> LocalPeer:
             prefix = (*host.prefix, *limit)
@@ -185,7 +207,7 @@ def measure_move(folder: Path) -> dict[str, float]:
         moved = start("moved", hosts[1], "--join", fixed.ticket)
 
         def received() -> float:
-            return float(fixed.call("node.status")["traffic"]["data_received"]) / (2 * LARGE)
+            return float(fixed.call("node.status")["traffic"]["data_received"]) / (size.mb * 1e6)
 
         def is_idle() -> bool:
             earlier = received()
@@ -222,15 +244,14 @@ def went_on(found: dict[str, float]) -> bool:
 # The costs of passing on.
 
 
-def measure_speed(folder: Path) -> dict[str, float]:
+def measure_speed(folder: Path, size: Size) -> dict[str, float]:
     """A large transfer through a third process, and the same over plain TLS."""
-    return trio.run(_measure_speed, folder)
+    return trio.run(_measure_speed, folder, size.mb)
 
 
-async def _measure_speed(folder: Path) -> dict[str, float]:
+async def _measure_speed(folder: Path, size_mb: int) -> dict[str, float]:
     founder = credentials(folder / "founder", None)
     mine, other = (credentials(folder / name, founder) for name in ("mine", "other"))
-    size_mb = 200
     ours: list[float] = []
     plain: list[float] = []
     relay = [sys.executable, "-m", "benchmarks.helpers.link_peer", str(folder / "founder")]
@@ -246,6 +267,9 @@ async def _measure_speed(folder: Path) -> dict[str, float]:
                         seconds.append(await transfer(size_mb * 1_000_000))
         finally:
             process.kill()
+            with trio.CancelScope(shield=True):
+                await process.wait()
+                await process.stdout.aclose()
         nursery.cancel_scope.cancel()
     relayed, tls = (size_mb / statistics.median(seconds[1:]) for seconds in (ours, plain))
     return {"mb_s": round(relayed), "tls_mb_s": round(tls), "part": round(relayed / tls, 2)}
@@ -256,13 +280,17 @@ def is_fast(found: dict[str, float]) -> bool:
     return found["mb_s"] >= MB_S or found["part"] >= PART_OF_TLS
 
 
-def measure_quiet(folder: Path) -> dict[str, float]:
+def measure_quiet(folder: Path, size: Size) -> dict[str, float]:
     """The load of a founder through which all others are linked, and of one that links nobody."""
-    relaying = _load_of_founder(folder / "relaying", NOWHERE, QUIET_LINKS)
-    return {"relaying": relaying, "not_relaying": _load_of_founder(folder / "not", (), 0)}
+    connections = QUIET_LINKS if size.peers >= QUIET_PEERS else size.peers - 1
+    with closed_port() as nowhere:
+        relaying = _load_of_founder(
+            folder / "relaying", ("--advertise", nowhere), connections, size
+        )
+    return {"relaying": relaying, "not_relaying": _load_of_founder(folder / "not", (), 0, size)}
 
 
-def _load_of_founder(folder: Path, flags: Sequence[str], connections: int) -> float:
+def _load_of_founder(folder: Path, flags: Sequence[str], connections: int, size: Size) -> float:
     """Percent of a core, as soon as it passes on so many connections between others."""
     with ExitStack() as stack:
 
@@ -271,17 +299,17 @@ def _load_of_founder(folder: Path, flags: Sequence[str], connections: int) -> fl
             return stack.enter_context(opened)
 
         hub = start("hub")
-        for number in range(QUIET_PEERS):
+        for number in range(size.peers):
             start(str(number), "--join", hub.ticket, *flags)
 
         def is_ready() -> bool:
             return bool(hub.call("node.status")["passed_on"]["connections"] >= connections)
 
         wait_until(is_ready, LIMIT_S, "all connections")
-        time.sleep(SETTLED_S)
+        time.sleep(size.watch * SETTLED_S)
         before = cpu_s(hub.process.pid)
-        time.sleep(QUIET_S)
-        return round(100 * (cpu_s(hub.process.pid) - before) / QUIET_S, 2)
+        time.sleep(size.watch * QUIET_S)
+        return round(100 * (cpu_s(hub.process.pid) - before) / (size.watch * QUIET_S), 2)
 
 
 def is_cheap(found: dict[str, float]) -> bool:
@@ -289,7 +317,7 @@ def is_cheap(found: dict[str, float]) -> bool:
     return found["relaying"] - found["not_relaying"] <= QUIET_PERCENT
 
 
-CASES: dict[str, tuple[Callable[[Path], Any], Callable[[Any], bool]]] = {
+CASES: dict[str, tuple[Callable[[Path, Size], Any], Callable[[Any], bool]]] = {
     "routers": (measure_routers, are_reached),
     "move": (measure_move, went_on),
     "speed": (measure_speed, is_fast),

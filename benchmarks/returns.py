@@ -1,6 +1,6 @@
 """What it costs the others that peers return which were cut off.
 
-    python -m benchmarks.returns [--seeds N] [--json]
+    python -m benchmarks.returns [--seeds N] [--rounds N …] [--away N …] [--json]
 
 8 peers train on the digits in the laboratory: Dirichlet 0.5, MLP 64-128-10, the default algorithm
 and graph. Some of them are cut off for a while and train on. Afterwards all mix again as on the
@@ -29,8 +29,6 @@ from learner.lab.conditions import Conditions
 
 PEERS, CUT_AT, LATER = 8, 20, 5
 BOUND = 0.02
-# How many rounds and which peers.
-CUTS = [(rounds, peers) for rounds in (5, 20, 60) for peers in ((0,), (0, 1, 2), (0, 1, 2, 3))]
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -41,10 +39,18 @@ def main(arguments: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--seeds", type=int, default=3, help="number of seeds (default 3)")
+    parser.add_argument("--rounds", type=int, nargs="+", default=[5, 20, 60], help="of the cut")
+    parser.add_argument(
+        "--away", type=int, nargs="+", default=[1, 3, 4], help="peers that are cut off"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
     torch.set_num_threads(1)
-    found = [measure(rounds, peers, given.seeds) for rounds, peers in CUTS]
+    found = [
+        measure(rounds, tuple(range(away)), given.seeds)
+        for rounds in given.rounds
+        for away in given.away
+    ]
     if given.json:
         print(json.dumps(found))
     else:

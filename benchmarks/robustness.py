@@ -1,6 +1,6 @@
 """Compare robust rules under attacks: rule × attack × split, on the digits.
 
-    python -m benchmarks.robustness [--rules NAME ...] [--json]
+    python -m benchmarks.robustness [--rules NAME ...] [--steps N] [--json]
 
 16 honest peers on a random 8-regular graph, MLP 64-128-10, 400 steps with batches of 32, D-PSGD
 with local momentum 0.9 and a cosine schedule. Two splits: `alpha1` is Dirichlet 1.0 with 4
@@ -59,9 +59,10 @@ def main(arguments: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rules", nargs="+", choices=RULES, default=list(RULES), metavar="NAME")
+    parser.add_argument("--steps", type=int, default=STEPS, help=f"of a run (default {STEPS})")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
-    found = measure(given.rules)
+    found = measure(given.rules, given.steps)
     report = {
         f"{NAMES[rule]}_worst_{split}": worst(rows[rule])
         for split, rows in found.items()
@@ -98,13 +99,13 @@ def worst(row: dict[str, float]) -> float:
     return min(row[attack] for attack in WORST)
 
 
-def measure(rules: list[str]) -> dict[str, dict[str, dict[str, float]]]:
+def measure(rules: list[str], steps: int) -> dict[str, dict[str, dict[str, float]]]:
     """Accuracy in percent by split, rule and attack; a diverged run counts as 0.
 
     Prints the worst result of each rule on stderr when it is known, because the whole takes long.
     """
     keys = [(split, rule) for split in SPLITS for rule in rules]
-    todo = {key: list(_specs(*key)) for key in keys}
+    todo = {key: list(_specs(*key, steps)) for key in keys}
     results = outcomes([spec for given in todo.values() for spec in given])
     found: dict[str, dict[str, dict[str, float]]] = {split: {} for split in SPLITS}
     for (split, rule), given in todo.items():
@@ -115,7 +116,7 @@ def measure(rules: list[str]) -> dict[str, dict[str, dict[str, float]]]:
     return found
 
 
-def _specs(split: str, rule: str) -> Iterator[Spec]:
+def _specs(split: str, rule: str, steps: int) -> Iterator[Spec]:
     alpha, liars, lr = SPLITS[split]
     robust = {"rule": "byzfl", **BYZFL[rule]} if rule in BYZFL else {"rule": rule}
     job = {
@@ -124,7 +125,7 @@ def _specs(split: str, rule: str) -> Iterator[Spec]:
         "partition": {"kind": "dirichlet", "alpha": alpha, "parts": PEERS},
         "optimizer": {"lr": lr, "momentum": 0.9, "schedule": "cosine"},
         "training": {
-            "local_steps": 1, "batch_size": 32, "rounds": STEPS, "evaluate_every": STEPS,
+            "local_steps": 1, "batch_size": 32, "rounds": steps, "evaluate_every": steps,
         },
         "gossip": {"topology": "random-regular", "degree": DEGREE},
         "robust": {"liars": liars, **robust},

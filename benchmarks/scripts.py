@@ -1,6 +1,7 @@
 """Measure what an exchange costs two training scripts, with and without `training.delay`.
 
     python -m benchmarks.scripts [--peers N] [--mb N] [--step-ms N] [--steps N] [--rounds N]
+        [--delays N …] [--calls N]
 
 Two or more daemons on this machine run a script each, whose steps sleep in place of a GPU. `speed`
 is the number of steps per second relative to a script that trains alone. `call_us` is the median
@@ -34,10 +35,14 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--step-ms", type=float, default=50.0, help="duration of a step")
     parser.add_argument("--steps", type=int, default=100, help="steps per round")
     parser.add_argument("--rounds", type=int, default=4)
+    parser.add_argument(
+        "--delays", type=int, nargs="*", help="default: 0, and a round's steps less one"
+    )
+    parser.add_argument("--calls", type=int, default=20_000, help="in a round for call_us; 0: none")
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args(argv)
     interrupt_on_sigterm()
-    delays = (0, arguments.steps - 1)
+    delays = [0, arguments.steps - 1] if arguments.delays is None else arguments.delays
     step_s = arguments.step_ms / 1000
     result: dict[str, Any] = {"machine": machine()}
     for delay in delays:
@@ -55,10 +60,11 @@ def main(argv: list[str] | None = None) -> int:
             "round_s": [round(row["round_s"], 2) for row in history],
             "mixed": [row["mixed"] for row in history],
         }
-    calls, _, _ = train(2, 1, 0, 20_000, 2, 0)
-    result["call_us"] = round(calls[len(calls) // 2] * 1e6, 1)
+    if arguments.calls:
+        calls, _, _ = train(min(2, arguments.peers), 1, 0, arguments.calls, 2, 0)
+        result["call_us"] = round(calls[len(calls) // 2] * 1e6, 1)
     print(json.dumps(result, indent=None if arguments.json else 2))
-    return 0 if result["call_us"] <= BOUND_US else 1
+    return 0 if result.get("call_us", 0) <= BOUND_US else 1
 
 
 def train(

@@ -71,6 +71,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--data", type=Path, metavar="DIR")
     parser.add_argument("--seeds", type=int, help=f"default: {SEEDS}")
     parser.add_argument("--members", type=int, nargs="+", default=DAEMONS, help="of `daemons`")
+    parser.add_argument(
+        "--rounds", type=int, default=0, help="of a job; default: depends on the part"
+    )
+    parser.add_argument("--parameters", type=int, default=PARAMETERS, help="of `bytes`, `daemons`")
     given = parser.parse_args(arguments)
     parts = given.parts or PARTS
     if unknown := set(parts) - set(PARTS):
@@ -101,16 +105,19 @@ def results(part: str, given: argparse.Namespace) -> Iterator[Result]:
     """Measure one part."""
     if part == "bytes":
         for members in range(LEAST_MEMBERS, MOST_MEMBERS + 1):
-            sent = [in_the_laboratory(members, wire) for wire in WIRES.values()]
+            sent = [in_the_laboratory(members, wire, given.parameters) for wire in WIRES.values()]
             line = f"{members:2} members send {sent[0]:.3f} with 32 bits, {sent[1]:.3f} with 16"
             yield line, max(sent) < MOST_MODELS
     elif part == "daemons":
         for members in given.members:
-            models = over_the_links(members)
+            models = over_the_links(members, given.rounds or DAEMON_ROUNDS, given.parameters)
             yield f"{members:2} members send {models:.3f}", models < MOST_MODELS
     else:
         setting = on_heart if part == "heart" else partial(on_mnist, {"mlp": MLP, "cnn": CNN}[part])
         job, accuracy = setting(given.data)
+        job = replace(
+            job, training=replace(job.training, rounds=given.rounds or job.training.rounds)
+        )
         yield from beside_unmasked(job, accuracy, given.seeds or SEEDS[part])
 
 
@@ -169,24 +176,24 @@ def on_heart(data: Path) -> tuple[Job, Callable[[Job], float]]:
 # Bytes.
 
 
-def _job_of(members: int, rounds: int, wire: str) -> dict[str, Any]:
+def _job_of(members: int, rounds: int, wire: str, parameters: int) -> dict[str, Any]:
     training = {"rounds": rounds, "min_peers": members}
     settings = {"partition": {"parts": members}, "training": training, "gossip": {"wire": wire}}
-    return job_of(PARAMETERS, SECURE | settings)
+    return job_of(parameters, SECURE | settings)
 
 
-def in_the_laboratory(members: int, wire: str) -> float:
+def in_the_laboratory(members: int, wire: str, parameters: int) -> float:
     """The models that a member sends in one round."""
-    peers = build(job_from_table(_job_of(members, 1, wire), source="benchmark"))
+    peers = build(job_from_table(_job_of(members, 1, wire, parameters), source="benchmark"))
     assert isinstance(peers, MaskedSums)
     peers.step()
     return max(peers.bytes_sent) / peers.x[0].nbytes
 
 
-def over_the_links(members: int) -> float:
+def over_the_links(members: int, rounds: int, parameters: int) -> float:
     """The same for real daemons, with frames, notes, heartbeats and the job itself. Raises
     PeerFailed, ControlError, TimeoutError."""
-    job = _job_of(members, DAEMON_ROUNDS, "fp32")
+    job = _job_of(members, rounds, "fp32", parameters)
     model_bytes = build(job_from_table(job, source="benchmark")).x[0].nbytes
     with open_daemons(members) as peers:
         wait_until(
@@ -198,7 +205,7 @@ def over_the_links(members: int) -> float:
         peers[0].call("job.submit", job=job)
         wait_until(lambda: hospitals.have_finished(peers), LIMIT_S, "the job ends", poll_s=2.0)
         sent = [end - start for start, end in zip(before, _written(peers), strict=True)]
-    return max(sent) / DAEMON_ROUNDS / model_bytes
+    return max(sent) / rounds / model_bytes
 
 
 def _written(peers: Sequence[LocalPeer]) -> list[int]:

@@ -1,6 +1,6 @@
 """Measure training over slow connections: a model of 45 MB, daemons with limited bandwidth.
 
-    python -m benchmarks.slow_lines [--only CASE ...] [--rounds N] [--json]
+    python -m benchmarks.slow_lines [--only CASE ...] [--rounds N] [--hidden N N] [--json]
 
 Uses real daemons on loopback (`helpers.limited_daemon`). All connections of a daemon share its
 bandwidth, which is the same for upload and download. Cases:
@@ -72,6 +72,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--only", nargs="+", choices=CASES, default=list(CASES), metavar="CASE",
                         help=f"{', '.join(CASES)}; one-slow also runs three")  # fmt: skip
     parser.add_argument("--rounds", type=int, help="number of rounds; default: depends on the case")
+    parser.add_argument(
+        "--hidden", type=int, nargs=2, metavar="N", help="the layers of a smaller model"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
     interrupt_on_sigterm()
@@ -79,6 +82,8 @@ def main(arguments: list[str] | None = None) -> int:
     cases = {name: case for name, case in CASES.items() if name in wanted}
     if given.rounds:
         cases = {name: replace(case, rounds=given.rounds) for name, case in cases.items()}
+    if given.hidden:
+        cases = {name: replace(case, hidden=tuple(given.hidden)) for name, case in cases.items()}
     result = measure(cases, sys.stderr if given.json else sys.stdout)
     if given.json:
         print(json.dumps(result))

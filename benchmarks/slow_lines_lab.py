@@ -1,6 +1,6 @@
 """Simulate peers on slow connections that exchange their models over several rounds.
 
-    python -m benchmarks.slow_lines_lab [--seeds N] [--json]
+    python -m benchmarks.slow_lines_lab [--seeds N] [--rounds N] [--json]
 
 Digits over 16 peers, Dirichlet 0.1, MLP 64-128-10, an expander of degree 6, 200 rounds of 5 steps
 at learning rate 0.1. Four peers have slow connections, which need k rounds to serve six neighbours
@@ -28,7 +28,6 @@ BOUND = 88.0  # percent
 JOB = {
     "partition": {"kind": "dirichlet", "alpha": 0.1, "parts": PEERS},
     "optimizer": {"lr": 0.1},
-    "training": {"rounds": ROUNDS, "local_steps": 5, "evaluate_every": 1},
     "gossip": {"topology": "expander", "degree": DEGREE},
 }
 SLOW = [tuple(range(first, PEERS, 4)) for first in range(4)]
@@ -52,9 +51,10 @@ def main(arguments: list[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--seeds", type=int, default=3, help="number of seeds (default 3)")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help=f"at most {ROUNDS}, the default")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args(arguments)
-    found = measure(range(1, given.seeds + 1))
+    found = measure(range(1, given.seeds + 1), min(given.rounds, ROUNDS))
     if given.json:
         print(json.dumps(found))
     else:
@@ -67,10 +67,10 @@ def main(arguments: list[str] | None = None) -> int:
     return 0 if reached >= BOUND else 1
 
 
-def measure(seeds: Sequence[int]) -> dict[str, dict[str, float]]:
+def measure(seeds: Sequence[int], rounds: int) -> dict[str, dict[str, float]]:
     """For each case, the mean accuracy of the `slow` and the `fast` peers, and that of the `worst`
     peer of any run, in percent."""
-    todo = [(name, spec) for name in CASES for spec in _specs(name, seeds)]
+    todo = [(name, spec) for name in CASES for spec in _specs(name, seeds, rounds)]
     results = outcomes([spec for _, spec in todo])
     peers: dict[str, dict[str, list[float]]] = {name: {"slow": [], "fast": []} for name in CASES}
     for (name, _), (spec, outcome) in zip(todo, results, strict=True):
@@ -86,9 +86,10 @@ def measure(seeds: Sequence[int]) -> dict[str, dict[str, float]]:
     }
 
 
-def _specs(name: str, seeds: Sequence[int]) -> Iterator[Spec]:
+def _specs(name: str, seeds: Sequence[int], rounds: int) -> Iterator[Spec]:
     algorithm, k = CASES[name]
-    job: dict[str, Any] = {**JOB, "algorithm": algorithm}
+    training = {"rounds": rounds, "local_steps": 5, "evaluate_every": 1}
+    job: dict[str, Any] = {**JOB, "algorithm": algorithm, "training": training}
     for slow in SLOW:
         conditions = Conditions(slow=slow, slow_rounds=k / DEGREE)
         yield from specs(Experiment(name, tuple(seeds), job=job, conditions=conditions))

@@ -1,6 +1,6 @@
 """Compare `gossip.wire = "sparse"` with whole models: bytes and results, also with liars.
 
-    python -m benchmarks.small_messages [digits] [text] [--seeds N] [--steps N]
+    python -m benchmarks.small_messages [digits] [text] [--seeds N] [--steps N] [--digits-steps N]
 
 digits: 16 peers with 8 neighbours, an MLP with 64 units, D-PSGD, 600 steps, a learning rate that
 falls to 0. Accuracy in per cent, the mean of the honest peers and seeds. With an attack, 2 of 10
@@ -45,31 +45,33 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("tables", nargs="*", help="digits, text; default: both")
     parser.add_argument("--seeds", type=int, default=2, help="of digits (default 2)")
     parser.add_argument("--steps", type=int, default=120, help="of text (default 120)")
+    parser.add_argument("--digits-steps", type=int, default=600, help="of digits (default 600)")
     given = parser.parse_args(arguments)
     tables = given.tables or ["digits", "text"]
     if unknown := {*tables} - {"digits", "text"}:
         parser.error(f"unknown table: {', '.join(sorted(unknown))}; known: digits, text")
     if "digits" in tables:
-        digits(range(1, given.seeds + 1))
+        digits(range(1, given.seeds + 1), given.digits_steps)
     if "text" in tables:
         text(given.steps)
     return 0
 
 
-def digits(seeds: range) -> None:
+def digits(seeds: range, steps: int) -> None:
     """Print the accuracies."""
     for alpha in (1.0, 0.1):
-        for wire, steps in DIGITS:
+        for wire, every in DIGITS:
             cells = []
-            for attack in ATTACKS if steps == 20 else ATTACKS[:1]:
+            for attack in ATTACKS if every == 20 else ATTACKS[:1]:
                 liars = Liars(attack, each=2) if attack else Liars()
                 found = [
-                    run(_digits(seed, alpha, wire, steps, attack), liars=liars) for seed in seeds
+                    run(_digits(seed, alpha, wire, steps, every, attack), liars=liars)
+                    for seed in seeds
                 ]
                 accuracy = statistics.fmean(outcome.accuracy for outcome in found)
                 size = _bytes(found[0], neighbours=8)
                 cells.append(f"{attack or 'honest'} {100 * accuracy:.1f} % ({size / 1e3:,.0f} kB)")
-            print(f"digits, Dirichlet {alpha}, {wire} every {steps} steps: {', '.join(cells)}",
+            print(f"digits, Dirichlet {alpha}, {wire} every {every} steps: {', '.join(cells)}",
                   flush=True)  # fmt: skip
 
 
@@ -83,7 +85,7 @@ def text(steps: int) -> None:
               f" {_bytes(outcome, neighbours=4) / 1e3:,.0f} kB", flush=True)  # fmt: skip
 
 
-def _digits(seed: int, alpha: float, wire: str, steps: int, attack: str) -> Job:
+def _digits(seed: int, alpha: float, wire: str, steps: int, every: int, attack: str) -> Job:
     return _job(
         {
             "seed": seed,
@@ -93,8 +95,8 @@ def _digits(seed: int, alpha: float, wire: str, steps: int, attack: str) -> Job:
             "gossip": {"topology": "expander", "degree": 8, "wire": wire},
             "robust": {"liars": 2 if attack else 0},
         },
-        steps=600,
-        every=steps,
+        steps=steps,
+        every=every,
     )
 
 

@@ -1,6 +1,6 @@
 """Train two jobs in one network, and each in a network of its own, and compare the results.
 
-    python -m benchmarks.two_jobs [--rounds N] [--json]
+    python -m benchmarks.two_jobs [--rounds N] [--peers N] [--shared N] [--only-beside] [--json]
 
 Six daemons on this machine. Four train a classifier of pictures, whose code the job brings along;
 four train a language model with a script of their own (`examples/language_model`); two train both.
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import signal
 import statistics
@@ -32,9 +33,9 @@ from cli.local.daemons import LocalPeer, interrupt_on_sigterm, is_finished, loca
 from cli.tables import table
 
 LIMIT_S = 900.0
+NAMES = "abcdefg"
 PICTURES, LANGUAGE = "pictures", "language"
-PARTNERS = 3
-SCRIPT = f"{sys.executable} {Path('examples/language_model/train.py').absolute()}"
+SCRIPT = f"{sys.executable} {Path(__file__).parents[1] / 'examples/language_model/train.py'}"
 NET = """
 from torch import nn
 
@@ -51,11 +52,11 @@ jobs_at_once = 2
 """
 
 
-def job(name: str, rounds: int) -> dict[str, Any]:
+def job(name: str, rounds: int, peers: int) -> dict[str, Any]:
     """One of the two jobs."""
     found: dict[str, Any] = {
-        "name": name, "partition": {"parts": PARTNERS + 1}, "gossip": {"topology": "complete"},
-        "training": {"rounds": rounds, "local_steps": 10, "min_peers": PARTNERS + 1},
+        "name": name, "partition": {"parts": peers}, "gossip": {"topology": "complete"},
+        "training": {"rounds": rounds, "local_steps": 10, "min_peers": peers},
     }  # fmt: skip
     if name == PICTURES:
         return found | {"model": {"name": "net.py:build", "code": NET}, "seed": 2}
@@ -66,12 +67,24 @@ def main(argv: list[str] | None = None) -> int:
     """Run the benchmark. Returns the exit code."""
     parser = argparse.ArgumentParser(prog="benchmarks.two_jobs")
     parser.add_argument("--rounds", type=int, default=6, help="of the language model")
+    parser.add_argument("--peers", type=int, default=4, choices=range(1, 5), help="of each job")
+    parser.add_argument(
+        "--shared", type=int, default=2, choices=range(1, 5), help="peers of both jobs"
+    )
+    parser.add_argument(
+        "--only-beside", action="store_true", help="leave out the separate networks"
+    )
     parser.add_argument("--json", action="store_true")
     given = parser.parse_args(argv)
+    if given.shared > given.peers:
+        parser.error("--shared is at most --peers")
     interrupt_on_sigterm()
     rounds = {PICTURES: 5 * given.rounds, LANGUAGE: given.rounds}
-    results = {name: {"alone": alone(name, rounds[name])} for name in rounds}
-    beside, lost = both(rounds)
+    results = {
+        name: {"alone": math.nan if given.only_beside else alone(name, rounds[name], given.peers)}
+        for name in rounds
+    }
+    beside, lost = both(rounds, given.peers, given.shared)
     for name, result in results.items():
         result |= {"beside": beside[name], "lost": lost if name == LANGUAGE else 0}
     if given.json:
@@ -81,44 +94,48 @@ def main(argv: list[str] | None = None) -> int:
             (name, *(round(value, 3) for value in row.values())) for name, row in results.items()
         ]
         print(table(("JOB", "ALONE", "BESIDE", "LOST"), rows))
-    is_near = all(abs(row["beside"] / row["alone"] - 1) <= 0.1 for row in results.values())
-    return 0 if is_near and not lost else 1
+    differs = any(abs(row["beside"] / row["alone"] - 1) > 0.1 for row in results.values())
+    return 1 if differs or lost else 0
 
 
-def alone(name: str, rounds: int) -> float:
+def alone(name: str, rounds: int, count: int) -> float:
     """The result of one job in a network of its own."""
     with tempfile.TemporaryDirectory(prefix="gossipd-") as folder, ExitStack() as stack:
         flags = [] if name == PICTURES else ["--train", SCRIPT]
-        peers = start(Path(folder), stack, "abcd", flags)
-        peers[0].call("job.submit", job=job(name, rounds))
+        peers = start(Path(folder), stack, NAMES[:count], flags)
+        peers[0].call("job.submit", job=job(name, rounds, count))
         for peer in peers[1:]:
             peer.approve()
         return result(name, [(peer, "") for peer in peers])
 
 
-def both(rounds: dict[str, int]) -> tuple[dict[str, float], int]:
-    """The results of both jobs in one network, and the lost rounds."""
+def both(rounds: dict[str, int], count: int, shared: int) -> tuple[dict[str, float], int]:
+    """The results of both jobs in one network, and the lost rounds. Each job has `count` peers,
+    of which `shared` train both."""
     with tempfile.TemporaryDirectory(prefix="gossipd-") as folder, ExitStack() as stack:
-        peers = start(Path(folder), stack, "abcdef", [])
-        peers[0].call("job.submit", job=job(PICTURES, rounds[PICTURES]))
-        added = peers[0].call("job.add", job=job(LANGUAGE, rounds[LANGUAGE]), script=SCRIPT)["job"]
+        peers = start(Path(folder), stack, NAMES[: 2 * count - shared], [])
+        of_pictures, of_language = peers[:count], peers[-count:]
+        peers[0].call("job.submit", job=job(PICTURES, rounds[PICTURES], count))
+        added = peers[0].call("job.add", job=job(LANGUAGE, rounds[LANGUAGE], count), script=SCRIPT)[
+            "job"
+        ]
         peers[0].call("job.leave", name=LANGUAGE)
         wait_until(lambda: all(len(jobs(peer)) == 2 for peer in peers), LIMIT_S, "both jobs")
-        for peer in peers[4:]:
+        for peer in peers[count:]:
             peer.call("job.leave", name=PICTURES)
-        for peer in peers[1:4]:
+        for peer in of_pictures[1:]:
             peer.approve()
-        for peer in peers[2:]:
+        for peer in of_language:
             peer.call("job.join", name=LANGUAGE, script=SCRIPT)
-        busy = peers[2]
+        busy = of_language[0]
         wait_until(lambda: status(busy)["round"] > rounds[PICTURES] // 2, LIMIT_S, "half of it")
         os.kill(status(busy)["learner_pid"], signal.SIGKILL)
         found = {
-            LANGUAGE: result(LANGUAGE, [(peer, added) for peer in peers[2:]]),
-            PICTURES: result(PICTURES, [(peer, "") for peer in peers[:4]]),
+            LANGUAGE: result(LANGUAGE, [(peer, added) for peer in of_language]),
+            PICTURES: result(PICTURES, [(peer, "") for peer in of_pictures]),
         }
         history = busy.call_about(added, "metrics.get", limit=10_000)["history"]
-        return found, sum(row["mixed"] < PARTNERS for row in history)
+        return found, sum(row["mixed"] < count - 1 for row in history)
 
 
 def start(folder: Path, stack: ExitStack, names: str, flags: list[str]) -> list[LocalPeer]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import statistics
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, Protocol
 
 from benchmarks.helpers.processes import busy_cores, cpu_s_total, rss_mb
@@ -91,6 +91,18 @@ class Plan:
     # Interval between two questions, and the time limit.
     poll_s: float = 0.5
     limit_s: float = 90.0
+
+    def without_pauses(self) -> Plan:
+        """The same steps in much less time. The questions then disturb the measurement."""
+        return replace(
+            self,
+            start_settle_s=0.0,
+            kill_settle_s=0.0,
+            silence_settle_s=0.0,
+            return_settle_s=0.0,
+            quiet_s=0.0,
+            poll_s=0.1,
+        )
 
 
 def run_course(group: Group, plan: Plan, say: Callable[[str], None]) -> dict[str, Any]:

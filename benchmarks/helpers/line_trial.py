@@ -24,7 +24,7 @@ import numpy as np
 
 from benchmarks.helpers import limited_daemon
 from benchmarks.helpers.limited_daemon import BYTES_PER_MBIT
-from cli.local.daemons import local_peer, wait_until
+from cli.local.daemons import JOB_S, local_peer, wait_until
 from cli.local.run import Peer, all_there, end_together
 from learner.job.reading import job_from_toml
 
@@ -48,8 +48,8 @@ name = "slow lines"
 algorithm = "{algorithm}"
 seed = 1
 [model]
-name = "mlp"  # 11,207,030 values of float32
-options = {{hidden = [3300, 3320]}}
+name = "mlp"
+options = {{hidden = {hidden}}}
 [data]
 source = "digits"
 [partition]
@@ -78,6 +78,7 @@ class Case:
     mode: str = "sync"
     timed: bool = False
     then_mbit: float | None = None  # bandwidth of all daemons after half of the rounds
+    hidden: tuple[int, ...] = (3300, 3320)  # 11,207,030 values of float32, which are MODEL_MB
 
     @property
     def partners(self) -> int:
@@ -95,7 +96,9 @@ class Case:
     def job(self) -> dict[str, Any]:
         """The job for the control API."""
         rounds = FOR_EVER if self.timed else self.rounds
-        text = JOB.format(daemons=len(self.mbit), mode=self.mode, rounds=rounds, **SETTINGS)
+        text = JOB.format(
+            daemons=len(self.mbit), mode=self.mode, rounds=rounds, hidden=[*self.hidden], **SETTINGS
+        )
         job: dict[str, Any] = json.loads(job_from_toml(text, source="benchmark").to_json())
         return job
 
@@ -112,7 +115,7 @@ class Trial:
             self._set_rate(index, mbit)
             self._start(index)
         stack.callback(end_together, self._peers)
-        wait_until(lambda: all_there(self._peers), START_S, "all daemons know each other")
+        wait_until(lambda: all_there(self._peers), JOB_S, "all daemons know each other")
         self._peers[0].daemon.call("job.submit", job=case.job())
         self._until = time.monotonic() + case.limit_s
         self._slower_from: int | None = None

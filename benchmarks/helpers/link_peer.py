@@ -14,8 +14,8 @@ import ssl
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -36,7 +36,6 @@ from overlay.wire.records import Record
 
 PIECE_BYTES = 1 << 20  # that a plain socket sends at once
 BEAT_S = 0.005
-NOWHERE = "wss://127.0.0.1:9"  # nobody listens there
 
 
 @dataclass
@@ -97,20 +96,29 @@ def credentials(folder: Path, founder: Credentials | None) -> Credentials:
     return made
 
 
+@contextmanager
+def closed_port() -> Iterator[str]:
+    """An address that refuses connections. The port is reserved, so no other program has it."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"wss://127.0.0.1:{reserved.getsockname()[1]}"
+
+
 @asynccontextmanager
 async def open_peer(
-    mine: Credentials, data: memoryview, *, tls: bool, advertise: tuple[str, ...] = ()
+    mine: Credentials, data: memoryview, *, tls: bool, is_hidden: bool = False
 ) -> AsyncIterator[Host]:
-    """A running overlay on loopback, with the memory and the threads of a daemon."""
+    """A running overlay on loopback, with the memory and the threads of a daemon. Others cannot
+    dial a hidden one."""
     pool = Pool()
     let_tasks_run_soon()
-    with pool.opened():
+    with pool.opened(), closed_port() as nowhere:
         async with open_overlay(
             Record(mine.peer_id, "", (), 1, True, -1),
             lambda overlay: Host(overlay, Session(data)),
             network_id=mine.network,
             listen="127.0.0.1:0",
-            advertise=advertise,
+            advertise=(nowhere,) if is_hidden else (),
             network=Tls(Tcp(), mine.contexts()) if tls else Tcp(),
             profile=PROFILES["local"],
             rng=random.Random(1),
@@ -198,8 +206,7 @@ async def serve(mine: Credentials, seed: str, data: memoryview, *, tls: bool, pe
     context = mine.contexts().server if tls else None
     listener = socket.create_server(("127.0.0.1", 0))
     threading.Thread(target=serve_plainly, args=(listener, context, data), daemon=True).start()
-    advertise = (NOWHERE,) if peer else ()
-    opened = open_peer(mine, data, tls=tls, advertise=advertise)
+    opened = open_peer(mine, data, tls=tls, is_hidden=bool(peer))
     async with opened as host, trio.open_nursery() as nursery:
         seed_id = await host.overlay.join(seed)
         peer = peer or seed_id

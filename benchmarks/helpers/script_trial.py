@@ -38,7 +38,9 @@ def main() -> None:
         peer.step(loss=1.0)
         calls.append(time.perf_counter() - called + times[1] - times[0])
     seconds = time.perf_counter() - began
-    result.write_text(json.dumps({"calls_s": calls, "seconds": seconds}))
+    unfinished = result.with_suffix(".part")  # the benchmark reads the result as soon as it exists
+    unfinished.write_text(json.dumps({"calls_s": calls, "seconds": seconds}))
+    unfinished.replace(result)
 
 
 if __name__ == "__main__":

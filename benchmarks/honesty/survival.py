@@ -1,6 +1,6 @@
 """Check the figures of a time to an event against the truth of simulated patients.
 
-    python -m benchmarks.honesty.survival [--trials 300]
+    python -m benchmarks.honesty.survival [--trials 300] [--fresh 200000]
 
 Two fixed models see a patient's true score with less and with more noise. For each scenario:
 - SHOWN: how often the held-out records are enough for intervals;
@@ -62,10 +62,10 @@ SCENARIOS = (
 )
 
 
-def measured(scenario: Scenario, trials: int) -> list[float]:
+def measured(scenario: Scenario, trials: int, fresh: int = FRESH) -> list[float]:
     """The shares in the order of the module's description."""
     random = torch.Generator().manual_seed(0)
-    outputs, y, _ = scenario.drawn(FRESH // scenario.rows_each, random)
+    outputs, y, _ = scenario.drawn(fresh // scenario.rows_each, random)
     truths = [SCORING.figure("c_index", Predictions(one, y)) for one in outputs]
     indices, gains, losses, ahead = [], [], [], []
     for _ in range(trials):
@@ -92,12 +92,13 @@ def _covered(pairs: Sequence[tuple[Estimate, float]]) -> float:
     return statistics.fmean(one.low <= truth <= one.high for one, truth in pairs if one.holds)
 
 
-def main() -> int:
+def main(arguments: list[str] | None = None) -> int:
     """Print the table. Returns 1 if intervals cover too rarely."""
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--trials", type=int, default=300)
-    trials = parser.parse_args().trials
-    found = {scenario.name: measured(scenario, trials) for scenario in SCENARIOS}
+    parser.add_argument("--fresh", type=int, default=FRESH, help="records that give the truth")
+    given = parser.parse_args(arguments)
+    found = {one.name: measured(one, given.trials, given.fresh) for one in SCENARIOS}
     head = "SCENARIO", "SHOWN", "C-INDEX", "GAIN", "LOSS", "AHEAD"
     print(table(head, [(name, *map(percent, shares)) for name, shares in found.items()]))
     return int(any(min(shares[1:4]) < LEAST_COVERED for shares in found.values()))

@@ -1,6 +1,7 @@
 """Four owners train the job that `gossipd init` drafts for photos and for texts, with real daemons.
 
-    python -m benchmarks.pretrained --data DIR [--no-privacy] [CASE …]
+    python -m benchmarks.pretrained --data DIR [--no-privacy] [--base NAME] [--owners N]
+        [--rounds N] [--counts N …] [CASE …]
 
 DIR has waste-photos.tar.gz (or the folder waste-photos) and banking-questions, each with owner0 …
 owner3 and test. The first owner drafts, and is told the names of the others' classes.
@@ -111,14 +112,16 @@ class Result:
             yield f"a peer took {self.cpu_s:.1f} CPU seconds, more than {case.cpu_s:g}"
 
 
-def measure(case: Case, data: Path, folder: Path, *, with_privacy: bool) -> Result:
-    """Train and score all models of a case, with its files in `folder`."""
+def measure(
+    case: Case, data: Path, folder: Path, *, with_privacy: bool, count: int, rounds: int
+) -> Result:
+    """Train and score all models of a case, with its files in `folder`. `count`: of the owners."""
     ending = ".csv" * (case.data == TEXTS)
-    owners = [data / f"owner{number}{ending}" for number in range(OWNERS)]
+    owners = [data / f"owner{number}{ending}" for number in range(count)]
     (folder / "classes.txt").write_text("\n".join(sorted({*_classes(owners)})))
-    flags = ["--owners", str(OWNERS), "--classes", str(folder / "classes.txt")]
+    flags = ["--owners", str(count), "--classes", str(folder / "classes.txt")]
     flags += ["--predict", TOPIC] * bool(ending) + ["--base", case.base] * bool(case.base)
-    job = network.draft(folder, owners[0], flags)
+    job = network.draft(folder, owners[0], flags, rounds)
     files = [folder / "joint.safetensors", *[folder / "private.safetensors"] * with_privacy]
     with ExitStack() as stack:
         peers = network.start(folder, owners, stack)
@@ -199,6 +202,17 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"default: {', '.join(known)}")
     parser.add_argument("--data", type=Path, required=True, metavar="DIR")
     parser.add_argument("--no-privacy", action="store_true", help="leave out ε = 3")
+    parser.add_argument("--base", metavar="NAME", help="in place of each case's own")
+    parser.add_argument("--owners", type=int, default=OWNERS, metavar="N")
+    parser.add_argument("--rounds", type=int, default=0, metavar="N", help="default: as drafted")
+    parser.add_argument(
+        "--counts",
+        type=int,
+        nargs="+",
+        default=growth.COUNTS,
+        metavar="N",
+        help="pictures of growth",
+    )
     given = parser.parse_args(arguments)
     if unknown := [name for name in given.cases if name not in known]:
         parser.error(f"there is no case {unknown[0]}; there are {', '.join(known)}")
@@ -207,12 +221,19 @@ def main(arguments: list[str] | None = None) -> int:
     rows, misses = list[tuple[str, ...]](), list[str]()
     for name in [name for name in given.cases or CASES if name != GROWTH]:
         print(f"{name} …", file=sys.stderr, flush=True)
-        case = CASES[name]
+        case = replace(CASES[name], base=given.base or CASES[name].base)
         with tempfile.TemporaryDirectory(prefix="pretrained-") as temporary:
             try:
                 data = _unpacked(given.data, case.data, Path(temporary))
                 is_private = not given.no_privacy and case.base != NO_BASE
-                result = measure(case, data, Path(temporary), with_privacy=is_private)
+                result = measure(
+                    case,
+                    data,
+                    Path(temporary),
+                    with_privacy=is_private,
+                    count=given.owners,
+                    rounds=given.rounds,
+                )
             except (OSError, PeerFailed, LearnerError, subprocess.SubprocessError) as error:
                 misses.append(f"{name}: {error}")
                 continue
@@ -223,7 +244,8 @@ def main(arguments: list[str] | None = None) -> int:
         print(f"{GROWTH} …", file=sys.stderr, flush=True)
         with tempfile.TemporaryDirectory(prefix="pretrained-") as temporary:
             try:
-                grown = growth.measure(_unpacked(given.data, PHOTOS, Path(temporary)) / "test")
+                photos = _unpacked(given.data, PHOTOS, Path(temporary)) / "test"
+                grown = growth.measure(photos, given.counts, given.base or FAST, given.rounds)
                 shown += growth.lines(grown)
                 misses += [f"{GROWTH}: CPU time or memory"] * (not grown["holds"])
             except (OSError, PeerFailed, LearnerError) as error:

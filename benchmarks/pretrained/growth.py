@@ -1,19 +1,14 @@
-"""Measure how a peer's CPU time and memory grow with the number of its pictures.
+"""The case `growth`: how a peer's CPU time and memory grow with the number of its pictures.
 
-    python -m benchmarks.pretrained.growth --data DIR [--counts 300 3000]
-
-DIR has a folder of photos for each class. Different pictures are cut from them. One daemon trains a
+Different pictures are cut from the photos, which have a folder for each class. One daemon trains a
 head on a frozen ResNet-18, from its start to `finished`; then it starts again with the features on
 disk. CPU time and peak memory are those of the daemon and its learner together.
-Bounds: ten times the pictures take at most 11 times the CPU time and 1.2 times the memory. Exit
-code 0 if both hold.
+Bounds: ten times the pictures take at most 11 times the CPU time and 1.2 times the memory.
 """
 
 from __future__ import annotations
 
-import argparse
 import random
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,13 +16,14 @@ from typing import Any
 
 from PIL import Image
 
+from benchmarks.helpers.job_files import set_rounds
 from benchmarks.helpers.processes import cpu_s_total, descendants
-from cli.local.daemons import PeerFailed, interrupt_on_sigterm, is_finished, local_peer, wait_until
+from cli.local.daemons import PeerFailed, is_finished, local_peer, wait_until
 from learner.data.disk.folders import training_files
 
 JOB = """
 [model]
-base = "timm/resnet18.a1_in1k"
+base = "{base}"
 name = "linear"
 trained = "head"
 [data]
@@ -35,6 +31,8 @@ source = "own"
 preparation = 3
 [partition]
 kind = "none"
+
+[training]
 """
 COUNTS = (300, 3000)
 CPU_PER_PICTURES, MEMORY = 1.1, 1.2
@@ -42,30 +40,15 @@ MOST_CUT = 0.1  # of a photo, at each side
 LIMIT_S = 3600.0
 
 
-def main() -> int:
-    """Run the benchmark. Returns the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="benchmarks.pretrained.growth",
-        description=__doc__,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    parser.add_argument("--data", type=Path, required=True, metavar="DIR")
-    parser.add_argument("--counts", type=int, nargs=2, default=COUNTS, metavar="N")
-    given = parser.parse_args()
-    interrupt_on_sigterm()
-    result = measure(given.data, given.counts)
-    print("\n".join(lines(result)))
-    return 0 if result["holds"] else 1
-
-
-def measure(photos: Path, counts: Sequence[int] = COUNTS) -> dict[str, Any]:
+def measure(photos: Path, counts: Sequence[int], base: str, rounds: int = 0) -> dict[str, Any]:
     """`rows` has the figures for each count, and `holds` says whether the bounds do."""
     rows = []
     for count in counts:
         with tempfile.TemporaryDirectory(prefix="gossipd-growth-") as name:
             folder = Path(name)
             cut_pictures(photos, folder / "pictures", count)
-            (folder / "job.toml").write_text(JOB)
+            (folder / "job.toml").write_text(JOB.format(base=base))
+            set_rounds(folder / "job.toml", rounds)
             cpu_s, memory_mb = _trained(folder, "--job", str(folder / "job.toml"))
             disk_mb = sum(f.stat().st_size for f in folder.glob("peer/features/*/*")) / 1e6
             again_s, _ = _trained(folder)
@@ -123,7 +106,3 @@ def _trained(folder: Path, *flags: str) -> tuple[float, float]:
 def _peak_mb(pid: int) -> float:
     status = Path(f"/proc/{pid}/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
-
-
-if __name__ == "__main__":
-    sys.exit(main())

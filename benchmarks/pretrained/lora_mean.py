@@ -1,6 +1,6 @@
 """Measure what it costs to average LoRA's two matrices separately.
 
-    python -m benchmarks.pretrained.lora_mean --data DIR [--seeds 3] [--validate]
+    python -m benchmarks.pretrained.lora_mean --data DIR [--base NAME] [--seeds 3] [--validate]
 
 An adapter adds the product BA to a frozen weight. Peers average A and B, and the product of the
 means is not the mean of the products. "Exact" also adds the difference to the frozen weight, as
@@ -31,7 +31,7 @@ from torch.optim.lr_scheduler import LinearLR
 from gossipd.bases import libraries
 
 BASE = "sentence-transformers/all-MiniLM-L6-v2"
-OWNERS, FROZEN_LAYERS, RANK, SCALE = 3, 3, 8, 2.0
+OWNERS, RANK, SCALE = 3, 8, 2.0
 BATCH, MOST_TOKENS = 16, 32
 HEAD_RATE = 0.1  # the pooler's outputs are small
 BOUND_POINTS = 1.0
@@ -66,7 +66,7 @@ class Classifier(nn.Module):
 
     def __init__(self, bert: Any, topics: int) -> None:
         super().__init__()
-        self.layers = copy.deepcopy(bert.encoder.layer[FROZEN_LAYERS:])
+        self.layers = copy.deepcopy(bert.encoder.layer[bert.config.num_hidden_layers // 2 :])
         self.pooler = bert.pooler
         for layer in self.layers:
             attention = layer.attention.self
@@ -105,7 +105,7 @@ class Classifier(nn.Module):
         return torch.optim.AdamW(groups, lr=rate, weight_decay=0.0)
 
 
-def main() -> int:
+def main(arguments: list[str] | None = None) -> int:
     """Run the benchmark. Returns the exit code."""
     parser = argparse.ArgumentParser(
         prog="benchmarks.pretrained.lora_mean",
@@ -113,6 +113,7 @@ def main() -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--data", type=Path, required=True, metavar="DIR")
+    parser.add_argument("--base", default=BASE, help="a BERT on the hub or in a folder")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--local-steps", type=int, default=20)
@@ -120,9 +121,9 @@ def main() -> int:
     parser.add_argument(
         "--validate", action="store_true", help="test on every tenth question of the owners"
     )
-    given = parser.parse_args()
+    given = parser.parse_args(arguments)
     torch.set_num_threads(1)
-    bert, parts, test = load(given.data / "banking-questions")
+    bert, parts, test = load(given.data / "banking-questions", given.base)
     topics = 1 + max(one.topic for one in itertools.chain(test, *parts))
     if given.validate:
         test = [one for part in parts for one in part[::10]]
@@ -153,13 +154,13 @@ def main() -> int:
     return int(statistics.mean(gains) >= BOUND_POINTS)
 
 
-def load(folder: Path) -> tuple[Any, list[list[Question]], list[Question]]:
+def load(folder: Path, base: str) -> tuple[Any, list[list[Question]], list[Question]]:
     """The frozen encoder, the questions of each owner, and those for the test."""
     transformers = libraries.imported("transformers")
-    tokenizer = transformers.AutoTokenizer.from_pretrained(BASE)
-    bert = transformers.AutoModel.from_pretrained(BASE).eval().requires_grad_(False)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(base)
+    bert = transformers.AutoModel.from_pretrained(base).eval().requires_grad_(False)
     lower = copy.deepcopy(bert)
-    del lower.encoder.layer[FROZEN_LAYERS:]
+    del lower.encoder.layer[bert.config.num_hidden_layers // 2 :]
     tables = []
     for name in (*(f"owner{owner}" for owner in range(OWNERS)), "test"):
         with (folder / f"{name}.csv").open(newline="", encoding="utf-8") as file:

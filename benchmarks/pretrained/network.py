@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from benchmarks.helpers.job_files import set_rounds
 from benchmarks.helpers.processes import TICKS_PER_S, descendants
 from cli.local.daemons import JOB_S, LocalPeer, PeerFailed, is_finished, local_peer, wait_until
 from learner.job.reading import job_from_toml
@@ -17,10 +18,12 @@ LIMIT_S = 3600.0
 CPU_FIELDS = slice(11, 15)  # of /proc/PID/stat after the name: its own times, and its children's
 
 
-def draft(folder: Path, data: Path, flags: Sequence[str]) -> Job:
-    """Write job.toml into the folder, with `gossipd init`. Raises CalledProcessError."""
+def draft(folder: Path, data: Path, flags: Sequence[str], rounds: int = 0) -> Job:
+    """Write job.toml into the folder, with `gossipd init`. `rounds`: see `set_rounds`. Raises
+    CalledProcessError."""
     init = [sys.executable, "-m", "cli.gossipd", "init", str(folder), "--data", str(data), *flags]
     subprocess.run(init, check=True, stdout=subprocess.DEVNULL)
+    set_rounds(folder / "job.toml", rounds)
     return job_from_toml((folder / "job.toml").read_text(), source="job.toml")
 
 

@@ -1,6 +1,6 @@
 """gossipd beside published figures, and beside the methods of the literature.
 
-    python -m benchmarks.published [TABLE ...] --data DIR
+    python -m benchmarks.published [TABLE ...] --data DIR [--rounds N] [--seeds N]
 
 `tram-fl`, `niid-bench` and `fedavg` repeat settings of published tables on MNIST, in a few minutes
 each, so with fewer steps. A row has the published accuracy and ours, and the megabytes that a peer
@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from dataclasses import replace
 
 from benchmarks.published.comparison import COMPARISONS, compare
 from benchmarks.published.figures import TABLES, Figure, Setting
@@ -41,6 +42,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("tables", nargs="*", metavar="TABLE", help=f"{', '.join(known)}")
     parser.add_argument("--data", default="", metavar="DIR", help="torchvision folder with MNIST")
     parser.add_argument("--threads", type=int, default=1, help="PyTorch threads (default 1)")
+    parser.add_argument("--rounds", type=int, default=0, help="default: depends on the row")
+    parser.add_argument(
+        "--seeds", type=int, default=0, help="of methods; default: 5, and 3 on MNIST"
+    )
     given = parser.parse_args(arguments)
     if unknown := [name for name in given.tables if name not in known]:
         parser.error(f"there is no table {unknown[0]!r}; known: {', '.join(known)}")
@@ -50,9 +55,9 @@ def main(arguments: list[str] | None = None) -> int:
             print(f"\n{name}\n", flush=True)
             try:
                 if name in COMPARISONS:
-                    compare(name, given.data)
+                    compare(name, given.data, rounds=given.rounds, seeds=given.seeds)
                 else:
-                    _repeat(TABLES[name], given.data)
+                    _repeat(TABLES[name], given.data, given.rounds)
             except LearnerError as error:
                 if error.kind != "data":
                     raise
@@ -61,11 +66,13 @@ def main(arguments: list[str] | None = None) -> int:
     return 2 if missing else 0
 
 
-def _repeat(settings: tuple[Setting, ...], data_dir: str) -> None:
+def _repeat(settings: tuple[Setting, ...], data_dir: str, rounds: int) -> None:
     print(HEADER, flush=True)
     for setting in settings:
         began = time.monotonic()
-        ours = measure(setting.job(data_dir), data_dir=data_dir)
+        job = setting.job(data_dir)
+        training = replace(job.training, rounds=rounds or job.training.rounds)
+        ours = measure(replace(job, training=training), data_dir=data_dir)
         for figure in setting.figures:
             print(row(setting, figure, ours))
         took = time.monotonic() - began

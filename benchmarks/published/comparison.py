@@ -9,7 +9,7 @@ that of QG-DSGDm.
 from __future__ import annotations
 
 import statistics
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from benchmarks.published.measuring import Result, measure
@@ -82,20 +82,21 @@ MNIST = (
     Method("server", "dpsgd", "ring", 21, 14, 0.03, kind="federated"),
     Method("server", "dpsgd", "ring", 42, 7, 0.03, kind="federated"),
 )
-# Name: job settings, seeds, methods.
-COMPARISONS: dict[str, tuple[dict[str, Any], tuple[int, ...], tuple[Method, ...]]] = {
-    "methods": ({"model": MODEL}, (1, 2, 3, 4, 5), DIGITS),
-    "methods-mnist": ({"model": MODEL, "data": {"source": "mnist"}}, (1, 2, 3), MNIST),
+# Name: job settings, number of seeds, methods.
+COMPARISONS: dict[str, tuple[dict[str, Any], int, tuple[Method, ...]]] = {
+    "methods": ({"model": MODEL}, 5, DIGITS),
+    "methods-mnist": ({"model": MODEL, "data": {"source": "mnist"}}, 3, MNIST),
 }
 
 
-def compare(name: str, data_dir: str) -> None:
-    """Print the table `name`: means over the seeds, and the worst peer of all."""
-    data, seeds, methods = COMPARISONS[name]
+def compare(name: str, data_dir: str, *, rounds: int = 0, seeds: int = 0) -> None:
+    """Print the table `name`: means over the seeds, and the worst peer of all. `rounds` and
+    `seeds`: 0 for the usual numbers."""
+    data, usual_seeds, methods = COMPARISONS[name]
     print("| method | graph | rounds × steps | sent | before the merge, % | after, % | worst, % |")
     print("|---|---|---:|---:|---:|---:|---:|", flush=True)
-    for method in methods:
-        jobs = [method.job(data, seed) for seed in seeds]
+    for method in (replace(one, rounds=rounds or one.rounds) for one in methods):
+        jobs = [method.job(data, seed) for seed in range(1, (seeds or usual_seeds) + 1)]
         runs = [measure(job, kind=method.kind, data_dir=data_dir, before=True) for job in jobs]
         print(row(method, runs), flush=True)
 

@@ -46,7 +46,7 @@ from benchmarks.helpers.namespaces import NoNamespaces
 from benchmarks.helpers.processes import machine
 from benchmarks.rounds import cpu, gloo, secure, trips
 from benchmarks.rounds.flower import FlowerFailed
-from benchmarks.rounds.network import program
+from benchmarks.rounds.network import PEERS, program
 from benchmarks.rounds.table import report, rows_of
 from cli.local.daemons import PeerFailed, interrupt_on_sigterm
 from gossipd.client import ControlError
@@ -66,9 +66,11 @@ def main(argv: list[str] | None = None) -> int:
     interrupt_on_sigterm()
     try:
         if given.clock:
-            return by_the_clock(given.clock, given.seeds, as_json=given.json)
+            return by_the_clock(given.clock, given.seeds, given.rounds, as_json=given.json)
         if given.part == "gloo":
-            return beside_gloo(given.parameters, given.wire, given.pairs, as_json=given.json)
+            return beside_gloo(
+                given.parameters, given.wire, given.pairs, given.peers, as_json=given.json
+            )
         if given.part == "secure":
             return with_secure_sums(given)
         return beside_bounds(given)
@@ -89,6 +91,8 @@ def arguments(argv: list[str] | None) -> argparse.Namespace:
     add = parser.add_argument
     add("part", nargs="?", choices=["trips", "cpu", "gloo", "secure"])
     add("--pairs", type=int)
+    add("--peers", type=int, default=PEERS, help=f"not for --clock; the bounds are for {PEERS}")
+    add("--rounds", type=int, default=0, help="of a measurement; default: depends on the part")
     add("--against", type=earlier_run, default={}, metavar="FILE")
     add("--case", nargs="+", choices=trips.CASES, default=list(trips.CASES))
     add("--trip-ms", type=float, default=1000 * trips.TRIP_S)
@@ -131,12 +135,20 @@ def beside_bounds(given: argparse.Namespace) -> int:
     waits, costs = [], []
     for case in given.case if given.part != "cpu" else ():
         print(f"round trips, {case} ...", file=sys.stderr)
-        waits.append(trips.measure(case, given.pairs, given.trip_ms / 1000))
+        waits.append(
+            trips.measure(case, given.pairs, given.trip_ms / 1000, given.peers, given.rounds)
+        )
     for size in given.parameters if given.part != "trips" else ():
         print(f"CPU time, {size:,} parameters ...", file=sys.stderr)
         usual = ["flower", "tls"] if size < FLOWER_BELOW else ["tls"]
         costs.append(
-            cpu.compare(size, usual if given.beside is None else given.beside, given.pairs)
+            cpu.compare(
+                size,
+                usual if given.beside is None else given.beside,
+                given.pairs,
+                given.peers,
+                given.rounds,
+            )
         )
     rows = rows_of(waits, costs, given.against)
     missed = [row.what for row in rows if row.is_missed]
@@ -157,7 +169,11 @@ def with_secure_sums(given: argparse.Namespace) -> int:
         print(f"secure aggregation, {size:,} parameters ...", file=sys.stderr)
         flower = size == secure.FLOWER_PARAMETERS if given.beside is None else bool(given.beside)
         for wire in given.wire:
-            found.append(secure.compare(size, wire, given.pairs, beside_flower=flower))
+            found.append(
+                secure.compare(
+                    size, wire, given.pairs, given.peers, given.rounds, beside_flower=flower
+                )
+            )
     rows = secure.rows_of(found)
     missed = [row.what for row in rows if row.is_missed]
     if given.json:
@@ -168,14 +184,16 @@ def with_secure_sums(given: argparse.Namespace) -> int:
     return 1 if missed else 0
 
 
-def beside_gloo(sizes: list[int], wires: list[str], pairs: int, *, as_json: bool) -> int:
+def beside_gloo(
+    sizes: list[int], wires: list[str], pairs: int, peers: int, *, as_json: bool
+) -> int:
     """Run and print the part `gloo`. Returns the exit code."""
     rows = []
     if not as_json:
         print("  ".join(f"{name:>10}" for name in gloo.COLUMNS))
     for parameters in sizes:
         for wire in wires:
-            rows.append(gloo.compare(parameters, wire, pairs))
+            rows.append(gloo.compare(parameters, wire, pairs, peers))
             if not as_json:
                 print("  ".join(f"{rows[-1][name]:>10}" for name in gloo.COLUMNS), flush=True)
     if as_json:
@@ -184,9 +202,9 @@ def beside_gloo(sizes: list[int], wires: list[str], pairs: int, *, as_json: bool
     return 0 if all(ratio <= gloo.MOST_TLS_RATIO for ratio in ratios) else 1
 
 
-def by_the_clock(form: str, seeds: int, *, as_json: bool) -> int:
+def by_the_clock(form: str, seeds: int, rounds: int, *, as_json: bool) -> int:
     """Run and print the case `--clock`. Returns the exit code."""
-    found = clock_rounds.compare(form, seeds)
+    found = clock_rounds.compare(form, seeds, rounds or clock_rounds.ROUNDS)
     if as_json:
         print(json.dumps({"machine": machine(), **found}))
     else:

@@ -22,13 +22,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from benchmarks.rounds.network import PEERS
 
 HOST = "127.0.0.1"
-TRANSFERS = PEERS * (PEERS - 1)
 
 
 @contextmanager
-def open_bare_tls(parameters: int) -> Iterator[Callable[[int], float]]:
+def open_bare_tls(parameters: int, peers: int = PEERS) -> Iterator[Callable[[int], float]]:
     """A function that carries the float32 values of so many rounds, and returns the CPU seconds."""
-    data = os.urandom(4 * parameters)
+    data, transfers = os.urandom(4 * parameters), peers * (peers - 1)
     into = memoryview(bytearray(data))  # a copy, so that no page is new when bytes arrive
 
     def send(count: int) -> None:
@@ -37,8 +36,8 @@ def open_bare_tls(parameters: int) -> Iterator[Callable[[int], float]]:
 
     def run(rounds: int) -> float:
         began = time.process_time()
-        sent = thread.submit(send, rounds * TRANSFERS)
-        for _ in range(rounds * TRANSFERS):
+        sent = thread.submit(send, rounds * transfers)
+        for _ in range(rounds * transfers):
             left = into
             while left:
                 left = left[receiver.recv_into(left) :]

@@ -8,20 +8,19 @@ from __future__ import annotations
 
 import statistics
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from benchmarks.rounds.bare_tls import open_bare_tls
 from benchmarks.rounds.flower import open_flower, start_server
 from benchmarks.rounds.network import LIMIT_S, PEERS, Network, job_of, open_network, skipped
 from cli.local.daemons import wait_until
 
-# A rival is opened for a number of parameters. It then runs so many rounds as it is asked to, and
-# returns their CPU seconds.
-Rival = Callable[[int], AbstractContextManager[Callable[[int], float]]]
+# A rival is opened for numbers of parameters and peers. It then runs so many rounds as it is asked
+# to, and returns their CPU seconds.
+Rival = Callable[[int, int], AbstractContextManager[Callable[[int], float]]]
 RIVALS: dict[str, Rival] = {
     "flower": partial(open_flower, mode=start_server),
     "tls": open_bare_tls,
@@ -62,16 +61,16 @@ class Cost:
 
 
 def compare(
-    parameters: int, rivals: Sequence[str], turns: int, settings: Mapping[str, Any] | None = None
+    parameters: int, rivals: Sequence[str], turns: int, peers: int = PEERS, rounds: int = 0
 ) -> Cost:
-    """Measure one size. `rivals`: keys of RIVALS. `settings`: see `job_of`. Raises PeerFailed,
-    FlowerFailed, ControlError, TimeoutError."""
-    rounds = 80 if parameters < 10**6 else 20 if parameters < 10**7 else 4
+    """Measure one size. `rivals`: keys of RIVALS. `rounds` of a turn: 0 for the usual number.
+    Raises PeerFailed, FlowerFailed, ControlError, TimeoutError."""
+    rounds = rounds or (80 if parameters < 10**6 else 20 if parameters < 10**7 else 4)
     ours: list[Turn] = []
     theirs: dict[str, list[float]] = {name: [] for name in rivals}
     with ExitStack() as stack:
-        opened = {name: stack.enter_context(RIVALS[name](parameters)) for name in rivals}
-        network = stack.enter_context(open_network(job_of(parameters, settings)))
+        opened = {name: stack.enter_context(RIVALS[name](parameters, peers)) for name in rivals}
+        network = stack.enter_context(open_network(job_of(parameters, peers=peers)))
         for _ in range(turns):
             network.resume()
             ours.append(take_turn(network, rounds))
@@ -125,6 +124,7 @@ def take_turn(network: Network, rounds: int) -> Turn:
         1000 * (end - start) / len(measured)
         for start, end in zip((*before, began), (*cpu_s, ended), strict=True)
     )
-    exchanges = len(measured) * PEERS * (PEERS - 1)
-    lost = skipped(network.results(measured), measured)
+    peers = len(network.peers)
+    exchanges = len(measured) * peers * (peers - 1)
+    lost = skipped(network.results(measured), measured, peers)
     return Turn(daemons_ms, learners_ms, wall_ms, exchanges, lost)

@@ -57,6 +57,7 @@ class Deployment:
     folder: Path
     port: int
     parameters: int
+    clients: int
     processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def start(self, *command: str | Path, home: str = "server") -> None:
@@ -64,7 +65,7 @@ class Deployment:
         case = {
             "address": f"{HOST}:{self.port}",
             "parameters": self.parameters,
-            "clients": PEERS,
+            "clients": self.clients,
             "turns": str(self.folder / "turns"),
         }
         environment = OFFLINE | {
@@ -115,7 +116,7 @@ def start_server(deployment: Deployment) -> None:
     """The old mode, `start_server` and `start_client`: deprecated, and Flower's fastest."""
     deployment.start(sys.executable, "-P", APP, "server")
     deployment.await_server()
-    for _ in range(PEERS):
+    for _ in range(deployment.clients):
         deployment.start(sys.executable, "-P", APP, "client")
 
 
@@ -127,7 +128,7 @@ def secagg_plus(deployment: Deployment) -> None:
     keys += ["--ssl-keyfile", str(folder / "key.pem")]
     deployment.start("flower-superlink", "--host", HOST, "--port", str(deployment.port), *keys)
     deployment.await_server()
-    for site in range(PEERS):
+    for site in range(deployment.clients):
         link = ["--superlink", address, "--root-certificates", str(certificate)]
         own = ["--host", HOST, "--port", str(_free_port())]
         deployment.start("flower-supernode", *link, *own, home=f"site{site}")
@@ -150,7 +151,7 @@ def _free_port() -> int:
 
 @contextmanager
 def open_flower(
-    parameters: int, *, mode: Callable[[Deployment], None]
+    parameters: int, clients: int = PEERS, *, mode: Callable[[Deployment], None]
 ) -> Iterator[Callable[[int], float]]:
     """A function that lets Flower run so many rounds, and returns the CPU seconds of all its
     processes. Both raise FlowerFailed, TimeoutError."""
@@ -192,7 +193,7 @@ def open_flower(
         write_certificate(folder)
         listener = socket.create_server(str(folder / "turns"), family=socket.AF_UNIX)
         stack.enter_context(listener).settimeout(1.0)
-        deployment = Deployment(folder, _free_port(), parameters)
+        deployment = Deployment(folder, _free_port(), parameters, clients)
         try:
             mode(deployment)
             from_server(accept)

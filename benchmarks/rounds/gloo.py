@@ -38,16 +38,16 @@ LOOK_S = 1.0
 LARGE = 5 * 10**7
 
 
-def compare(parameters: int, wire: str, pairs: int) -> dict[str, Any]:
+def compare(parameters: int, wire: str, pairs: int, peers: int = PEERS) -> dict[str, Any]:
     """The medians of one case. Raises PeerFailed, TimeoutError."""
     found: dict[str, list[float]] = {name: [] for name in COLUMNS[2:]}
     orders = "gloo", f"tls {parameters * VALUE_BYTES[wire]}"
     with ExitStack() as stack:
-        seconds = stack.enter_context(rivals(parameters))
+        seconds = stack.enter_context(rivals(parameters, peers))
         if parameters >= LARGE:
             seconds = {order: seconds(order) for order in orders}.__getitem__
             stack.close()
-        job = job_of(parameters, {"algorithm": "dpsgd", "gossip": {"wire": wire}})
+        job = job_of(parameters, {"algorithm": "dpsgd", "gossip": {"wire": wire}}, peers)
         network = stack.enter_context(open_network(job))
         for _ in range(pairs):
             rounds = next_rounds(network)
@@ -68,8 +68,10 @@ def next_rounds(network: Network) -> list[dict[str, Any]]:
 
     def whole_rounds() -> list[int]:
         rows[:] = [row for p in peers for row in p.call("metrics.get", limit=10)["history"]]
-        whole = Counter(r["round"] for r in rows if r["round"] > began and r["mixed"] == PEERS - 1)
-        return [number for number in whole if whole[number] == whole[number - 1] == PEERS]
+        whole = Counter(
+            r["round"] for r in rows if r["round"] > began and r["mixed"] == len(peers) - 1
+        )
+        return [number for number in whole if whole[number] == whole[number - 1] == len(peers)]
 
     rows: list[dict[str, Any]] = []
     peers = network.peers
@@ -82,9 +84,9 @@ def next_rounds(network: Network) -> list[dict[str, Any]]:
 
 
 @contextmanager
-def rivals(values: int) -> Iterator[Callable[[str], float]]:
-    """A function that gives four processes an order (`helpers.gloo_trial`) three times, and returns
-    the median of the seconds."""
+def rivals(values: int, peers: int) -> Iterator[Callable[[str], float]]:
+    """A function that gives `peers` processes an order (`helpers.gloo_trial`) three times, and
+    returns the median of the seconds."""
     folder = tempfile.TemporaryDirectory(prefix="gossipd-")
     keys = Path(folder.name) / "keys"
     credentials(keys, None)
@@ -93,10 +95,10 @@ def rivals(values: int) -> Iterator[Callable[[str], float]]:
     command = [sys.executable, "-m", "benchmarks.helpers.gloo_trial"]
     processes = [
         subprocess.Popen(
-            [*command, str(rank), str(PEERS), str(port), str(values), str(keys)],
+            [*command, str(rank), str(peers), str(port), str(values), str(keys)],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )
-        for rank in range(PEERS)
+        for rank in range(peers)
     ]  # fmt: skip
 
     def run(order: str) -> float:
@@ -111,6 +113,6 @@ def rivals(values: int) -> Iterator[Callable[[str], float]]:
         yield lambda order: statistics.median(run(order) for _ in range(3))
     finally:
         for process in processes:
-            process.kill()
-            process.wait()
+            with process:  # closes its pipes, and waits
+                process.kill()
         folder.cleanup()

@@ -27,7 +27,9 @@ IDLE_CORES = 0.1
 SAMPLE_S = 0.01
 
 
-def job_of(parameters: int, settings: Mapping[str, Any] | None = None) -> dict[str, Any]:
+def job_of(
+    parameters: int, settings: Mapping[str, Any] | None = None, peers: int = PEERS
+) -> dict[str, Any]:
     """A job that only exchanges and mixes. `settings` replace its values or add to its sections."""
     # Two hidden layers of h units have about h² + (64 features + 10 classes) h parameters.
     hidden = max(1, round((parameters + 37**2) ** 0.5) - 37)
@@ -35,12 +37,12 @@ def job_of(parameters: int, settings: Mapping[str, Any] | None = None) -> dict[s
         "algorithm": "consensus",
         "model": {"name": "mlp", "options": {"hidden": [hidden, hidden]}},
         "gossip": {"topology": "complete", "wire": "fp32"},
-        "partition": {"parts": PEERS},
+        "partition": {"parts": peers},
         "training": {
             "rounds": FOR_EVER,
             "local_steps": 1,
             "batch_size": 8,
-            "min_peers": PEERS,
+            "min_peers": peers,
             "evaluate_every": FOR_EVER,
             "checkpoint_every": FOR_EVER,
         },
@@ -128,9 +130,9 @@ class Network:
         return most
 
 
-def skipped(results: Sequence[Mapping[str, Any]], rounds: range) -> int:
+def skipped(results: Sequence[Mapping[str, Any]], rounds: range, peers: int = PEERS) -> int:
     """How many of the models that all peers should have mixed in these rounds were not mixed."""
-    return len(rounds) * PEERS * (PEERS - 1) - sum(int(row["mixed"] or 0) for row in results)
+    return len(rounds) * peers * (peers - 1) - sum(int(row["mixed"] or 0) for row in results)
 
 
 @contextmanager
@@ -140,9 +142,9 @@ def open_network(
     flags: Callable[[int], Sequence[str]] = lambda _: (),
     prefix: Sequence[str] = (),
 ) -> Iterator[Network]:
-    """Start the daemons and let them run their first rounds. `flags` and `prefix` as in
-    `open_daemons`. Raises PeerFailed, ControlError, TimeoutError."""
-    with open_daemons(PEERS, flags=flags, prefix=prefix) as peers:
+    """Start the daemons that the job needs and let them run their first rounds. `flags` and
+    `prefix` as in `open_daemons`. Raises PeerFailed, ControlError, TimeoutError."""
+    with open_daemons(job["training"]["min_peers"], flags=flags, prefix=prefix) as peers:
         peers[0].call("job.submit", job=job)
         network = Network(peers)
         network.await_round(WARM_ROUNDS)

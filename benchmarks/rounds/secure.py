@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from benchmarks.rounds.cpu import Turn, take_turn
 from benchmarks.rounds.flower import open_flower, secagg_plus
-from benchmarks.rounds.network import job_of, open_network
+from benchmarks.rounds.network import PEERS, job_of, open_network
 from benchmarks.rounds.table import Row, cell, judged
 from cli.tables import table
 
@@ -49,15 +49,23 @@ class Comparison:
     skipped: int
 
 
-def compare(parameters: int, wire: str, turns: int, *, beside_flower: bool) -> Comparison:
+def compare(
+    parameters: int,
+    wire: str,
+    turns: int,
+    peers: int = PEERS,
+    rounds: int = 0,
+    *,
+    beside_flower: bool,
+) -> Comparison:
     """Measure one size. Raises PeerFailed, FlowerFailed, ControlError, TimeoutError."""
-    rounds = 20 if parameters < 10**7 else 4
+    rounds = rounds or (20 if parameters < 10**7 else 4)
     secure: list[Turn] = []
     ordinary: list[Turn] = []
     with ExitStack() as stack:
         networks = []
         for settings in (SECURE, PLAIN):
-            job = job_of(parameters, settings | {"gossip": {"wire": wire}})
+            job = job_of(parameters, settings | {"gossip": {"wire": wire}}, peers)
             networks.append(stack.enter_context(open_network(job)))
             networks[-1].pause()
         for _ in range(turns):
@@ -72,7 +80,7 @@ def compare(parameters: int, wire: str, turns: int, *, beside_flower: bool) -> C
         wire,
         _medians(secure),
         _medians(ordinary),
-        _of_flower(parameters) if beside_flower else None,
+        _of_flower(parameters, peers) if beside_flower else None,
         ratio=statistics.median(one.wall_ms / other.wall_ms for one, other in pairs),
         exchanges=sum(turn.exchanges for turn in secure + ordinary),
         skipped=sum(turn.skipped for turn in secure + ordinary),
@@ -86,8 +94,8 @@ def _medians(turns: Sequence[Turn]) -> Times:
     )
 
 
-def _of_flower(parameters: int) -> Times:
-    with open_flower(parameters, mode=secagg_plus) as run:
+def _of_flower(parameters: int, peers: int) -> Times:
+    with open_flower(parameters, peers, mode=secagg_plus) as run:
         began = time.monotonic()
         cpu_s = run(FLOWER_ROUNDS)
         wall_s = time.monotonic() - began

@@ -9,7 +9,7 @@ from __future__ import annotations
 import statistics
 import tempfile
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -48,9 +48,11 @@ class Wait:
     skipped: int
 
 
-def measure(name: str, turns: int, trip_s: float = TRIP_S) -> Wait:
+def measure(
+    name: str, turns: int, trip_s: float = TRIP_S, peers: int = PEERS, rounds: int = 0
+) -> Wait:
     """Measure a case of CASES. Raises NoNamespaces, PeerFailed, ControlError, TimeoutError."""
-    case = CASES[name]
+    case = replace(CASES[name], rounds=rounds or CASES[name].rounds)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipd-")))
         (folder / "gossipd.toml").write_text('[learner]\nallow = ["slowed:make"]\n')
@@ -62,15 +64,17 @@ def measure(name: str, turns: int, trip_s: float = TRIP_S) -> Wait:
 
         line = stack.enter_context(open_line(trip_s))
         prefix = [*line.prefix, "env", f"PYTHONPATH={SLOWED}", f"STEP_S={case.pause_s}"]
-        network = stack.enter_context(open_network(job_for(case), flags=flags, prefix=prefix))
+        network = stack.enter_context(
+            open_network(job_for(case, peers), flags=flags, prefix=prefix)
+        )
         first = network.round() + 1
-        rounds = range(first, first + turns * case.rounds)
-        network.await_round(rounds[-1], poll_s=2.0)
-        results = network.results(rounds)
+        measured = range(first, first + turns * case.rounds)
+        network.await_round(measured[-1], poll_s=2.0)
+        results = network.results(measured)
         controls = line.congestion_controls()
 
     def median_s(key: str) -> float:
-        turn_of = {number: index // case.rounds for index, number in enumerate(rounds)}
+        turn_of = {number: index // case.rounds for index, number in enumerate(measured)}
         return statistics.median(
             statistics.fmean(row[key] for row in results if turn_of[row["round"]] == turn)
             for turn in range(turns)
@@ -85,14 +89,14 @@ def measure(name: str, turns: int, trip_s: float = TRIP_S) -> Wait:
         wait_ms=1000 * median_s("wait_s"),
         rest_ms=1000 * median_s("rest_s"),
         congestion_controls=controls,
-        exchanges=len(rounds) * PEERS * (PEERS - 1),
-        skipped=skipped(results, rounds),
+        exchanges=len(measured) * peers * (peers - 1),
+        skipped=skipped(results, measured, peers),
     )
 
 
-def job_for(case: Case) -> dict[str, Any]:
+def job_for(case: Case, peers: int) -> dict[str, Any]:
     """A job without steps, or with one step that takes the time of the pause."""
     if not case.pause_s:
-        return job_of(case.parameters)
+        return job_of(case.parameters, peers=peers)
     model = {"name": "slowed:make", "options": {"hidden": case.parameters // VALUES_A_UNIT}}
-    return job_of(case.parameters, {"algorithm": "dpsgd", "model": model})
+    return job_of(case.parameters, {"algorithm": "dpsgd", "model": model}, peers)

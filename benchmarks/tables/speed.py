@@ -1,6 +1,6 @@
 """How long does a peer take to load a large table, beside another version of gossipd?
 
-    python -m benchmarks.tables.speed [--rows N] [--runs N] [--against COMMIT]
+    python -m benchmarks.tables.speed [--rows N] [--runs N] [--only JOB …] [--against COMMIT]
 
 The table is invented: a patient's number, 12 measurements with gaps, two categories, a yes/no, and
 the outcome. The figure is the CPU seconds from the file to the split data set, the least of several
@@ -48,9 +48,10 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--rows", type=int, default=5_000_000, help="default 5,000,000")
     parser.add_argument("--runs", type=int, default=4, help="default 4")
+    parser.add_argument("--only", nargs="+", choices=jobs(), default=list(jobs()), metavar="JOB")
     parser.add_argument("--against", metavar="COMMIT")
     given = parser.parse_args(arguments)
-    cases = {name: (HERE, data) for name, data in jobs().items()}
+    cases = {name: (HERE, data) for name, data in jobs().items() if name in given.only}
     found: dict[str, list[tuple[float, float]]] = {}
     with tempfile.TemporaryDirectory() as folder:
         if given.against:
@@ -67,7 +68,7 @@ def main(arguments: list[str] | None = None) -> int:
     for name, runs in found.items():
         span = f"{seconds[name]:6.2f} CPU s (at most {max(runs)[0]:.2f})"
         print(f"{name:28}{span}{min(runs)[1]:6.1f} GiB")
-    slowest = max(seconds["stored job"], seconds["split by digests"])
+    slowest = max(seconds.get(name, 0.0) for name in ("stored job", "split by digests"))
     return int(slowest > seconds.get("the other version", slowest))
 
 

@@ -1,6 +1,7 @@
 """Eight sites on bad lines train one model, while the things of real weeks happen to them.
 
-    python -m benchmarks.weeks [--minutes 25] [--seed 1] [--calm FILE] [--json]
+    python -m benchmarks.weeks [--minutes 25] [--seed 1] [--calm FILE] [--sites 8]
+        [--hidden N N] [--no-stranger] [--json]
 
 Each site is a network namespace with a slow line of its own: every second one has 30 Mbit/s, the
 others have 4. They train a model of 20 MB with real daemons. Lines are cut, machines suspended,
@@ -54,6 +55,7 @@ from cli.local.daemons import interrupt_on_sigterm, is_finished, wait_until
 from cli.local.run import Peer, all_there
 
 SITES = 8
+HIDDEN = [2048, 2304]  # 4,874,506 values of float32, with little to compute
 FAST_MBIT, SLOW_MBIT, CALM_MBIT = 30.0, 4.0, 1000.0
 CALM_ROUNDS = 60
 START_S, ROUND_S = 300.0, 60.0  # at most, on a busy machine
@@ -62,8 +64,8 @@ FOR_EVER = 1_000_000
 JOB = """
 name = "weeks"
 [model]
-name = "mlp"  # 4,874,506 values of float32, with little to compute
-options = {{hidden = [2048, 2304]}}
+name = "mlp"
+options = {{hidden = {hidden}}}
 [data]
 source = "digits"
 [partition]
@@ -94,13 +96,26 @@ def main(argv: list[str] | None = None) -> int:
     add("--seed", type=int, default=1)
     add("--calm", type=Path, metavar="FILE", help="accuracies of the undisturbed run")
     add("--keep", type=Path, metavar="DIR", help="a new folder for the sites' data and logs")
+    add("--sites", type=int, default=SITES, help=f"two or more ({SITES})")
+    add("--hidden", type=int, nargs=2, default=HIDDEN, metavar="N", help="the layers of the model")
+    add("--no-stranger", action="store_true", help="it may try for a minute to reach the founder")
     add("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args(argv)
+    if arguments.sites < 2:
+        parser.error("--sites is 2 or more")
     interrupt_on_sigterm()
     with ExitStack() as stack:
         temporary = tempfile.TemporaryDirectory(prefix="gossipd-weeks-", ignore_cleanup_errors=True)
         folder = (arguments.keep or Path(stack.enter_context(temporary))).absolute()
-        found = measure(folder, arguments.minutes, arguments.seed, arguments.calm)
+        found = measure(
+            folder,
+            arguments.minutes,
+            arguments.seed,
+            arguments.calm,
+            count=arguments.sites,
+            hidden=arguments.hidden,
+            has_stranger=not arguments.no_stranger,
+        )
     if arguments.json:
         print(json.dumps(found))
     else:
@@ -110,13 +125,26 @@ def main(argv: list[str] | None = None) -> int:
     return 1 if found["broken"] else 0
 
 
-def measure(folder: Path, minutes: float, seed: int, calm_file: Path | None) -> dict[str, Any]:
-    """All results. Raises NoNamespaces, PeerFailed, TimeoutError."""
+def measure(
+    folder: Path,
+    minutes: float,
+    seed: int,
+    calm_file: Path | None,
+    *,
+    count: int,
+    hidden: list[int],
+    has_stranger: bool,
+) -> dict[str, Any]:
+    """All results, for `count` sites. Raises NoNamespaces, PeerFailed, TimeoutError."""
     facts = machine()
-    records, happened = disturbed(folder / "trial", 60 * minutes, seed) if minutes else ([], [])
+    records, happened = (
+        disturbed(folder / "trial", 60 * minutes, seed, count, hidden, has_stranger=has_stranger)
+        if minutes
+        else ([], [])
+    )
     ended = time.time()
     rounds = max((r.rounds[-1].number for r in records if r.rounds), default=CALM_ROUNDS)
-    calm = undisturbed(folder / "calm", rounds, calm_file)
+    calm = undisturbed(folder / "calm", rounds, calm_file, count, hidden)
     return {
         "machine": facts,
         "seed": seed,
@@ -138,10 +166,13 @@ def measure(folder: Path, minutes: float, seed: int, calm_file: Path | None) -> 
     }
 
 
-def disturbed(folder: Path, length_s: float, seed: int) -> tuple[list[Record], list[Event]]:
+def disturbed(
+    folder: Path, length_s: float, seed: int, count: int, hidden: list[int], *, has_stranger: bool
+) -> tuple[list[Record], list[Event]]:
     """The trial."""
-    plans, disk, clock = events.plan(SITES, seed)
-    rates = [SLOW_MBIT if number % 2 else FAST_MBIT for number in range(SITES)] + [FAST_MBIT]
+    plans, disk, clock = events.plan(count, seed)
+    plans = [plan for plan in plans if has_stranger or plan.trouble is not events.visit]
+    rates = [SLOW_MBIT if number % 2 else FAST_MBIT for number in range(count)] + [FAST_MBIT]
     with ExitStack() as stack:
         lines = stack.enter_context(open_lines(rates))
         environment = {clock: events.own_clock(folder / f"{clock}")}
@@ -151,7 +182,7 @@ def disturbed(folder: Path, length_s: float, seed: int) -> tuple[list[Record], l
             for n, line in enumerate(lines)
         ]
         *members, stranger = sites
-        ticket = start(members, FOR_EVER)
+        ticket = start(members, FOR_EVER, hidden)
         stranger.flags = ("--join", ticket, "--data", f"npz:{_strange_data(folder)}")
         began, happened = time.time(), []
         steps = sorted(
@@ -177,7 +208,9 @@ def disturbed(folder: Path, length_s: float, seed: int) -> tuple[list[Record], l
         return [site.record for site in members], happened
 
 
-def undisturbed(folder: Path, rounds: int, file: Path | None) -> list[float]:
+def undisturbed(
+    folder: Path, rounds: int, file: Path | None, count: int, hidden: list[int]
+) -> list[float]:
     """The mean accuracy of all sites after each round; from the file if it has enough of them, or
     if they do not change any more."""
     if file is not None and file.exists():
@@ -185,9 +218,9 @@ def undisturbed(folder: Path, rounds: int, file: Path | None) -> list[float]:
         if len(known) >= rounds or has_settled(known):
             return known
     with ExitStack() as stack:
-        lines = stack.enter_context(open_lines([CALM_MBIT] * SITES))
+        lines = stack.enter_context(open_lines([CALM_MBIT] * count))
         sites = [stack.enter_context(open_site(n, line, folder)) for n, line in enumerate(lines)]
-        start(sites, rounds)
+        start(sites, rounds, hidden)
 
         def all_finished() -> bool:
             for site in sites:
@@ -207,7 +240,7 @@ def undisturbed(folder: Path, rounds: int, file: Path | None) -> list[float]:
     return found
 
 
-def start(sites: Sequence[Site], rounds: int) -> str:
+def start(sites: Sequence[Site], rounds: int, hidden: list[int]) -> str:
     """Start all daemons, then the job, and wait until all train. Returns a ticket for others.
     Raises PeerFailed, TimeoutError."""
     join: tuple[str, ...] = ()
@@ -217,7 +250,9 @@ def start(sites: Sequence[Site], rounds: int) -> str:
         join = ("--join", sites[0].peer.ticket)
     peers = [Peer(site.peer) for site in sites]
     wait_until(lambda: all_there(peers), START_S, "all sites know each other", poll_s=LOOK_S)
-    sites[0].peer.call("job.submit", toml=JOB.format(sites=len(sites), rounds=rounds))
+    sites[0].peer.call(
+        "job.submit", toml=JOB.format(sites=len(sites), rounds=rounds, hidden=hidden)
+    )
 
     def all_train() -> bool:
         for site in sites:

@@ -7,6 +7,7 @@ site afterwards; it has to come back by itself.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 import signal
 import subprocess
@@ -134,7 +135,8 @@ def plan(sites: int, seed: int) -> tuple[list[Plan], int, int]:
     chosen = random.Random(seed)
     disk, clock, *others = chosen.sample(range(sites), sites)
     half = tuple(sorted(chosen.sample(range(sites), sites // 2)))
-    one, two, three, four, five, six = ((site,) for site in others[:6])
+    victims = itertools.cycle([*others, disk, clock])  # of fewer than eight, some are hit again
+    one, two, three, four, five, six = ((next(victims),) for _ in range(6))
     events = [
         Plan("cut for a moment", cut, 0.10, 0.14, one, away=True),
         Plan("suspended", suspend, 0.18, 0.26, two, away=True),

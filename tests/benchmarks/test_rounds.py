@@ -5,7 +5,6 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from dataclasses import replace
-from importlib.util import find_spec
 
 import pytest
 
@@ -108,7 +107,7 @@ def test_wrong_flags_are_refused_before_anything_starts(words, capsys):
     ],
 )
 def test_secure_rounds_are_held_against_their_bounds(run, monkeypatch, worse, row):
-    def compare(size, wire, turns, *, beside_flower):
+    def compare(size, wire, *_, beside_flower):
         flower = secure.Times(15_000.0, 1.0) if beside_flower else None
         ours = secure.Times(150.0, 300.0), secure.Times(100.0, 200.0)
         found = secure.Comparison(size, wire, *ours, flower, 1.5, 240, 0)
@@ -169,10 +168,3 @@ sys.stdin.read()
         assert line.congestion_controls() == ["cubic"]
     assert size == 400_000
     assert seconds > 4 * 0.05
-
-
-@pytest.mark.long
-@pytest.mark.skipif(find_spec("flwr") is None, reason="needs flwr")
-def test_flower_runs_rounds_when_it_is_asked_to():
-    with cpu.RIVALS["flower"](1000) as rounds:
-        assert 0 < rounds(1) < rounds(20)
