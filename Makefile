@@ -53,8 +53,10 @@ test-long: $(TRAINERS)
 test-system: $(TRAINERS)
 	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs tests/system
 
+# The tests of faults mostly wait, so two can run at a time.
 test-alone: $(TRAINERS)
-	$(BIN)/python -m pytest -m alone -rs
+	$(BIN)/python -m pytest -n 2 -m alone -rs tests/system/test_chaos.py
+	$(BIN)/python -m pytest -m alone -rs --ignore tests/system/test_chaos.py
 
 # The reference in docs/, from the code.
 reference: $(INSTALLED)

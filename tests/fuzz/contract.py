@@ -3,8 +3,7 @@
 Rules kept here:
 - a target takes bytes. It raises `Broken`, or any other exception, if the tested code does
   something wrong. It catches only the errors that callers of the tested code expect;
-- a target does not depend on the source of the bytes: a seeded mutator (`benchmarks.fuzz`) or
-  hypothesis (`tests/fuzz`);
+- a target does not depend on the source of the bytes;
 - all code runs inside Trio and never waits.
 """
 

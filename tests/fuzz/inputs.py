@@ -1,5 +1,4 @@
-"""Inputs for the fuzz targets, as hypothesis makes and shrinks them; the volume is
-`benchmarks.fuzz`'s."""
+"""Inputs for the fuzz targets, as hypothesis makes and shrinks them."""
 
 import json
 
