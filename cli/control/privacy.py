@@ -220,7 +220,7 @@ def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
     from cli.programs import ask  # imported here: few commands need them
     from learner.questions import AffordableRounds
 
-    return {**wanted, "spent": [], "rounds": ask(AffordableRounds(**wanted))}
+    return {**wanted, "spent": [], "rounds": ask(AffordableRounds(**wanted))}  # keys as released
 
 
 def plan(answer: dict[str, Any]) -> str:

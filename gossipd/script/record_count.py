@@ -1,7 +1,7 @@
-"""On how many records, at least, the accuracy of a script rests that returns only numbers.
+"""On how many records the accuracy of a script rests that returns only numbers.
 
-Neighbours get an accuracy only if it rests on `share.least_records` records, so the count must
-never be too high. The rows that pass through the model during `evaluate` are not enough for that:
+Neighbours get an accuracy only if it rests on `share.least_records` records, so in doubt the
+count is low. The rows that pass through the model during `evaluate` are not enough for that:
 a script may pass each record several times, or also pass its training records.
 
 Rules kept here:
@@ -10,14 +10,15 @@ Rules kept here:
 - the count is the denominator of the accuracy in lowest terms. 0.75 may be 3 of 4 however many rows
   have passed, while 0.754 needs 500 records;
 - the highest count holds as long as the number of rows stays the same, because 450 of 500 alone
-  would prove only 10.
+  would prove only 10;
+- a batch of sequences may have its records first or second, so the shorter of the two counts.
+
+Copies of a record that get answers of their own, as in augmentation, cannot be told from records.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
-import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -38,19 +39,23 @@ class RecordCount:
     def __init__(self, models: Sequence[Any]) -> None:
         """`models` are torch modules."""
         self._models = models
-        self._rows = self._proven = 0
+        self._rows = self._records = self._proven = 0
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Count the rows that each model gets meanwhile."""
-        hooks = [_Rows() for _ in self._models]
-        with contextlib.ExitStack() as stack:
-            for model, hook in zip(self._models, hooks, strict=True):
-                # TorchScript takes no hooks, and PyTorch 1 none with keyword arguments.
-                with contextlib.suppress(AttributeError, RuntimeError, TypeError):
-                    stack.enter_context(model.register_forward_pre_hook(hook, with_kwargs=True))
+        if not self._models:
             yield
-        rows = max((hook.count for hook in hooks), default=0)
+            return
+        from torch.nn.modules.module import register_module_forward_hook
+
+        # A hook on the model itself would get into the copies and TorchScript that a script saves.
+        seen = _Batches(self._models)
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(TypeError):  # earlier PyTorch has none with keyword arguments
+                stack.enter_context(register_module_forward_hook(seen, with_kwargs=True))
+            yield
+        rows, self._records = max(zip(seen.rows, seen.records, strict=True))
         if rows != self._rows:
             self._rows, self._proven = rows, 0
         if not rows:  # each new hook inside a compiled model would compile it again
@@ -66,37 +71,44 @@ class RecordCount:
             return 0
         fewest = next(n for n in range(1, self._rows + 1) if _is_fraction(accuracy, n))
         self._proven = max(self._proven, fewest)
-        return self._proven
+        return min(self._proven, self._records)
 
 
 def _is_fraction(value: float, denominator: int) -> bool:
     return abs(value - round(value * denominator) / denominator) <= ROUNDING
 
 
-class _Rows:
-    """A forward pre-hook that adds up the sizes of the batches."""
+class _Batches:
+    """A forward hook for all modules. For each of the `models`, it adds up the `rows` of its
+    batches, and the `records` that these surely have."""
 
-    def __init__(self) -> None:
+    def __init__(self, models: Sequence[Any]) -> None:
         import torch
 
-        self.count = 0
+        self._models = models
+        self.rows, self.records = [0] * len(models), [0] * len(models)
         self._is_compiling = getattr(getattr(torch, "compiler", None), "is_compiling", bool)
 
-    def __call__(self, module: Any, arguments: Sequence[Any], named: Mapping[str, Any]) -> None:
-        if not self._is_compiling():
-            self.count += _batch_size([*arguments, *named.values()])
+    def __call__(
+        self, module: Any, arguments: Sequence[Any], named: Mapping[str, Any], output: Any
+    ) -> None:
+        if self._is_compiling():
+            return
+        for place, model in enumerate(self._models):
+            if module is model:
+                rows, records = _batch_size([*arguments, *named.values()])
+                self.rows[place] += rows
+                self.records[place] += records
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        """`evaluate` may copy or save the whole model. The copy gets a hook that does nothing, and
-        can be loaded without gossipd."""
-        return functools.partial, (logging.getLogger().log, logging.NOTSET, "")
 
-
-def _batch_size(inputs: Iterable[Any]) -> int:
-    """The length of the first tensor; a vector counts as one record."""
+def _batch_size(inputs: Iterable[Any]) -> tuple[int, int]:
+    """The rows of the first tensor, and the records that it surely has. A vector is one record."""
     for given in inputs:
         if isinstance(given, Mapping):
             return _batch_size(given.values())
-        if dimensions := getattr(given, "ndim", 0):
-            return len(given) if dimensions > 1 else 1
-    return 0
+        if (dimensions := getattr(given, "ndim", 0)) == 1:
+            return 1, 1
+        if dimensions:
+            is_sequences = dimensions == 3 or (dimensions == 2 and "int" in str(given.dtype))
+            return len(given), min(given.shape[:2]) if is_sequences else len(given)
+    return 0, 0

@@ -53,6 +53,7 @@ async def evaluate(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     if (saved := await _without_learner(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
+    # `counted` only decides what is shared; beside `records` it would read as a second size.
     return {key: value for key, value in asdict(reply).items() if key != "counted"}
 
 

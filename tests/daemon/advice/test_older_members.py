@@ -9,7 +9,7 @@ from daemon.advice import older_members
 from daemon.advice.doctor import examine
 from daemon.advice.headline import headline
 from daemon.catalogue import Terms
-from daemon.job.posting import member_versions, older_peers
+from daemon.job.posting import member_versions
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.messages import JobOffer, Proof
@@ -134,7 +134,7 @@ async def test_a_distant_member_is_named_by_the_version_that_it_tells(peers, job
             patch.setattr(type(a.overlay), "links", {})
             assert not findings(a)
             patch.setattr(older_members, "PROTOCOL_VERSION", 19)
-            patch.setitem(older_peers.ADDED_IN, "optimizer.penalty", 19)
+            patch.setattr(older_members, "unknown_to", lambda *_: ["a setting of version 19"])
             ((_, found),) = findings(a)
             assert NEEDS.format(VERSION) in found
 

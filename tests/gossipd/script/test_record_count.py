@@ -1,4 +1,4 @@
-"""The records behind a script's own accuracy are never counted too high."""
+"""The records behind a script's own accuracy are counted, and in doubt too few."""
 
 import copy
 import pickle
@@ -58,6 +58,29 @@ def test_a_count_holds_while_the_rows_stay_the_same():
     assert [evaluations.answer()["counted"] for _ in range(2)] == [500, 4]
 
 
+@pytest.mark.parametrize(
+    ("model", "batch"),
+    [(nn.GRU(3, 2), torch.zeros(100, 2, 3)), (nn.Embedding(5, 2), torch.zeros(100, 2).long())],
+)
+def test_the_steps_of_two_sequences_are_no_records(model, batch):
+    def evaluate():
+        model(batch)
+        return {"accuracy": 0.77}
+
+    assert Evaluations(evaluate, [model]).answer()["counted"] == 2
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.script")
+def test_a_script_can_save_its_model_as_torchscript_while_it_is_counted():
+    model = nn.Linear(2, 2)
+
+    def evaluate():
+        torch.jit.script(model)
+        return {"accuracy": 377 / len(model(torch.zeros(500, 2)))}
+
+    assert Evaluations(evaluate, [model]).answer()["counted"] == 500
+
+
 def test_a_flower_client_tells_its_count():
     assert Evaluations(lambda: CountedFigures({"accuracy": 1.0}, 70)).answer()["counted"] == 70
 
@@ -70,7 +93,7 @@ def test_the_model_and_its_copies_keep_nothing_of_gossipd():
         return {"accuracy": 1.0}
 
     Evaluations(evaluate, [model]).answer()
-    assert not model._forward_pre_hooks
+    assert not nn.modules.module._global_forward_hooks
     assert b"gossipd" not in saved[0]
     assert pickle.loads(saved[0])(torch.zeros(1, 2)).shape == (1, 2)
 
