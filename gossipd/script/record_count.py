@@ -19,10 +19,12 @@ Copies of a record that get answers of their own, as in augmentation, cannot be 
 from __future__ import annotations
 
 import contextlib
+import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 ROUNDING = 2e-7  # of a fraction that was computed in float32
+COMPILED_WITH_HOOKS = r"Using `torch.compile\(module\)` when there are global hooks"
 
 
 class CountedFigures(dict[str, float]):
@@ -40,6 +42,8 @@ class RecordCount:
         """`models` are torch modules."""
         self._models = models
         self._rows = self._records = self._proven = 0
+        if models:  # the hook counts only these modules, so it may fire for others too
+            warnings.filterwarnings("ignore", COMPILED_WITH_HOOKS, UserWarning)
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
