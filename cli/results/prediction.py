@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import functools
 import io
@@ -96,6 +97,10 @@ def _predict(target: Target, arguments: Arguments) -> None:
     from cli.results.model_code import chosen_network  # imported here: few commands need them
     from learner.schema import SchemaError
 
+    for given in (arguments.file, arguments.records):
+        with contextlib.suppress(OSError):  # one of them does not exist
+            if arguments.output and given and arguments.output.samefile(given):
+                raise ControlError(USAGE, f"--output would replace {given}; name another file")
     try:
         own, base = own_table(arguments), _base_folder(arguments)
         network = chosen_network(arguments, base)

@@ -29,8 +29,8 @@ def why_withheld(figure: str, least: int, groups: int, of_classes: Sequence[int]
         how = "let your script's `evaluate` return its outputs and targets"
         how = "give `attach` your script's `samples`" if figure == TRAINING_LOSS else how
         return (
-            f"the number of its records is not known, and {SETTING} is {least}; set it to 0, or"
-            f" {how}"
+            f"the number of its records is not known to be {least} or more ({SETTING}); if it is,"
+            f" {how}, or set {SETTING} to 0"
         )
     if groups < least:
         return f"it rests on {groups} records or groups, and {SETTING} is {least}"

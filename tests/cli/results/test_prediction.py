@@ -198,3 +198,14 @@ def test_approved_code_answers_but_does_not_reach_other_files(ctl, with_code, tm
     (tmp_path / "mine.py").write_text(f"{NET}# with the owner's rights")
     assert ctl(*given, "--network", "mine.py:build")[0] == 0
     assert (tmp_path / "copy").exists()
+
+
+@pytest.mark.parametrize("replaced", ["model", "records.csv"])
+def test_the_answers_replace_neither_the_records_nor_the_model(ctl, tmp_path, replaced):
+    for name in ("model", "records.csv"):
+        (tmp_path / name).write_text("mine")
+    (tmp_path / "link").symlink_to(replaced)
+    inputs = tmp_path / "model", tmp_path / "records.csv"
+    code, _, err = ctl("predict", *inputs, "--output", tmp_path / "link")
+    assert (code, "--output would replace" in err) == (2, True)
+    assert (tmp_path / replaced).read_text() == "mine"
