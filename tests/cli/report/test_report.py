@@ -272,7 +272,7 @@ def test_an_older_daemon_or_run_has_a_report_of_what_is_known(answers, report):
 
 
 def test_a_private_run_says_what_its_limit_covers(answers, report, monkeypatch):
-    monkeypatch.setattr("cli.report.facts.computed", lambda question: {"spent": [1.234]})
+    monkeypatch.setattr("cli.report.facts.epsilons", lambda part: [1.234])
     private = table(privacy=Privacy("records", epsilon=2.0))
     answers.results["job.show"]["job"] = private
     steps = {"run": RUN, "noise": 1.5, "rate": 0.07, "steps": 280}

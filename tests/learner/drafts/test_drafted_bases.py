@@ -182,11 +182,7 @@ def test_init_passes_on_classes_from_a_file_and_a_base_s_whole_path(tmp_path, mo
     (tmp_path / "weights").mkdir()
     seen = {}
 
-    def look(**wishes):
-        seen.update(wishes)
-        return subprocess.CompletedProcess([], 1)
-
-    monkeypatch.setattr("cli.peer.init.look", look)
+    monkeypatch.setattr("cli.peer.init.look", lambda question: seen.update(vars(question)))
     flags = ["--classes", "names.txt", "--classes", "a, b", "--base", "weights"]
     assert cli.main(["init", "--data", ".", *flags]) == 1
     assert seen["classes"] == ["red, dark", "blue", "a", "b"]
