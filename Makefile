@@ -51,7 +51,7 @@ test-long: $(TRAINERS)
 # Real daemons run apart from the tests that compute: they notice within a second that another
 # daemon does not answer.
 test-system: $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs tests/system
+	$(BIN)/python -m pytest -n 3 --dist loadfile -m "long and not alone" -rs tests/system
 
 # The tests of faults mostly wait, so two can run at a time.
 test-alone: $(TRAINERS)

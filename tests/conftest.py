@@ -81,10 +81,9 @@ def pytest_collection():
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     """The tests of a file in these folders share networks or observations, so one worker gets
-    them. Those of the documents share nothing, and together they would outlast all others."""
+    them."""
     for item in items:
-        folders = ("releases", "deploy", "examples", "system", "witness")
-        if item.path.parent.name in folders and item.path.stem != "test_documents":
+        if item.path.parent.name in ("releases", "deploy", "examples"):
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
 
 

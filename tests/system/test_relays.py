@@ -45,6 +45,7 @@ def closed(tmp_path_factory):
 
 @pytest.mark.long
 @pytest.mark.process
+@pytest.mark.alone  # it allows no false death
 def test_members_that_cannot_be_dialled_train_through_another_one(closed):
     web = closed(4, open_ones=1)
     train_together(web.peers)
