@@ -55,8 +55,8 @@ test-system: $(TRAINERS)
 
 # The tests of faults mostly wait, so two can run at a time.
 test-alone: $(TRAINERS)
-	$(BIN)/python -m pytest -n 2 -m alone -rs tests/system/test_chaos.py
 	$(BIN)/python -m pytest -m alone -rs --ignore tests/system/test_chaos.py
+	$(BIN)/python -m pytest -n 2 -m alone -rs tests/system/test_chaos.py
 
 # The reference in docs/, from the code.
 reference: $(INSTALLED)
