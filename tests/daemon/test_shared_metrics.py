@@ -63,4 +63,4 @@ async def test_a_script_without_samples_is_told_how_to_share_its_loss(peers):
         a.progress.add(RoundResult(1, loss=0.3))
         a.local.share_metrics(0, 0)
         (reason,) = (await a.call("train.status"))["not_shared"]
-        assert reason.endswith("give `attach` your script's `samples`")
+        assert "give `attach` your script's `samples`" in reason
