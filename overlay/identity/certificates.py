@@ -57,7 +57,8 @@ class BadCertificate(Exception):
 @dataclass(frozen=True, slots=True)
 class Certified:
     """What a valid chain says: times are Unix seconds; `issuers` are the ids of the members who
-    certified this one (none: the authority itself)."""
+    certified this one (none: the authority itself); `site` is the institution for which
+    its issuer has certified it, or ''."""
 
     peer_id: str
     public_key: bytes
@@ -65,6 +66,7 @@ class Certified:
     begins_at: float
     expires_at: float
     issuers: tuple[str, ...]
+    site: str = ""
 
 
 def found_authority(key: Ed25519PrivateKey) -> bytes:
@@ -199,6 +201,7 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
     role = next((role for role in ROLES if [str(unit.value) for unit in units] == [role]), None)
     if role is None or (_path_length(leaf) is None) != (role == "member"):
         raise BadCertificate("malformed", "a certificate without a role")
+    sites = leaf.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
     issuers = []
     for above in parsed[1:]:
         their_key = above.public_key()
@@ -212,6 +215,7 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
         max(one.not_valid_before_utc.timestamp() for one in parsed),
         min(one.not_valid_after_utc.timestamp() for one in parsed),
         tuple(issuers),
+        str(sites[0].value) if sites else "",
     )
 
 

@@ -20,7 +20,7 @@ from daemon.version import VERSION
 
 TOLD_SINCE, EARLIER_RELEASES = 18, "0.1.0"
 # The protocol version of each release that tells its version, the oldest first.
-PROTOCOLS = {"0.2.0": 18}
+PROTOCOLS = {"0.2.0": 18, "0.3.0": 19}
 TEXT = re.compile(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})")
 
 
