@@ -8,6 +8,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import hashlib
 import math
 
 import torch
@@ -19,10 +20,11 @@ from learner.algorithms.averaging import DPSGD
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.peer import GossipExchange
+from learner.exchange.wire_format import inbox_view
 from learner.job.merging import merging_job
 from learner.job.settings import Job
 from learner.protocol.channel import Received
-from learner.protocol.messages import Merge, Merged, Mix, OfferMerge
+from learner.protocol.messages import Merge, Merged, MergeOffered, Mix, OfferMerge
 from learner.protocol.shared_memory import Pool
 from learner.training.local_training import LocalTraining
 
@@ -52,6 +54,7 @@ class Merging:
         pool: Pool | None = None,
     ) -> None:
         plain = merging_job(job)
+        self._can_be_identical = plain.gossip.wire == "fp32" and not job.robust.active
         self._algorithm = Averaging(trainer, plain)
         self._exchange = GossipExchange(
             plain, self._algorithm, part=part, pool=pool, attacker=attacker
@@ -62,10 +65,13 @@ class Merging:
         """The size of a message as it is sent."""
         return self._exchange.message_bytes
 
-    def offer(self, command: OfferMerge) -> tuple[tuple[float, ...], memoryview]:
-        """The sketch of the model, and the message for the others."""
+    def offer(self, command: OfferMerge) -> tuple[MergeOffered, memoryview]:
+        """What the model is compared by, and the message for the others."""
         message = self._exchange.message(command.step)
-        return sketch(message[0]), self._exchange.send(message, command.step, command.lie_to)
+        payload, digest = self._exchange.send(message, command.step, command.lie_to), ""
+        if self._can_be_identical:
+            digest = hashlib.sha256(payload[: self.message_bytes]).hexdigest()[:32]
+        return MergeOffered(sketch(message[0]), digest), payload
 
     def merge(self, command: Merge, payload: Received) -> Merged:
         """Average the model with those in `payload`, and forget the message. Raises LearnerError,
@@ -73,6 +79,8 @@ class Merging:
         if not command.senders:
             self._exchange.forget()
             return Merged(None, ())
+        if command.takes:
+            return self._take(inbox_view(payload, 1, self.message_bytes // 4))
         mix = Mix(command.step, command.own_weight, command.weights, senders=command.senders)
         with on_error(self._exchange.savepoint()):
             outcome = self._exchange.mix(mix, payload)
@@ -82,6 +90,14 @@ class Merging:
                 raise LearnerError("model", "the average of the models is not finite")
         self._algorithm.receive(mixture.vector)
         return Merged(outcome.distance, mixture.rejected)
+
+    def _take(self, model: Tensor) -> Merged:
+        """Replace the model by float32 [1, m], unless that is not finite."""
+        self._exchange.forget()
+        if not all(finite_rows(model)):
+            return Merged(None, (0,))
+        self._algorithm.receive(model.clone())
+        return Merged(None, ())
 
 
 def sketch(model: Tensor) -> tuple[float, ...]:

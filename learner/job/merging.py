@@ -12,6 +12,8 @@ Rules kept here:
   which only brings the models closer;
 - values are sent exactly. Only a job that sends few of them in a round (`topk`, `sparse`) rounds
   them to 8 bits;
+- sums in another order round differently. So of two models that count as equal, both peers keep the
+  one with the lower digest, until all have the same bits. Rounded values rule that out;
 - a job that sends models by fragments merges them like that, too: one fragment in each step, and
   all of them with the same partners.
 """
@@ -24,8 +26,8 @@ from dataclasses import replace
 from learner.job.settings import Algorithm, Job
 
 # The merge repeats the exactly averaging graph at most so many times: if all exchanges succeed, the
-# models are equal after the first time.
-MOST_PASSES = 6
+# models are equal after the first time, and have the same bits after one or two more.
+MOST_PASSES = 8
 # Models count as equal up to this distance, relative to their length, by their wire format.
 EQUAL = {"fp32": 1e-5, "int8": 0.03}
 

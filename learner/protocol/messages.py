@@ -254,20 +254,24 @@ class OfferMerge:
 
 @dataclass(frozen=True, slots=True)
 class MergeOffered:
-    """`sketch`: numbers that differ as much as two models do (`learner.exchange.merging`)."""
+    """`sketch`: numbers that differ as much as two models do (`learner.exchange.merging`).
+    `digest`: of the model's bits, '' if the merge cannot make them equal."""
 
     sketch: tuple[float, ...]
+    digest: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Merge:
     """Average the model with those in the payload, one from each of `senders`. `own_weight` plus
-    the sum of `weights` is 1. Without senders, the step is over. Answered by Merged."""
+    the sum of `weights` is 1. Without senders, the step is over. If it `takes`, the only sender's
+    model replaces this one bit for bit. Answered by Merged."""
 
     step: int
     own_weight: float
     weights: tuple[float, ...]
     senders: tuple[str, ...]
+    takes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -273,8 +273,7 @@ class Session:
         return messages.Finished(was_called), NO_PAYLOAD
 
     def offer_merge(self, command: messages.OfferMerge, payload: Received) -> Answer:
-        sketch, message = self._merging.offer(command)
-        return messages.MergeOffered(sketch), message
+        return self._merging.offer(command)
 
     def merge(self, command: messages.Merge, payload: Received) -> Answer:
         return self._merging.merge(command, payload), NO_PAYLOAD

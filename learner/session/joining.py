@@ -46,6 +46,8 @@ class Joining:
         average = average_of(
             good.received, good.weights, model.job.robust, caught=len(good.rejected)
         )
+        if all(one.equal(good.received[0]) for one in good.received[1:]):
+            average.copy_(good.received[0])  # the mean of equal models may have other last bits
         seen = model.replace(average, ranges, is_complete=command.is_last)
         if command.is_last:
             model.round, model.earlier_rounds = command.round, command.earlier

@@ -4,7 +4,8 @@ does because they are equal.
 Rules kept here:
 - a peer goes on to its next step when it is done with all partners of this one: each has fetched
   its model, or is ahead, or takes no part any more. So a model is needed for one step only;
-- models that hardly differ by their sketches are not sent;
+- models that hardly differ by their sketches are sent only if their digests say that the bits
+  differ;
 - partners may still train their last rounds, or have slow connections. A step waits for them while
   they take part, up to a limit.
 """
@@ -24,6 +25,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import MERGES_SINCE, Fetched, MergeStep
 from daemon.job.state.neighbours import ACTIVE_STATES
 from learner.protocol.channel import Buffer
+from learner.protocol.messages import MergeOffered
 from overlay.identity.ids import short
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -54,12 +56,14 @@ class Partner:
 class Step:
     """One step's result: the partners' models that differed from this peer's, and whether a partner
     that takes part `agrees` with it or `differs`. One that is ahead may differ and send nothing.
-    `records`: what the partners told whose models were exchanged in this step, or were equal."""
+    `records`: what the partners told whose models were exchanged in this step, or were equal.
+    `digests`: of those `models` that differ from this peer's only by rounding."""
 
     models: dict[str, Buffer]
     agrees: bool
     differs: bool
     records: dict[str, float]
+    digests: dict[str, str]
 
 
 class MergeExchange:
@@ -135,7 +139,7 @@ class MergeExchange:
         self,
         step: int,
         outgoing: Outgoing,
-        sketch: tuple[float, ...],
+        model: MergeOffered,
         row: Callable[[], Row],
         *,
         limit_s: float,
@@ -146,7 +150,7 @@ class MergeExchange:
         out. `records` as in `MergeStep`."""
         self._blob = Blob(step, self._layout, 0, outgoing.message)
         self._lies = {p: Blob(step, self._layout, 0, lie) for p, lie in outgoing.lies.items()}
-        self._mine = MergeStep(self._run, step, sketch, records)
+        self._mine = MergeStep(self._run, step, model.sketch, records, model.digest)
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
             self._tell(peer, self._mine)
@@ -165,16 +169,25 @@ class MergeExchange:
             self._partners[peer].is_absent |= not self._is_done(peer, began)
         self._blob, self._lies = None, {}  # large models need the memory
         there = [peer for peer in row() if self._takes_part(peer)]
+        models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
+        offers = {
+            peer: offered
+            for peer in row()
+            if (offered := self._partners[peer].offered) is not None and offered.step == step
+        }
         return Step(
-            {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)},
+            models,
             agrees=any(map(self._is_equal, there)),
             differs=not all(map(self._is_equal, there)),
             records={
                 peer: offered.records
-                for peer in row()
-                if (offered := self._partners[peer].offered) is not None
-                and offered.step == step
-                and (self._is_exchanged(peer) or self._has_my_sketch(offered))
+                for peer, offered in offers.items()
+                if peer in models or self._has_my_sketch(offered)
+            },
+            digests={
+                peer: offered.digest
+                for peer, offered in offers.items()
+                if peer in models and offered.digest and self._has_my_sketch(offered)
             },
         )
 
@@ -211,8 +224,11 @@ class MergeExchange:
         return offered is not None and offered.step == step
 
     def _is_equal(self, peer: str) -> bool:
-        """Whether a neighbour's model is equal to this peer's, as far as the sketches tell."""
-        return self._has_my_sketch(self._local.view.merging(peer))
+        """Whether a neighbour's model is equal to this peer's, as far as sketches and digests tell."""
+        mine, offered = self._mine, self._local.view.merging(peer)
+        if mine is None or offered is None or not self._has_my_sketch(offered):
+            return False
+        return not (mine.digest and offered.digest) or mine.digest == offered.digest
 
     def _has_my_sketch(self, offered: MergeStep | None) -> bool:
         mine = self._mine

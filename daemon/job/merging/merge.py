@@ -1,7 +1,8 @@
 """The merge at the end of a job (`learner.job.merging`), as one peer goes through it.
 
 Theory of operation. In each step, a peer averages with one partner of a graph whose period gives
-all peers their exact average. Then models are equal, and the next period only compares sketches. A
+all peers their exact average. Then models differ only by rounding, and in the next period the bits
+with the lowest digest spread to all. A last period only compares sketches and digests. A
 lost exchange or a peer that has left shows there as a difference, and the graph is repeated. A peer
 that comes too late takes the model of the peers that have finished. If records are weighted, each
 model goes with a mass, and the result is the weighted average (`learner.job.sizes`).
@@ -83,7 +84,11 @@ class MergeAtEnd:
         while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
             await self._until_merging()
             step += 1
-            done = await self._step(step)
+            done, digest = await self._step(step)
+            if done.models and done.models.keys() == done.digests.keys():
+                await self._keep_lowest(step, done, digest)
+                quiet, agrees = 0, False
+                continue
             apart = await self._average(step, done)
             if done.models:
                 distance = apart
@@ -150,20 +155,22 @@ class MergeAtEnd:
             await self._local.changed()
         self._local.enter("training")
 
-    async def _step(self, step: int) -> Step:
+    async def _step(self, step: int) -> tuple[Step, str]:
+        """Exchange models with the partners of a step. Also returns the digest of this peer's."""
         local, learner = self._local, self._learner
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
         size = memoryview(message).nbytes // (1 + len(lie_to))
         limit_s = max(LEAST_S, PATIENCE_ROUNDS * local.progress.pace_s)
-        return await self.exchange.exchange(
+        done = await self.exchange.exchange(
             step,
             Outgoing.split(message, size, lie_to),
-            offered.sketch,
+            offered,
             lambda: self._row(step),
             limit_s=limit_s,
             records=self._records(step),
         )
+        return done, offered.digest
 
     def _records(self, step: int) -> float:
         """See `MergeStep.records`."""
@@ -186,6 +193,18 @@ class MergeAtEnd:
         for index in merged.rejected:
             self._local.trust.refuse(command.senders[index], NOT_FINITE, "in the merge")
         return merged.distance
+
+    async def _keep_lowest(self, step: int, done: Step, own_digest: str) -> None:
+        """Of models that differ only by rounding, keep the one with the lowest digest."""
+        self._weights(step, done)  # the masses are averaged all the same
+        peer = min(done.digests, key=done.digests.__getitem__)
+        if done.digests[peer] > own_digest:
+            await self._learner.call(Merge(step, 1.0, (), ()), Merged)
+            return
+        command = Merge(step, 0.0, (1.0,), (peer,), takes=True)
+        merged, _ = await self._learner.call(command, Merged, [done.models[peer]])
+        if merged.rejected:
+            self._local.trust.refuse(peer, NOT_FINITE, "in the merge")
 
     def _weights(self, step: int, done: Step) -> dict[str, float]:
         """The weights of a step's models. Masses are averaged here, also between equal models."""

@@ -28,6 +28,7 @@ LENIENT = "~"
 MERGES_SINCE = 15  # the protocol version
 JOBS_SINCE = 17
 PREPARATION_SINCE = FREEZING_SINCE = SIZES_SINCE = JOINT_SINCE = 18
+STATEMENTS_SINCE = 19
 STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
@@ -259,12 +260,13 @@ class MergeStep(Packed, frozen=True, tag="merge"):
     """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be
     fetched; `sketch` lets the receiver check whether its own model differs. Since MERGES_SINCE.
     `records`: in a job that weighs them, the sender's mass in this step, or with a robust rule as
-    `Announce.around`."""
+    `Announce.around`. `digest`: of the model's bits, or ''."""
 
     run: str
     step: int
     sketch: Annotated[tuple[float, ...], msgspec.Meta(max_length=8)]
     records: Annotated[float, since(SIZES_SINCE)] = 0.0
+    digest: Annotated[str, msgspec.Meta(max_length=64), since(STATEMENTS_SINCE)] = ""
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.step)
