@@ -41,6 +41,7 @@ SUBJECTS = {
     "results.comparison": ("compare",),
     "results.sites": ("sites",),
     "results.models": ("model",),
+    "results.verify": ("verify",),
     "results.prediction": ("predict",),
     "results.report": ("report",),
     "control.privacy": ("privacy",),

@@ -32,6 +32,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.Snapshot: Session.snapshot,
     messages.Evaluate: Session.evaluate,
     messages.Export: Session.export,
+    messages.HashModel: Session.hash_model,
     messages.Import: Session.import_model,
     messages.SaveCheckpoint: Session.save,
     messages.AwaitScript: Session.await_script,

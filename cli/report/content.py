@@ -4,7 +4,8 @@ result, on which data, how private it was, what happened, and how to repeat it."
 from __future__ import annotations
 
 from cli.report.comparison import plots
-from cli.report.document import Block, Code, Document, Paragraph, Section, Table
+from cli.report.contributions import took_part, warnings
+from cli.report.document import Block, Code, Document, Paragraph, Section
 from cli.report.facts import Facts
 from cli.report.happened import happened
 from cli.report.methods import changed_settings, columns, summary, versions
@@ -26,7 +27,7 @@ WITHOUT_RECORD = (
 def report(facts: Facts, now: float) -> Document:
     """The whole report, written at the Unix time `now`. Sections without content are left out."""
     job, name = facts.job["job"], facts.info["name"]
-    notes: list[Block] = [Paragraph(summary(facts))]
+    notes: list[Block] = [Paragraph(summary(facts)), *warnings(facts.contributions)]
     if job.get("privacy", {}).get("mechanism", "none") != "none":
         notes.append(Paragraph(NOT_COVERED, is_warning=True))
     if not facts.record.get("versions"):
@@ -41,7 +42,10 @@ def report(facts: Facts, now: float) -> Document:
         ("How the models were evaluated", evaluation(facts)),
         ("All sites", sites(facts)),
         ("Over the rounds", charts(facts)),
-        ("Who took part", members(facts)),
+        (
+            "Who took part",
+            took_part(facts.contributions, [*facts.record.get("members", {}).values()]),
+        ),
         ("Data", columns(facts)),
         ("Privacy", privacy(facts)),
         ("What left this machine", sent(facts)),
@@ -53,26 +57,3 @@ def report(facts: Facts, now: float) -> Document:
     about = f"Run {facts.run}, as {name} saw it. Written {moment(now)}."
     sections = [Section(title, blocks) for title, blocks in found if blocks]
     return Document(f"{job['name']}: report", about, sections)
-
-
-def members(facts: Facts) -> list[Block]:
-    """The sites, with their numbers of records."""
-    record = facts.record
-    own = facts.records(record.get("records") or facts.status.get("samples"))
-    rows = [(f"{facts.info['name']} (this site)", str(own) if own else None, "")]
-    others = record.get("members", {}).values()
-    for member in sorted(others, key=lambda one: one["name"]):
-        known = facts.records(member["records"])
-        about = None if known is None else f"about {known}"
-        rows.append((member["name"], about, member["left_out"]))
-    if any(row[2] for row in rows):
-        table = Table(("site", "training records", "did not train, because"), rows)
-    else:
-        table = Table(("site", "training records"), [row[:2] for row in rows])
-    if not others:
-        return [table] if own else []
-    hint = (
-        "Others tell their number of records as a power of two. In a large network, a site knows"
-        " that of its neighbours only."
-    )
-    return [table, Paragraph(hint)]

@@ -41,6 +41,18 @@ class Facts:
     picked: dict[str, str] = field(default_factory=dict)
 
     @property
+    def contributions(self) -> dict[str, Any]:
+        """Whose records are in the model; {} from a daemon of an earlier release."""
+        found: dict[str, Any] = self.record.get("contributions", {})
+        return found
+
+    @property
+    def has_trained_on_todays_data(self) -> bool:
+        """False if this site took no step in the model's training, or has other data now."""
+        own = self.contributions.get("own", {})
+        return False not in (own.get("is_in_model"), own.get("has_same_data"))
+
+    @property
     def is_script(self) -> bool:
         """Whether the sites trained with their own scripts."""
         return bool(self.job["job"]["model"]["name"] == "script")

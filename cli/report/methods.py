@@ -6,6 +6,7 @@ import statistics
 from typing import Any
 
 from cli.control.privacy import not_counted
+from cli.report.contributions import origin, who_trained
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import duration, moment, number
@@ -37,7 +38,8 @@ def summary(facts: Facts) -> str:
     if not is_script:
         work += f" with batches of {least}{training['batch_size']} records and {_optimizer(job)}"
     mixing = ""
-    if _others(facts) != 0:
+    who = who_trained(facts.contributions)
+    if who != "One site":
         waiting = "" if training["mode"] == "sync" else " without waiting for others"
         mixing = (
             f", and then mixed its model with those of its neighbours{waiting}: by the algorithm"
@@ -51,7 +53,8 @@ def summary(facts: Facts) -> str:
         )
     personal = ", ".join(model.get("personal", ()))
     sentences = [
-        f"{_who(facts)} trained {trained}{_versions(facts)}. The records stayed at the sites.",
+        f"{who} trained {trained}{_versions(facts)}. The records stayed at the sites.",
+        origin(facts.contributions),
         _base(model),
         _own_data(facts),
         _rounds(facts),
@@ -88,20 +91,6 @@ def _rounds(facts: Facts) -> str:
     return f"Training had {done} rounds{'' if done == wanted else f' of the {wanted} planned'}."
 
 
-def _who(facts: Facts) -> str:
-    others = _others(facts)
-    if others is None:
-        return "The sites of a network"
-    return f"{others + 1} sites" if others else "One site"
-
-
-def _others(facts: Facts) -> int | None:
-    """How many other sites have trained; None if it is not on record."""
-    if not facts.record.get("versions"):
-        return None
-    return sum(not member["left_out"] for member in facts.record["members"].values())
-
-
 def _versions(facts: Facts) -> str:
     if not (known := facts.record.get("versions")):
         return ""
@@ -116,6 +105,8 @@ def _own_data(facts: Facts) -> str:
     job = facts.job["job"]
     records, part = facts.records(facts.record.get("records")), facts.record.get("part")
     if records is None or (job["data"]["source"] == "none" and job["model"]["name"] != "script"):
+        return ""
+    if facts.contributions.get("is_complete") and not facts.contributions["own"]["rounds"]:
         return ""
     split = job["partition"]
     if part is None or job["model"]["name"] == "script":
@@ -159,14 +150,22 @@ def _has_merged(facts: Facts) -> bool:
 
 
 def _times(facts: Facts) -> str:
+    """Without a record, only what this site's metrics say."""
+    found = facts.contributions
+    if found.get("is_complete"):
+        if not found["sites"]:
+            return ""
+        return (
+            f"The rounds took {duration(found['seconds'])}, between {moment(found['began_at'])} and"
+            f" {moment(found['ended_at'])}."
+        )
     if not facts.rounds:
         return ""
-    began = facts.record.get("began_at") or facts.rounds[0]["at"]
-    ended = facts.rounds[-1]["at"]
+    began, ended = moment(facts.rounds[0]["at"]), moment(facts.rounds[-1]["at"])
     took = statistics.median(row["round_s"] for row in facts.rounds)
     return (
-        f"Training lasted from {moment(began)} to {moment(ended)} ({duration(ended - began)}); the"
-        f" median of a round is {number(took, 2)} s."
+        f"This site's rounds are from {began} to {ended}; the median of a round is"
+        f" {number(took, 2)} s."
     )
 
 

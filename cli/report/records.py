@@ -12,6 +12,7 @@ from gossipd.tasks.metrics import title_of
 
 MOST_ROWS = 100  # of classes, and of columns
 HEAD = ("training", "held out")
+NOT_TRAINED = ("today, not held out", "today, held out")
 MISSING = (
     "The model gets a missing number as the job's typical one, a missing yes or no as between"
     " the two, and a missing category as none of its values. Where the job's column has a flag, one"
@@ -25,6 +26,7 @@ def records(facts: Facts) -> list[Block]:
     if "counts" not in found:
         return []
     sides: list[Mapping[str, Any]] = [found.get("training") or {}, found["counts"]]
+    head = HEAD if facts.has_trained_on_todays_data else NOT_TRAINED
     by = found.get("grouped_by")
     rows = [["records", *(_count(side.get("records")) for side in sides)]]
     if by or any(side.get("groups") != side.get("records") for side in sides):
@@ -42,7 +44,7 @@ def records(facts: Facts) -> list[Block]:
     missing = sorted((found.get("missing") or {}).items(), key=lambda item: -sum(item[1]))
     for name, counts in missing[:MOST_ROWS]:
         rows.append([f"missing: {name}", *map(_share, counts, sides)])
-    blocks: list[Block] = [Table(("this site", *HEAD), rows)]
+    blocks: list[Block] = [Table(("this site", *head), rows)]
     if len(missing) > MOST_ROWS:
         blocks.append(
             Paragraph(f"{len(missing) - MOST_ROWS} more columns miss no more than these.")

@@ -17,6 +17,7 @@ from daemon.advice.doctor import (
     training,
     unapproved_members,
 )
+from daemon.advice.left_out_of_model import left_out_of_model
 from daemon.job.local_job import LocalJob
 from daemon.job.monitors.absences import Absence, absences
 from daemon.job.monitors.evaluator import harmful
@@ -64,7 +65,17 @@ class Headline:
 
 def headline(node: Node, job: LocalJob) -> Headline:
     """The most important thing to know now."""
-    return next(_problems(node, job), None) or _training(job)
+    return next(_problems(node, job), None) or _with_left_out(job, _training(job))
+
+
+def _with_left_out(job: LocalJob, usual: Headline) -> Headline:
+    """A site that is not in a finished model comes first. What else needs attention follows."""
+    if (found := left_out_of_model(job)) is None:
+        return usual
+    sentence, advice = found
+    if usual.tone != "good":
+        advice = f"{usual.sentence} {usual.advice} {advice}".replace("  ", " ")
+    return Headline("attention", sentence, advice)
 
 
 def _problems(node: Node, job: LocalJob) -> Iterator[Headline]:

@@ -23,9 +23,11 @@ from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import FOR_GOOD, Orders
+from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.round.modes import exchange_of
+from daemon.job.state.gate import ANY_JOB
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
     Announce,
@@ -100,6 +102,7 @@ class LocalJob:
         )
         self.board, self.approval_keeper = self.spreader.board, self.spreader.approval_keeper
         self.left_out = LeftOut(local, self.notices, self.board)
+        self.record = RecordKeeper(local, self.notices, self.board)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
         self._supervisor = Supervisor(
@@ -164,6 +167,7 @@ class LocalJob:
             if self._has_learner:
                 nursery.start_soon(self.local.rounds.run)
                 nursery.start_soon(self.left_out.tell)
+                nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
                 nursery.start_soon(self._supervisor.supervise)
@@ -177,6 +181,7 @@ class LocalJob:
         """Save a checkpoint, also in the middle of a round, before the process ends. A training
         script that this daemon has started ends as well."""
         await self._supervisor.save()
+        self.record.update(at_once=True)
         if self._supervises_script:
             await self._supervisor.finish_script("the daemon stops")
 
@@ -363,6 +368,8 @@ class LocalJob:
         if (run := self._supervisor.current) is None:
             raise FetchFailed("no learner is running")
         blob = await run.provide(peer, want)
+        if run.run == self.run and want.stream not in ANY_JOB.streams:
+            self.record.on_model_leaves()
         is_joint = want.stream == "model" and run.exchange.is_joint
         self.local.record_blob(peer, run.run, "joint" if is_joint else want.stream, blob)
         return blob
@@ -371,6 +378,7 @@ class LocalJob:
         """The current job has changed."""
         local = self.local
         self.base.on_posted()
+        self.record.on_posted()
         if (posted := self.board.posted) is not None:
             local.gate.begin_run(posted.run, exchange_of(posted.job).ways)
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)

@@ -85,7 +85,10 @@ def _note_myself(record: dict[str, Any], job: LocalJob) -> None:
     progress = job.local.progress
     record.setdefault("began_at", time.time())
     if progress.is_ready:
-        record |= {"records": progress.samples, "model": progress.layout_text}
+        record["model"] = progress.layout_text
+        if progress.state == "training" and progress.round < progress.rounds:
+            record["records"] = progress.samples
+        record.setdefault("records", progress.samples)
         record["part"] = None if progress.part is None else progress.part + 1
         # While rounds go on, the last model changes too often to be written down.
         last = None if progress.state == "training" else progress.last

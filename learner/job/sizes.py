@@ -41,6 +41,11 @@ def are_told(job: Job) -> bool:
     return (weighs_records(job) or follows_total) and not job.privacy.active
 
 
+def are_recorded_exactly(job: Job) -> bool:
+    """Whether a site's signed statement has its exact numbers of records, and not `about`."""
+    return weighs_records(job)
+
+
 def about(records: int) -> int:
     """The nearest power of two: others need not know how many records there are."""
     return 2 ** round(math.log2(records)) if records else 0

@@ -19,7 +19,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -39,6 +39,7 @@ from learner.metadata.checkpoint_facts import (
     facts_from,
     number,
 )
+from learner.metadata.model_hash import model_sha256
 from learner.model.trained_part import own_state
 
 KEPT = 2
@@ -107,6 +108,17 @@ def export(path: Path, model: nn.Module, facts: Mapping[str, Any] | None = None)
     Tied tensors are written under each of their names. Raises LearnerError (disk).
     """
     return export_tensors(path, own_state(model), facts)
+
+
+def sha256(model: nn.Module) -> str:
+    """The hash of the tensors that `export` writes (`learner.metadata.model_hash`)."""
+
+    def values(tensor: Tensor) -> Iterator[memoryview]:
+        if tensor.numel():  # one at a time, so that a GPU's model is never copied whole
+            yield tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().data
+
+    state = own_state(model).items()
+    return model_sha256({name: (t.shape, values(t)) for name, t in state if isinstance(t, Tensor)})
 
 
 def export_tensors(path: Path, state: Mapping[str, Any], facts: Mapping[str, Any] | None) -> int:

@@ -465,6 +465,18 @@ class Exported:
 
 
 @dataclass(frozen=True, slots=True)
+class HashModel:
+    """Name the tensors that Export would write. Answered by ModelHashed."""
+
+
+@dataclass(frozen=True, slots=True)
+class ModelHashed:
+    """See `learner.metadata.model_hash`."""
+
+    sha256: str
+
+
+@dataclass(frozen=True, slots=True)
 class Import:
     """Replace the model by that of the safetensors file `path`, a state_dict or a checkpoint. Keeps
     the round and resets the optimizer. Answered by Imported."""
@@ -559,17 +571,18 @@ class Failed:
 Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
-    | RunAhead | Finish | SumCommand
+    | RunAhead | Finish | HashModel | SumCommand
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
-    | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | SumReply
+    | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
+    | SumReply
 )  # fmt: skip
 Message = Command | Reply
 
 # Commands that do not change the state of a round, and are allowed during one.
-LOOKS = (Snapshot, Evaluate, Export, SaveCheckpoint, TellScript, DescribeJoint)
+LOOKS = (Snapshot, Evaluate, Export, HashModel, SaveCheckpoint, TellScript, DescribeJoint)
 
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
 

@@ -29,6 +29,7 @@ from learner.exchange.peer import GossipExchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
+from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
@@ -322,6 +323,9 @@ class Session:
 
     def export(self, command: messages.Export, payload: Received) -> Answer:
         return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
+
+    def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
+        return messages.ModelHashed(checkpoint.sha256(self._trainer.module())), NO_PAYLOAD
 
     def import_model(self, command: messages.Import, payload: Received) -> Answer:
         return self._files.import_model(command.path), NO_PAYLOAD

@@ -43,6 +43,10 @@ class Forged(Exception):
 class Signer(Protocol):
     """Signs this peer's statements and verifies those of other members."""
 
+    @property
+    def authority(self) -> bytes:
+        """The certificate of the network's authority, DER; empty without certificates."""
+
     def record(self, record: Record) -> Record:
         """This peer's own record, signed."""
 
@@ -83,6 +87,8 @@ class Signer(Protocol):
 
 class NoSigner:
     """Signs nothing and checks no signature."""
+
+    authority = b""
 
     def __init__(self, peer_id: str) -> None:
         self._peer_id = peer_id
@@ -138,7 +144,7 @@ class MemberSigner:
     ) -> None:
         """`clock` gives Unix seconds."""
         self._key = key
-        self._authority = authority
+        self.authority = authority
         self._authority_key = authority_key(authority)
         self._clock = clock
         self.network = id_of_key(self._authority_key)
@@ -152,7 +158,7 @@ class MemberSigner:
     def certified_now(self, chain: Chain) -> Certified:
         """Verify a chain at the current time, and return what it certifies. Raises
         BadCertificate."""
-        return check_chain(chain, self._authority, self._clock())
+        return check_chain(chain, self.authority, self._clock())
 
     def record(self, record: Record) -> Record:
         mine = msgspec.structs.replace(record, chain=self.chain, signature=b"")
@@ -223,7 +229,7 @@ class MemberSigner:
     def may_revoke(self, revocation: Revocation) -> bool:
         return revoking.is_authorised(
             revocation,
-            authority=self._authority,
+            authority=self.authority,
             authority_key=self._authority_key,
             network=self.network,
         )
@@ -235,7 +241,7 @@ class MemberSigner:
         self, purpose: str, words: Sequence[object], chain: Chain, signature: bytes, at: float
     ) -> Certified | None:
         try:
-            author = check_chain(chain, self._authority, at)
+            author = check_chain(chain, self.authority, at)
         except BadCertificate as error:
             raise Forged(f"the author of this {purpose}: {error}") from None
         if not is_signed(author.public_key, signature, purpose, self.network, words):

@@ -21,6 +21,7 @@ from daemon.job.monitors.best_model import FILE
 from daemon.job.posting.board import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
+from daemon.job.record.sealing import seal
 from daemon.job.training.checkpoint_folders import (
     SavedRun,
     checkpoint_dir,
@@ -28,6 +29,7 @@ from daemon.job.training.checkpoint_folders import (
 )
 from daemon.job.training.run import Run
 from daemon.node import Node
+from daemon.results.contributions import record_for_export
 from daemon.results.stored_runs import StoredRuns
 from daemon.unused_bases import remove_unused_bases
 from learner.metadata.checkpoint_facts import RECORDS
@@ -62,15 +64,23 @@ async def export(job: LocalJob, /, path: str, best: bool = False, run: str = "")
     """Write a model as safetensors to an absolute path on the daemon's machine.
 
     The current one, or that of a `run` from model.list. With `best`, the best one of
-    train.status, or the last one if none was chosen: then `which` and `note` say so."""
+    train.status, or the last one if none was chosen: then `which` and `note` say so.
+
+    The file has the run's record and this member's signature, for `gossipctl verify`."""
     target = _absolute(path)
     if not await trio.Path(target.parent).is_dir():
         message = f"{path!r} must be an absolute path in a folder that exists"
         raise RpcError(Code.BAD_PATH, message)
+    run = run or job.run
+    found = await _export_best(job, target, run) if best else None
+    found = found or await _export_last(job, target, run)
+    record = await record_for_export(job, run)
+    with _file_errors():
+        signer = job.local.overlay.signer
+        found["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
     if not best:
-        return await _export_last(job, target, run)
-    found = await _export_best(job, target, run) or await _export_last(job, target, run)
-    reason = job.local.progress.not_chosen if run in ("", job.run) else ""
+        return found
+    reason = job.local.progress.not_chosen if run == job.run else ""
     return found | await trio.to_thread.run_sync(
         lambda: about_export(target, wanted=BEST, not_chosen=reason)
     )

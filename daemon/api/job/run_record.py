@@ -12,6 +12,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import declared, uncounted
 from daemon.results.comparisons import whole_result
+from daemon.results.contributions import contributions
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
@@ -21,8 +22,10 @@ from daemon.storage.sent import TICKET
 async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     """Who trained the current run, or another one, with which versions, and what happened.
 
-    - `members`: other members by id, with their rough number of `records` and why they were
-      `left_out`; `records`: the exact number of this peer
+    - `contributions`: the sites whose records are in the model, as they have signed it
+      (docs/studies.md)
+    - `members`: other members that were seen, by id, with their rough number of `records` and why
+      they were `left_out`; `records`: the exact number on which this peer has trained
     - `versions`: of gossipd, its protocol, and what computes; several after an upgrade
     - `sites`, `total`: as in model.sites
     - `comparison`: what `gossipctl compare` has found last, unless the data have changed since
@@ -54,6 +57,9 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         }
 
     answer = await store.in_thread(read)
+    answer["contributions"] = found = contributions(job, await job.record.of_run(run))
+    if found["own"]["rounds"]:
+        answer["records"] = found["own"]["records"]
     me = job.local.overlay.members.me
     names = {peer: member["name"] for peer, member in answer["members"].items()}
     for event in answer["events"]:

@@ -9,10 +9,11 @@ from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.training import preparation
 from daemon.node import Node
+from daemon.results.contributions import has_share
 from daemon.results.stored_runs import StoredRuns
 from gossipd.inputs.preparation import VERSIONS
 from learner.job import reasons
-from learner.job.sizes import weighs_records
+from learner.job.sizes import counted, weighs_records
 from learner.protocol.messages import Judged
 
 MAX_HISTORY = 10_000
@@ -25,6 +26,7 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
 
     `shares`: if the job's sites tell their training records, for each member by id its `name`, the
     `records` that it claims, how many of them are `counted`, and its `share` of the joint model.
+    After the end, only sites whose records are in the model.
 
     `not_shared`: why the neighbours do not get figures that `share.metrics` allows.
 
@@ -57,16 +59,21 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
 
 def shares(job: LocalJob) -> dict[str, dict[str, Any]]:
     """How much each site counts, the largest first."""
-    sizes, posted = job.local.sizes, job.posted
-    total, weighs = sizes.total, posted is not None and weighs_records(posted.job)
+    sizes, posted, record = job.local.sizes, job.posted, job.record.current()
+    claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, record, peer)}
+    weighs = posted is not None and weighs_records(posted.job)
+    if record.model_sha256:  # a site may have loaded other data since
+        trained = {part.peer: part.records for part in record.parts if part.records}
+        claims = {peer: trained.get(peer, claim) for peer, claim in claims.items()}
+    counts = counted(posted.job, claims) if posted is not None else {}
     return {
         peer: {
             "name": job.local.name_of(peer),
-            "records": sizes.claims[peer],
-            "counted": sizes.counted[peer],
-            "share": sizes.counted[peer] / total if weighs else 1 / len(sizes.claims),
+            "records": claims[peer],
+            "counted": counts[peer],
+            "share": counts[peer] / sum(counts.values()) if weighs else 1 / len(claims),
         }
-        for peer in sorted(sizes.claims, key=lambda peer: (-sizes.claims[peer], peer))
+        for peer in sorted(claims, key=lambda peer: (-claims[peer], peer))
     }
 
 

@@ -224,7 +224,8 @@ class MergeExchange:
         return offered is not None and offered.step == step
 
     def _is_equal(self, peer: str) -> bool:
-        """Whether a neighbour's model is equal to this peer's, as far as sketches and digests tell."""
+        """Whether a neighbour's model is equal to this peer's, as far as sketches and digests
+        tell."""
         mine, offered = self._mine, self._local.view.merging(peer)
         if mine is None or offered is None or not self._has_my_sketch(offered):
             return False

@@ -79,6 +79,11 @@ class PostedJob:
         return digest_of(self.text)
 
     @cached_property
+    def sha256(self) -> str:
+        """Of the job's text, with all digits."""
+        return hashlib.sha256(self.text.encode()).hexdigest()
+
+    @cached_property
     def run(self) -> str:
         """The name of the run. Submitting the same job again starts another run. Each message of a
         round asks for it, and the text may have megabytes."""

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 
 import trio
 
+from daemon.job.record.statements import NOTICE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, Notice, Proof
 from daemon.job.state.topics import PACE, PROGRAM, RESULTS, topic_named
@@ -26,7 +27,7 @@ from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
 FIRST_VERSION = 13  # the first protocol version with notices
-PURPOSE = "notice"
+PURPOSE = NOTICE
 STORED = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
@@ -63,6 +64,10 @@ class Notices:
             if notice.topic == topic and notice.text and not is_revoked:
                 yield notice
 
+    def of_all(self, topic: str, run: str) -> list[Notice]:
+        """The notices on a topic for one run, also those of blocked and revoked members."""
+        return [one for one in self._known.values() if (one.topic, one.run) == (topic, run)]
+
     def own(self, topic: str) -> Notice | None:
         """This peer's newest notice on a topic, also one from before a restart."""
         return self._known.get((self._local.overlay.my_id, topic))
@@ -70,12 +75,23 @@ class Notices:
     def post(self, topic: str, text: str, *, run: str = "", after: int = 0) -> None:
         """Send a notice to all members; an empty `text` withdraws the last one. Its timestamp is
         later than the Unix time `after`."""
+        self.send(self.signed(topic, text, run=run, after=after))
+        if topic == PACE:  # before this round's announcement, because the next round needs it
+            self._forward()
+
+    def signed(self, topic: str, text: str, *, run: str = "", after: int = 0) -> Notice:
+        """This peer's next notice on a topic, as in `post`, without sending it."""
         last = self.own(topic)
         at = max(int(time.time()), after + 1, last.proof.at + 1 if last is not None else 0)
         me = self._local.overlay.my_id
         proof = Proof(at, *self._local.overlay.signer.word(PURPOSE, (me, topic, run, text, at)))
-        self._take(Notice(me, topic, run, text, proof), sender="")
-        if topic == PACE:  # before this round's announcement, because the next round needs it
+        return Notice(me, topic, run, text, proof)
+
+    def send(self, notice: Notice, *, at_once: bool = False) -> None:
+        """Send this peer's `signed` notice to all members; `at_once`: before any other message."""
+        self._take(notice, sender="")
+        if at_once:
+            self._paused_until.pop((notice.peer, notice.topic), None)
             self._forward()
 
     def on_note(self, sender: str, notice: Notice) -> None:

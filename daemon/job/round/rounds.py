@@ -83,6 +83,7 @@ class Rounds:
         if self._exchange.is_joint:
             self._tell_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
+            local.contribution.on_steps(number, local.progress.samples)
             await self._ledger.on_steps()
         self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)
         partners = counter.partners()

@@ -12,6 +12,7 @@ import trio
 
 from daemon.events import EventLog
 from daemon.job.state.approved_members import SUMS_SINCE, MemberApprovals
+from daemon.job.state.contribution import Contribution
 from daemon.job.state.gate import Gate
 from daemon.job.state.group import Group
 from daemon.job.state.messages import (
@@ -74,6 +75,7 @@ class LocalPeer:
         self.view = View(self.trust.blocks, trio.current_time)
         self.progress = Progress()
         self.gate = Gate()
+        self.contribution = Contribution(store)
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
         self.sent, self.planned_steps = sent, planned_steps

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from daemon.job.record import statements
+
 
 @dataclass(frozen=True, slots=True)
 class Topic:
@@ -35,6 +37,8 @@ RESULTS = _declare("results", Topic(is_stored=True, reveals_figures=True))
 END = _declare("end", Topic(is_stored=True, reveals_figures=True))
 # How many training records a member has.
 RECORDS = _declare("records", Topic(is_stored=True, reveals_figures=True))
+# A member's part in a run, for its record.
+STATEMENT = _declare(statements.TOPIC, Topic(is_stored=True, reveals_figures=True))
 # How many steps a member takes in a round by the clock.
 PACE = _declare("pace", Topic())
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).

@@ -189,6 +189,7 @@ class Bootstrapper:
                 return None
             donors, command, reply = replaced
         self.taken_from = donors
+        self._local.contribution.on_replaced()
         if self._ready.keeps_sum:
             self._local.overlay.describe_me()
         if self._is_joint:

@@ -5,6 +5,7 @@ the earlier runs that it may continue, and the stored rounds.
 from __future__ import annotations
 
 import dataclasses
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from daemon.job.monitors.pace import REMEMBERED_ROUNDS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.processes.learner_process import Between, LearnerFailed
+from daemon.job.state.contribution import data_digest
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import LENIENT
 from daemon.job.state.network_splits import TOGETHER
@@ -29,6 +31,7 @@ from daemon.job.training.checkpoint_folders import (
 from daemon.job.training.data_part import claim_part, configured_part
 from daemon.job.training.loop import Start
 from daemon.job.training.preparation import Choice
+from daemon.storage.store import StoreFailed
 from learner.job.settings import Job
 from learner.protocol.messages import Configure, Configured
 from learner.protocol.shared_memory import Payload
@@ -175,6 +178,7 @@ class Configuration:
             local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
         progress.notes = ready.notes
         has_changed = await self._note_data(posted.run, ready)
+        await self._note_start(ready)
         history = await self._history(posted.run) if ready.round else []
         history = [
             _without_figures(result) if has_changed or result.round <= ready.data_since else result
@@ -217,6 +221,18 @@ class Configuration:
         local.report("data.changed", about)
         local.remember({CHANGE: change})
         return True
+
+    async def _note_start(self, ready: Configured) -> None:
+        """What the run's record says of this learner's data and first model."""
+        digest = ""
+        with suppress(StoreFailed):  # the store reports a full disk, and training goes on
+            digest = await self._store.in_thread(data_digest, self._store, ready.fingerprint)
+        self._local.contribution.on_loaded(
+            is_trained=bool(ready.trained),
+            continues=ready.continues if ready.trained else "",
+            held_out=ready.test_samples,
+            digest=digest,
+        )
 
     async def _history(self, run: str) -> list[RoundResult]:
         """The newest stored metrics of a run, oldest first."""

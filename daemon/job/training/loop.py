@@ -50,6 +50,8 @@ from learner.job.reasons import ENDED
 from learner.protocol.messages import (
     AwaitScript,
     Configured,
+    HashModel,
+    ModelHashed,
     ScriptAttached,
     ScriptTold,
     TellScript,
@@ -293,6 +295,8 @@ class Loop:
         """Show, report and store a result."""
         local, row, self._last = self._local, result.to_json(), result
         local.progress.add(result)
+        has_mixed = bool(result.mixed or result.merged)
+        local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
         # A loss reveals something about the records. That of a time to an event rests on the few
         # events of a round, which are not counted.
         if not self._job.privacy.active and not self._job.data.task.has_events:
@@ -334,6 +338,7 @@ class Loop:
             self._counter.repeats = 0
             self._monitors.forget_rounds_alone()
         if await self._rounds.finish():
+            self._local.contribution.on_round(0.0, has_mixed=True)
             self._monitors.forget_rounds_alone()
         async with self._round_lock:
             has_finished = await self._work.finish()
@@ -345,6 +350,8 @@ class Loop:
             await self._best.see_taken(seen)
         self._monitors.on_finished(seen.scores if seen else None)
         await self._checkpoints.save()
+        final, _ = await self._learner.call(HashModel(), ModelHashed)
+        self._local.contribution.on_end(final.sha256)
         if job.trains_script:
             done = reason or f"{progress.round} of {job.training.rounds} rounds are done"
             await self._learner.call(TellScript("finish", done), ScriptTold)

@@ -235,6 +235,7 @@ class Run:
                 raise LearnerFailed("job", reason)
             imported, _ = await self._learner.call(Import(str(file)), Imported)
             imported = replace(imported, path=path)
+            local.contribution.on_imported()
             self.exchange.on_model_replaced()
             self._restart_sums()
             if self._job.privacy.active:

@@ -1,0 +1,91 @@
+"""`gossipctl verify FILE`: check an exported model and say who made it. It needs no daemon."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from cli.control.command import SHORT, Arguments, Commands, present
+from cli.report.contributions import records_of, rounds_of
+from cli.tables import pairs, table
+from gossipd.client import REFUSED, ControlError, Target
+
+UNSIGNED = (
+    "its network has no certificates (--insecure), so it has no signatures and anybody could have"
+    " written it"
+)
+COMPARE = "Anybody can found a network: compare its id with the one that its sites have given you."
+
+
+def add_commands(commands: Commands) -> None:
+    """Declare the commands of this module."""
+    command = commands.add(
+        "verify", "check an exported model, and show which sites and records made it", _verify,
+        "gossipctl verify model.safetensors",
+    )  # fmt: skip
+    command.add_argument("file", type=Path, help="a file of 'gossipctl model export'")
+
+
+def _verify(target: Target, arguments: Arguments) -> None:
+    present(lambda: checked(arguments.file), shown, arguments, doing="checking")
+
+
+def checked(path: Path) -> dict[str, Any]:
+    """What a file has proved. Raises ControlError."""
+    from daemon.job.record.sealing import NotVerified, verify  # loads cryptography
+
+    try:
+        found = verify(path)
+        if found.exporter is None:
+            raise NotVerified(UNSIGNED)
+    except NotVerified as error:
+        raise ControlError(REFUSED, f"{path} is not verified: {error}") from None
+    except OSError as error:
+        raise ControlError(REFUSED, f"cannot read {path}: {error.strerror or error}") from None
+    record = found.record
+    same = [one.part for one in record.signed if one.read().model_sha256 == found.model_sha256]
+    known = {one.peer: one.part.name for one in record.signed}
+    exporter = found.exporter.peer_id
+    return record.to_json() | {
+        "file": str(path),
+        "network": found.network,
+        "exported_by": {"peer": exporter, "name": found.exporter.site or known.get(exporter, "")},
+        "model_sha256": found.model_sha256,
+        "signed_by": sorted(part.name for part in same),
+    }
+
+
+def shown(answer: dict[str, Any]) -> str:
+    """`gossipctl verify`."""
+    exporter = answer["exported_by"]
+    signers = ", ".join(answer["signed_by"]) or "no site"
+    facts = [
+        ("network", answer["network"]),
+        ("run", answer["run"]),
+        ("model SHA-256", answer["model_sha256"]),
+        ("signed as final by", signers),
+        ("exported by", exporter["name"] or exporter["peer"][:SHORT]),
+    ]
+    blocks = [f"{answer['file']} is unchanged since its export.", pairs(facts)]
+    inherited = f"INHERITED FROM {', '.join(answer['continues'])}"
+    for title, parts in (("SITE", answer["sites"]), (inherited, answer["inherited"])):
+        if parts:
+            rows = [(one["name"], records_of(one), rounds_of(one), _note(one)) for one in parts]
+            blocks.append(table((title, "RECORDS", "ROUNDS", ""), rows))
+    notes = [f"The record may omit sites or data, because {gap}." for gap in answer["gaps"]]
+    if answer["sites"] and not answer["signed_by"]:
+        notes.append(
+            "ATTENTION: no site has signed these tensors as the run's final model. They may be a"
+            " best or an unfinished one, and lack some of these sites. Only the exporter vouches"
+            " for them."
+        )
+    if not (answer["sites"] or answer["inherited"] or answer["gaps"]):
+        notes.append("ATTENTION: the record names no site that has trained this model.")
+    return "\n\n".join([*blocks, "\n".join([*notes, COMPARE])])
+
+
+def _note(part: dict[str, Any]) -> str:
+    notes = [] if part["has_ended"] else ["its last statement is missing"]
+    if not part["is_certified"]:
+        notes.append(f"named by itself, id {part['peer'][:SHORT]}")
+    return "; ".join(notes)

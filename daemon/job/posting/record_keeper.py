@@ -1,0 +1,247 @@
+"""Tells all members this peer's statement about the current run, and keeps theirs as its record.
+
+Theory of operation. A site may be gone before the end, and its steps stay in the model. So it signs
+a statement before its trained model first leaves, again whenever its rounds have doubled or it
+stops, and a last one with the hash of its final model. Statements travel as notices.
+
+Rules kept here:
+- until this peer's model is final, its record takes every site that has shared a model, if this
+  peer has received any. That includes blocked and revoked members, whose steps arrive by others;
+- after that the record is frozen. It only takes the last statement of a site that it has, and sites
+  that end with the same model;
+- records are stored by run, and outlive the notices.
+"""
+
+from __future__ import annotations
+
+import msgspec
+import trio
+
+from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.posting.notices import Notices
+from daemon.job.record.statements import (
+    MANY,
+    MOST_SITES,
+    OLDER,
+    Record,
+    Signed,
+    Statement,
+    site_of,
+    unrecorded,
+)
+from daemon.job.state.contribution import Kept, Tally, kept_key, read_kept, tally_key
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import STATEMENTS_SINCE, Notice
+from daemon.job.state.neighbours import DONOR_STATES
+from daemon.job.state.topics import STATEMENT
+from daemon.storage.rounds import WRITE_S
+from daemon.version import VERSION
+from learner.job import sizes
+
+LAST_STATEMENTS_S = 5.0  # how long a reader waits for sites that are about to end
+
+
+class RecordKeeper:
+    """The record of one job's current run."""
+
+    def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
+        self._local, self._notices, self._board = local, notices, board
+        self._posted: PostedJob | None = None
+        self._kept = Kept()
+        self._stored = b""  # the tally as the store has it
+        self._seen: object = None  # the state in which the notices were last looked at
+
+    def on_posted(self) -> None:
+        """The current job has changed. Call it while the notices of the run before are known."""
+        self.update(at_once=True)
+        self._posted, self._stored, self._seen = self._board.posted, b"", None
+        if self._posted is not None:
+            self._kept = read_kept(self._local.store, self._posted.run)
+            self._local.contribution.begin_run(self._posted.run)
+
+    def on_model_leaves(self) -> None:
+        """Another member is about to get this peer's model, or values of it."""
+        tally = self._local.contribution.tally
+        if tally is None or tally.is_shared or tally.is_replaced:
+            return
+        if tally.rounds or tally.inherited or tally.gaps:
+            tally.is_shared = True
+            self.update(at_once=True)
+
+    async def keep(self) -> None:
+        """Follow the training and the notices, until cancelled."""
+        try:
+            while True:
+                self.update()
+                if self._local.progress.state == "training":
+                    # Rounds are no news. The last WRITE_S of them are lost in a crash.
+                    with trio.move_on_after(WRITE_S):
+                        await self._until_not_training()
+                else:
+                    await self._local.news()
+        finally:
+            self.update()
+
+    async def _until_not_training(self) -> None:
+        while self._local.progress.state == "training":
+            await self._local.news()
+
+    def current(self) -> Record:
+        """The record of the current run."""
+        self.update()
+        return self._kept.record(self._posted.run if self._posted else "")
+
+    async def of_run(self, run: str) -> Record:
+        """The record of any run. Right after the end, it waits a moment for the last statements of
+        the other sites."""
+        with trio.move_on_after(LAST_STATEMENTS_S):
+            while (record := self.current()).run == run and self._awaits_statements(record):
+                await self._local.news()
+        return record if record.run == run else read_kept(self._local.store, run).record(run)
+
+    def _awaits_statements(self, record: Record) -> bool:
+        local = self._local
+        return bool(record.model_sha256) and any(
+            not one.read().model_sha256
+            and local.overlay.members.is_live(one.peer)
+            and one.peer not in local.left_out
+            for one in record.signed
+        )
+
+    def has_ended_without_me(self) -> bool:
+        """Whether the run has ended at another site, and no record of it can have this one."""
+        local, tally = self._local, self._local.contribution.tally
+        told = Record("", "", tuple(signed for signed, _ in self._told()))
+        me, site = local.overlay.my_id, site_of(local.overlay.members.me.chain)
+        return (
+            any(one.read().model_sha256 for one in told.signed)
+            and not (unrecorded(told.gaps) or (tally is not None and tally.is_shared))
+            and not any(part.key in (me, f"site {site}") for part in told.parts)
+        )
+
+    def update(self, *, at_once: bool = False) -> None:
+        """Bring the record, the store and this peer's notice up to date. `at_once`: also with the
+        rounds since the last statement."""
+        local, posted, tally = self._local, self._posted, self._local.contribution.tally
+        if posted is None or tally is None:
+            return
+        before = Kept(model_sha256=self._kept.model_sha256, signed=dict(self._kept.signed))
+        self._note_gaps(tally, posted.run)
+        is_open = not tally.model_sha256 or tally.model_sha256 != self._kept.model_sha256
+        state = self._notices.version, tally.has_received, tally.model_sha256
+        if state != self._seen:
+            self._seen, self._kept.model_sha256 = state, tally.model_sha256
+            self._take_others(takes_shared=is_open and tally.has_received, is_open=is_open)
+        self._state_own(tally, posted, at_once=at_once or local.progress.state != "training")
+        values = {}
+        if (text := msgspec.json.encode(tally)) != self._stored:
+            values[tally_key(posted.run)], self._stored = text.decode(), text
+        if self._kept != before:
+            values[kept_key(posted.run)] = msgspec.json.encode(self._kept).decode()
+        if values:
+            local.remember(values)
+
+    def _note_gaps(self, tally: Tally, run: str) -> None:
+        """Members that sign no statement, or for which the record has no room."""
+        local = self._local
+        if tally.has_received and any(
+            state.run == run
+            and state.state in DONOR_STATES
+            and peer in local.overlay.links
+            and local.overlay.version_of(peer) < STATEMENTS_SINCE
+            for peer, state in local.view.states().items()
+        ):
+            local.contribution.add_gaps(OLDER)
+        if len(self._kept.signed) >= MOST_SITES and local.others() >= MOST_SITES:
+            local.contribution.add_gaps(MANY)
+
+    def _told(self) -> list[tuple[Signed, Statement]]:
+        """The other members' statements about the current run, without those that are not valid."""
+        run, found = self._posted.run if self._posted else "", []
+        for notice in self._notices.of_all(STATEMENT, run):
+            try:
+                if notice.peer != self._local.overlay.my_id:
+                    found.append((signed := _signed(notice), signed.read()))
+            except msgspec.DecodeError:
+                continue
+        return found
+
+    def _take_others(self, *, takes_shared: bool, is_open: bool) -> None:
+        kept, revocations = self._kept, self._local.overlay.members.revocations
+        for signed, said in self._told():
+            known = kept.signed.get(signed.peer)
+            is_same = bool(said.model_sha256) and said.model_sha256 == kept.model_sha256
+            if known is not None:
+                is_taken = is_open or is_same or not known.read().model_sha256
+            else:
+                belongs = is_same or (takes_shared and said.is_shared)
+                is_taken = belongs and len(kept.signed) < MOST_SITES
+            if is_taken and not said.is_empty:
+                kept.signed[signed.peer] = signed
+        # A member with a new key goes on with its count, which is in the new statement.
+        for peer in [*kept.signed]:
+            if (ended := revocations.get(peer)) is not None and ended.successor in kept.signed:
+                del kept.signed[peer]
+
+    def _state_own(self, tally: Tally, posted: PostedJob, *, at_once: bool) -> None:
+        """Sign this peer's statement if it has changed enough, and tell it if others need it."""
+        local, kept = self._local, self._kept
+        me, said = local.overlay.my_id, self._statement(tally, posted)
+        if said.is_empty:
+            kept.signed.pop(me, None)
+            return
+        if (known := kept.signed.get(me)) is not None:
+            last = known.read()
+            is_frozen = last.model_sha256 == said.model_sha256 != ""
+            is_due = at_once or said.rounds >= 2 * last.rounds > 0 or said.gaps != last.gaps
+            if said == last or (is_frozen and last.is_shared == said.is_shared):
+                return
+            if not (is_due or said.model_sha256):
+                return
+        elif self._has_signed_with_old_key(said):
+            return
+        text = msgspec.json.encode(said).decode()
+        notice = self._notices.signed(STATEMENT, text, run=posted.run)
+        kept.signed[me] = _signed(notice)
+        has_room = self._notices.own(STATEMENT) is not None or len(self._told()) < MOST_SITES
+        if (said.is_shared or said.model_sha256) and has_room:
+            self._notices.send(notice, at_once=True)
+
+    def _has_signed_with_old_key(self, said: Statement) -> bool:
+        """Whether the frozen record has this peer already, under an earlier id."""
+        return bool(said.model_sha256) and any(
+            (last := one.read()).model_sha256 == said.model_sha256
+            and (last.data_digest, last.began_at) == (said.data_digest, said.began_at)
+            and last.name == said.name
+            for one in self._kept.signed.values()
+        )
+
+    def _statement(self, tally: Tally, posted: PostedJob) -> Statement:
+        """Of its records it tells what the job's approval says (`learner.job.sizes`)."""
+        job = posted.job
+        # 1 stands for a training script that does not say.
+        tells = tally.records > job.trains_script and not job.privacy.active
+        is_exact = tells and sizes.are_recorded_exactly(job)
+        return Statement(
+            name=self._local.overlay.members.me.name,
+            gossipd=VERSION,
+            job_sha256=posted.sha256,
+            model_sha256=tally.model_sha256,
+            is_shared=tally.is_shared,
+            records=(tally.records if is_exact else sizes.about(tally.records)) if tells else None,
+            held_out=tally.held_out if is_exact and not job.trains_script else None,
+            is_exact=is_exact,
+            data_digest=tally.data_digest,
+            rounds=tally.rounds,
+            seconds=round(tally.seconds, 3),
+            began_at=round(max(0.0, tally.began_at), 3),
+            ended_at=round(tally.ended_at, 3),
+            continues=tally.continues,
+            inherited=tally.inherited,
+            gaps=tally.gaps,
+        )
+
+
+def _signed(notice: Notice) -> Signed:
+    proof = notice.proof
+    return Signed(notice.peer, notice.text, proof.at, proof.chain, proof.signature)

@@ -1,0 +1,192 @@
+"""The record inside an exported model, and the exporter's seal over the whole file.
+
+The file stays plain safetensors. Its metadata get two more keys:
+
+- `gossipd.seal`, the first of the header: the SHA-256 of the file with zeros in the place of the
+  seal, and the exporter's signature of that, as hex digits. So no byte can change unnoticed;
+- `gossipd.record`: the sites' signed statements, and the certificates with which to check them.
+
+The certificates need not be valid any more: a model outlives its network. A seal has no time, so
+equal models give equal files.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Annotated, Any
+
+import msgspec
+
+from daemon.job.record.statements import MOST_SITES, NOTICE, TOPIC, Record, Signed, Word
+from learner.metadata.checkpoint_facts import MAX_HEADER_BYTES, PREFIX_BYTES
+from learner.metadata.model_hash import model_sha256
+from overlay.identity.certificates import (
+    BadCertificate,
+    Certified,
+    Chain,
+    authority_key,
+    check_chain,
+    read_chain,
+)
+from overlay.identity.ids import SIGNATURE_BYTES, id_of_key
+from overlay.identity.keys import is_signed
+from overlay.membership.signatures import Signer
+
+FORMAT = 1
+SEAL, RECORD, METADATA = "gossipd.seal", "gossipd.record", "__metadata__"
+EXPORT = "export"  # what the seal's signature is for
+BEFORE_SEAL = f'{{"{METADATA}":{{"{SEAL}":"'.encode()
+SEAL_AT, SEAL_BYTES = PREFIX_BYTES + len(BEFORE_SEAL), 2 * (32 + SIGNATURE_BYTES)
+PIECE_BYTES = 1 << 20
+
+NO_RECORD = (
+    "it has no record: it is damaged, of gossipd before 0.3, or no model of a run. Its site can"
+    " export it again: gossipctl model export FILE RUN"
+)
+CHANGED = "it was changed after its export, or damaged. Ask its site for the file again"
+
+
+class NotVerified(Exception):
+    """The message completes "FILE is not verified: …"."""
+
+
+class Enclosed(msgspec.Struct, frozen=True):
+    """The value of `gossipd.record`. `chain` is the exporter's."""
+
+    format: int
+    authority: bytes
+    chain: Chain
+    run: Word
+    model_sha256: Word
+    signed: Annotated[tuple[Signed, ...], msgspec.Meta(max_length=MOST_SITES + 1)]
+
+
+@dataclass(frozen=True, slots=True)
+class Verified:
+    """What a file has proved. `model_sha256` is of its own tensors, which need not be the final
+    ones of the `record`. Without certificates, `network` is '' and `exporter` None: anybody could
+    have written the file."""
+
+    model_sha256: str
+    record: Record
+    network: str
+    exporter: Certified | None
+
+
+def seal(path: Path, record: Record, signer: Signer) -> int:
+    """Put a record into an exported file and sign it, atomically. Returns the file's size in bytes.
+    Raises OSError, and ValueError for a file that is not safetensors."""
+    chain, _ = signer.word(EXPORT, ())
+    enclosed = Enclosed(
+        FORMAT, signer.authority, chain, record.run, record.model_sha256, record.signed
+    )
+    sealed = path.with_name(f".{path.name[:200]}.sealed")
+    try:
+        with path.open("rb") as source, sealed.open("w+b") as file:
+            shutil.copymode(path, sealed)
+            header = _header(source)
+            metadata = {SEAL: "0" * SEAL_BYTES, RECORD: msgspec.json.encode(enclosed).decode()}
+            metadata = {**metadata, **header.pop(METADATA, {}), **metadata}
+            head = json.dumps({METADATA: metadata, **header}, separators=(",", ":")).encode()
+            head += b" " * (-len(head) % 8)  # the values begin at a multiple of 8
+            file.write(len(head).to_bytes(PREFIX_BYTES, "little") + head)
+            shutil.copyfileobj(source, file, PIECE_BYTES)
+            size, digest = file.tell(), _file_sha256(file)
+            _, signature = signer.word(EXPORT, (digest,))
+            file.seek(SEAL_AT)
+            file.write((digest + signature.hex()).encode())
+        sealed.replace(path)
+    finally:
+        sealed.unlink(missing_ok=True)
+    return size
+
+
+def verify(path: Path) -> Verified:
+    """Check an exported file. Raises NotVerified, OSError."""
+    with path.open("rb") as file:
+        beginning = file.read(SEAL_AT + SEAL_BYTES)
+        if beginning[PREFIX_BYTES:SEAL_AT] != BEFORE_SEAL:
+            raise NotVerified(NO_RECORD)
+        stamp, digest = beginning[SEAL_AT:].decode("latin-1"), _file_sha256(file)
+        if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", stamp) is None:
+            raise NotVerified(CHANGED)
+        try:
+            file.seek(0)
+            header = _header(file)
+            text = header.pop(METADATA)[RECORD]
+            if json.loads(text)["format"] != FORMAT:
+                raise NotVerified("its record is of a later version of gossipd; upgrade this one")
+            enclosed = msgspec.json.decode(text, type=Enclosed)
+            network, exporter = _check(enclosed, digest, bytes.fromhex(stamp[len(digest) :]))
+            record = Record(enclosed.run, enclosed.model_sha256, enclosed.signed)
+            record.to_json()  # reads every statement
+            return Verified(_tensors_sha256(file, header), record, network, exporter)
+        except (BadCertificate, ValueError, KeyError, TypeError, OverflowError, RecursionError):
+            raise NotVerified(f"its record or its header is not valid, so {CHANGED}") from None
+
+
+def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Certified | None]:
+    """The network and the exporter, if all signatures are right. Raises NotVerified,
+    BadCertificate."""
+    if not enclosed.authority:
+        if any(signature) or enclosed.chain or any(one.chain for one in enclosed.signed):
+            raise NotVerified(CHANGED)
+        return "", None
+    network = id_of_key(authority_key(enclosed.authority))
+
+    def author(chain: Chain, signature: bytes, purpose: str, words: tuple[Any, ...]) -> Certified:
+        member = check_chain(chain, enclosed.authority, read_chain(chain).begins_at)
+        if not is_signed(member.public_key, signature, purpose, network, words):
+            raise NotVerified(f"a signature is wrong, so {CHANGED}")
+        return member
+
+    for one in enclosed.signed:
+        words = (one.peer, TOPIC, enclosed.run, one.text, one.at)
+        if author(one.chain, one.signature, NOTICE, words).peer_id != one.peer:
+            raise NotVerified("a statement in it is signed in the name of another member")
+    if len({one.peer for one in enclosed.signed}) < len(enclosed.signed):
+        raise NotVerified("it has two statements of one member")
+    return network, author(enclosed.chain, signature, EXPORT, (digest,))
+
+
+def _header(file: IO[bytes]) -> dict[str, Any]:
+    """Read the header at the beginning of a file; its values come next. Raises ValueError."""
+    size = int.from_bytes(file.read(PREFIX_BYTES), "little")
+    # The columns of a job may be larger than any list of tensors.
+    header = json.loads(file.read(size)) if size <= 16 * MAX_HEADER_BYTES else None
+    if not isinstance(header, dict):
+        raise ValueError("it is no safetensors file")
+    return header
+
+
+def _file_sha256(file: IO[bytes]) -> str:
+    """Of the whole file, with zeros in the place of its seal."""
+    file.seek(0)
+    digest = hashlib.sha256(file.read(SEAL_AT + SEAL_BYTES)[:SEAL_AT] + b"0" * SEAL_BYTES)
+    while piece := file.read(PIECE_BYTES):
+        digest.update(piece)
+    return digest.hexdigest()
+
+
+def _tensors_sha256(file: IO[bytes], header: dict[str, Any]) -> str:
+    """`file` is at the end of its `header`. Raises ValueError, KeyError, TypeError."""
+    start = file.tell()
+
+    def pieces(begin: int, end: int) -> Iterator[bytes]:
+        if not 0 <= begin <= end:
+            raise ValueError("no range of bytes")
+        file.seek(start + begin)
+        for at in range(begin, end, PIECE_BYTES):
+            if len(piece := file.read(size := min(PIECE_BYTES, end - at))) < size:
+                raise ValueError("it is shorter than its header says")
+            yield piece
+
+    return model_sha256(
+        {name: (one["shape"], pieces(*one["data_offsets"])) for name, one in header.items()}
+    )

@@ -1,0 +1,176 @@
+"""What this peer has added to the model of its current run: the source of its signed statement.
+
+Rules kept here:
+- a round counts once, also if it is repeated alone or after a crash;
+- steps and inherited parts that no other member has got are forgotten when another model replaces
+  this peer's;
+- the numbers of records are those of the last round with steps, so data that change after the end
+  change nothing;
+- a run that an earlier release began here has the gap OLDER.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import secrets
+import time
+
+import msgspec
+
+from daemon.job.record.statements import (
+    IMPORTED,
+    MANY,
+    MOST_SITES,
+    OLDER,
+    Part,
+    Record,
+    Signed,
+)
+from daemon.storage.job_store import JobStore
+
+FORMAT = 1
+DATA_KEY = "record key"  # in the store: the secret of this site's data digests
+
+
+class Tally(msgspec.Struct, kw_only=True):
+    """As in `Statement`, with exact numbers. `last_round` is the last one with steps.
+    `has_received`: other members' models are in this peer's. `is_replaced`: the owner has imported
+    another model after the end."""
+
+    format: int = FORMAT
+    rounds: int = 0
+    last_round: int = 0
+    seconds: float = 0.0
+    began_at: float = 0.0
+    ended_at: float = 0.0
+    records: int = 0
+    held_out: int = 0
+    data_digest: str = ""
+    continues: str = ""
+    inherited: tuple[Part, ...] = ()
+    gaps: tuple[str, ...] = ()
+    is_shared: bool = False
+    has_received: bool = False
+    is_replaced: bool = False
+    model_sha256: str = ""
+
+
+class Kept(msgspec.Struct, kw_only=True):
+    """A run's record as it is stored: the statements by member, for the model with this hash."""
+
+    format: int = FORMAT
+    model_sha256: str = ""
+    signed: dict[str, Signed] = {}
+
+    def record(self, run: str) -> Record:
+        """In the same order at every site."""
+        return Record(run, self.model_sha256, tuple(one for _, one in sorted(self.signed.items())))
+
+
+def tally_key(run: str) -> str:
+    """Where the store has a run's Tally."""
+    return f"record tally {run}"
+
+
+def kept_key(run: str) -> str:
+    """Where the store has a run's Kept."""
+    return f"record statements {run}"
+
+
+def read_tally(store: JobStore, run: str) -> Tally | None:
+    """None if no learner of this release has loaded the run."""
+    text = store.get(tally_key(run))
+    return msgspec.json.decode(text, type=Tally) if text else None
+
+
+def read_kept(store: JobStore, run: str) -> Kept:
+    """Without statements if there are none."""
+    return msgspec.json.decode(store.get(kept_key(run), "{}"), type=Kept)
+
+
+def data_digest(store: JobStore, fingerprint: str) -> str:
+    """Names this site's records without telling others anything about them; '' for none. Raises
+    StoreFailed."""
+    if not fingerprint:
+        return ""
+    if not (key := store.get(DATA_KEY)):
+        store.put({DATA_KEY: (key := secrets.token_hex(32))})
+    return hmac.new(bytes.fromhex(key), fingerprint.encode(), hashlib.sha256).hexdigest()
+
+
+class Contribution:
+    """Follows the training of one job. `daemon.job.posting.record_keeper` stores and tells it."""
+
+    def __init__(self, store: JobStore) -> None:
+        self._store = store
+        self.run = ""
+        self.tally: Tally | None = None  # None until a learner has loaded the run
+        self.data_digest = ""  # of the data that the learner has loaded last
+        self._held_out = 0
+
+    def begin_run(self, run: str) -> None:
+        """Another run is the current one, or the daemon has started."""
+        if run != self.run:
+            self.run, self.tally, self.data_digest = run, read_tally(self._store, run), ""
+
+    def on_loaded(self, *, is_trained: bool, continues: str, held_out: int, digest: str) -> None:
+        """A learner is ready, with a model that `is_trained`: in this run, or in the one that it
+        `continues`."""
+        self._held_out, self.data_digest = held_out, digest
+        if self.tally is None:
+            self.tally = Tally(gaps=(OLDER,) if is_trained and not continues else ())
+        if not continues:
+            return
+        earlier = read_tally(self._store, continues)
+        record = read_kept(self._store, continues).record(continues)
+        parts = record.parts
+        self.tally.continues, self.tally.inherited = continues, tuple(parts[:MOST_SITES])
+        more = [OLDER] if earlier is None else [IMPORTED] * earlier.is_replaced
+        self.add_gaps(*record.gaps, *more, *[MANY] * (len(parts) > MOST_SITES))
+
+    def add_gaps(self, *gaps: str) -> None:
+        """The model has parts that no statement names."""
+        if self.tally is not None and not self.tally.model_sha256:
+            self.tally.gaps = tuple(sorted({*self.tally.gaps, *gaps}))[:8]
+
+    def on_steps(self, number: int, records: int) -> None:
+        """This peer has taken steps in round `number`, on so many records."""
+        if (tally := self.tally) is None:
+            return
+        tally.records, tally.held_out, tally.data_digest = records, self._held_out, self.data_digest
+        tally.model_sha256, tally.is_replaced = "", False
+        tally.ended_at = time.time()
+        tally.began_at = tally.began_at or tally.ended_at
+        if number > tally.last_round:
+            tally.rounds, tally.last_round = tally.rounds + 1, number
+
+    def on_round(self, seconds: float, *, has_mixed: bool) -> None:
+        """A round or the merge has ended."""
+        if (tally := self.tally) is None:
+            return
+        tally.has_received |= has_mixed
+        if tally.rounds and not tally.model_sha256:
+            tally.seconds, tally.ended_at = tally.seconds + seconds, time.time()
+            tally.began_at = min(tally.began_at, tally.ended_at - tally.seconds)
+
+    def on_replaced(self) -> None:
+        """Other members' models have replaced this peer's."""
+        if (tally := self.tally) is None:
+            return
+        if not tally.is_shared:
+            # Steps under an earlier release may have been shared.
+            gaps = (OLDER,) if OLDER in tally.gaps else ()
+            tally = self.tally = Tally(gaps=gaps, model_sha256=tally.model_sha256)
+        tally.has_received, tally.is_replaced = True, False
+
+    def on_imported(self) -> None:
+        """The owner has replaced the model by that of a file."""
+        if self.tally is not None:
+            self.tally.is_replaced = bool(self.tally.model_sha256)
+            self.add_gaps(IMPORTED)
+
+    def on_end(self, model_sha256: str) -> None:
+        """The run has ended here with this model."""
+        if self.tally is not None and not self.tally.is_replaced:
+            self.tally.model_sha256 = model_sha256

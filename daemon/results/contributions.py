@@ -1,0 +1,91 @@
+"""Whose records are in a run's model, and whose are not: what status, report and export say.
+
+All of it comes from the run's record (`daemon.job.record.statements`). A member is said to be left
+out only if the record has no gap that could hide it.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from daemon.job.local_job import LocalJob
+from daemon.job.record.statements import GAPS, OLDER, Part, Record, site_of, unrecorded
+from daemon.job.state.contribution import Tally, read_tally
+from overlay.wire.records import State
+
+
+def is_in_model(job: LocalJob, record: Record) -> bool | None:
+    """Whether this site's records are in the model of its record; None if that is not known."""
+    tally = _tally(job, record.run)
+    if tally is not None and tally.rounds:
+        return True
+    if _is_named(job, job.local.overlay.my_id, record.parts):
+        return True
+    return None if tally is None or unrecorded([*record.gaps, *tally.gaps]) else False
+
+
+def not_in_model(job: LocalJob, record: Record) -> list[str]:
+    """The names of the other members with a learner whose records are not in the current run's
+    final model."""
+    if record.run != job.run or not record.model_sha256 or unrecorded(record.gaps):
+        return []
+    local, parts = job.local, record.parts
+    others = {
+        member.record.peer_id
+        for member in local.overlay.members.members()
+        if member.record.learner and member.state not in (State.LEFT, State.REVOKED)
+    } - {local.overlay.my_id}
+    return sorted({local.name_of(peer) for peer in others if not _is_named(job, peer, parts)})
+
+
+def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
+    """A record for the control API, with what only this site knows under `own`."""
+    found, tally = record.to_json(), _tally(job, record.run)
+    if tally is None and record.run != job.run:
+        found["gaps"] = [GAPS[OLDER]]
+    own = tally or Tally()
+    today = job.local.contribution.data_digest
+    is_current = record.run == job.run and bool(today and own.data_digest)
+    return found | {
+        "is_complete": tally is not None and not unrecorded(record.gaps),
+        "not_in_model": not_in_model(job, record),
+        "own": {
+            "is_in_model": is_in_model(job, record),
+            **{key: msgspec.structs.asdict(own)[key] for key in ("rounds", "records", "held_out")},
+            "has_same_data": today == own.data_digest if is_current else None,
+            "is_replaced": own.is_replaced,
+        },
+    }
+
+
+async def record_for_export(job: LocalJob, run: str) -> Record:
+    """The record that goes with a run's model: an empty one if a file has replaced that."""
+    record, tally = await job.record.of_run(run), _tally(job, run)
+    return Record(run) if tally is not None and tally.is_replaced else record
+
+
+def has_share(job: LocalJob, record: Record, peer: str) -> bool:
+    """Whether a member's records count in the current run: all do until it has ended."""
+    if not record.model_sha256 or unrecorded(record.gaps):
+        return True
+    return any(part.peer == peer for part in record.sites or record.inherited)
+
+
+def _tally(job: LocalJob, run: str) -> Tally | None:
+    contribution = job.local.contribution
+    return contribution.tally if run == contribution.run else read_tally(job.local.store, run)
+
+
+def _is_named(job: LocalJob, peer: str, parts: list[Part]) -> bool:
+    """Whether a member is one of these parts, or its site, or has changed its key since."""
+    members = job.local.overlay.members
+    site = site_of(known.chain) if (known := members.get(peer)) is not None else ""
+    for part in parts:
+        ended = members.revocations.get(part.peer)
+        if peer in (part.peer, ended and ended.successor):
+            return True
+        if part.is_certified and part.name == site:
+            return True
+    return False
