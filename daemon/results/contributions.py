@@ -23,7 +23,8 @@ def is_in_model(job: LocalJob, record: Record) -> bool | None:
         return True
     if _is_named(job, job.local.overlay.my_id, record.parts):
         return True
-    return None if tally is None or unrecorded([*record.gaps, *tally.gaps]) else False
+    gaps = [*record.gaps, *(tally.gaps if tally else ())]
+    return None if unrecorded(gaps) or (tally is None and not record.signed) else False
 
 
 def not_in_model(job: LocalJob, record: Record) -> list[str]:

@@ -58,8 +58,8 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
     async with peers() as start:
         running = await started(start, dataclasses.replace(merging_job, training=training))
         await finished(running)
-        assert distance(running) < 1e-5
         for peer in running:
+            assert torch.equal(peer.model(), running[0].model())
             assert peer.progress.round == 3
             exchanges = peer.progress.to_json()["merged"]["models"]
             assert 2 <= exchanges <= 4
@@ -69,7 +69,8 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
             assert merged["merged"] == exchanges
             assert merged["accuracy_after"] == peer.progress.figures["accuracy_after"]
             assert last["consensus_distance"] > 0.01
-            assert exchanges * 2600 <= merged["bytes_sent"] < (exchanges + 1) * 2600
+            # Up to as many again make the last bits equal.
+            assert exchanges * 2600 <= merged["bytes_sent"] < (2 * exchanges + 1) * 2600
 
 
 @pytest.mark.long

@@ -26,8 +26,6 @@ from daemon.job.record.statements import (
     Record,
     Signed,
     Statement,
-    site_of,
-    unrecorded,
 )
 from daemon.job.state.contribution import Kept, Tally, kept_key, read_kept, tally_key
 from daemon.job.state.local_peer import LocalPeer
@@ -108,15 +106,12 @@ class RecordKeeper:
             for one in record.signed
         )
 
-    def has_ended_without_me(self) -> bool:
-        """Whether the run has ended at another site, and no record of it can have this one."""
-        local, tally = self._local, self._local.contribution.tally
-        told = Record("", "", tuple(signed for signed, _ in self._told()))
-        me, site = local.overlay.my_id, site_of(local.overlay.members.me.chain)
-        return (
-            any(one.read().model_sha256 for one in told.signed)
-            and not (unrecorded(told.gaps) or (tally is not None and tally.is_shared))
-            and not any(part.key in (me, f"site {site}") for part in told.parts)
+    def of_others(self) -> Record:
+        """The record as the other members tell it, for a peer that has no model of the run."""
+        told = self._told()
+        final = max((said.model_sha256 for _, said in told), default="")
+        return Record(
+            self._posted.run if self._posted else "", final, tuple(one for one, _ in told)
         )
 
     def update(self, *, at_once: bool = False) -> None:

@@ -1,0 +1,309 @@
+"""Who made a run's model, as every site's record, headline and export say, in networks in memory.
+
+RECORD_WORLDS=1000 python -m pytest -m long tests/daemon/test_record.py  # more seeded worlds
+"""
+
+import dataclasses
+import os
+import random
+from collections import defaultdict
+from pathlib import Path
+
+import numpy
+import pytest
+import trio
+
+from daemon.advice.headline import headline
+from daemon.job.record.sealing import verify
+from daemon.job.state.contribution import kept_key, tally_key
+from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Partition, Privacy, Training
+from learner.protocol.messages import Configure, RunLocal
+
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+
+JOB = Job(
+    model=Model("linear"),
+    data=Data("own"),
+    partition=Partition("none"),
+    algorithm=Algorithm(name="dpsgd", weighting="samples"),
+    training=Training(rounds=4, local_steps=1, batch_size=8, min_peers=2, evaluate_every=100),
+    gossip=Gossip(topology="complete"),
+)
+
+
+def job_with(secure=False, topology="complete", **training):
+    job = dataclasses.replace(
+        JOB,
+        training=dataclasses.replace(JOB.training, **training),
+        gossip=Gossip(topology=topology),
+    )
+    return dataclasses.replace(job, privacy=Privacy(secure_aggregation=secure))
+
+
+class Study:
+    """Sites with their own records, and what each has really done, by its learners' commands."""
+
+    def __init__(self, start, folder):
+        self._start, self._folder = start, folder
+        self.sites, self._rows, self._lives = {}, {}, []
+
+    async def start(self, name, rows=None, **sections):
+        """With `rows`, the site has so many records from now on."""
+        file = self._folder / f"{name}.npz"
+        if rows is not None:
+            chance = numpy.random.default_rng(list(name.encode()))
+            x = chance.normal(size=(rows, 3))
+            numpy.savez(file, x=x, y=numpy.arange(rows) % 2)
+            self._rows[name] = rows
+        sections = {"learner": {"approve": "never"}} | sections
+        site = self.sites[name] = await self._start(
+            name, work_s=1.0, data={"source": f"npz:{file}"}, **sections
+        )
+        self._lives.append((name, self._rows[name], site))
+        return site
+
+    async def found(self, job, **rows):
+        sites = [await self.start(name, count) for name, count in rows.items()]
+        for site in sites:
+            await site.until(lambda site=site: site.overlay.members.live_count >= len(sites))
+        await sites[0].job.submit(job)
+        return sites
+
+    async def stop(self, name):
+        self.sites.pop(name).vanish()
+        await trio.sleep(0.01)
+
+    async def finished(self):
+        run = max(site.job.run for site in self.sites.values())
+        for site in self.sites.values():
+            await site.until(lambda site=site: site.job.run == run)
+            await site.until_state("finished", 900)
+        return run
+
+    def steps(self, run):
+        """By site: the rounds in which it took steps, and its rows in the last of them."""
+        rounds, rows = defaultdict(set), {}
+        for name, count, site in self._lives:
+            for learner in site.learners:
+                loaded = [one for one in learner.commands if isinstance(one, Configure)]
+                if loaded and Path(loaded[0].checkpoint_dir).name == run:
+                    for one in (c for c in learner.commands if isinstance(c, RunLocal)):
+                        rounds[name].add(one.round)
+                        rows[name] = count
+        return {name: (len(rounds[name]), rows[name]) for name in rows}
+
+    async def check(self, run, inherited=()):
+        """Every site that is there says what is true, and the same as the others."""
+        truth, records = self.steps(run), []
+        for name, site in self.sites.items():
+            found = (await site.call("job.record", run=run))["contributions"]
+            assert [one["name"] for one in found["sites"]] == sorted(truth), name
+            assert [one["name"] for one in found["inherited"]] == sorted(inherited), name
+            for one in found["sites"]:
+                rounds, rows = truth[one["name"]]
+                assert one["rounds"] == rounds if one["has_ended"] else 0 < one["rounds"] <= rounds
+                assert one["has_ended"] or one["name"] not in self.sites
+                assert one["records"] + one["held_out"] == rows
+            is_in_model = name in truth or name in inherited
+            assert found["is_complete"]
+            assert found["own"]["is_in_model"] == is_in_model
+            assert ("this site's records are not in" in sentence(site)) == (not is_in_model)
+            shares = (await site.call("train.status"))["shares"].values()
+            assert {one["name"] for one in shares} <= {*truth, *inherited}
+            records.append({k: v for k, v in found.items() if k not in ("own", "not_in_model")})
+        assert all(record == records[0] for record in records)
+        return records[0]
+
+
+def sentence(site):
+    return headline(site.node, site.job).sentence
+
+
+async def exported(site, file, **parameters):
+    await site.call("model.export", path=str(file), **parameters)
+    return verify(file)
+
+
+async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(peers, tmp_path):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, b = await study.found(JOB, a=40, b=60)
+        run = await study.finished()
+        before = await study.check(run)
+        c = await study.start("c", 200)
+        await study.finished()
+        assert await study.check(run) == before
+        assert sentence(a) == "Training is finished, but the records of c are not in the model."
+        shares = (await c.call("train.status"))["shares"].values()
+        assert sum(one["share"] for one in shares) == pytest.approx(1)
+        for site in (a, b, c):
+            found = await exported(site, tmp_path / "model.safetensors")
+            assert found.model_sha256 == before["model_sha256"]
+            assert found.record.to_json()["sites"] == before["sites"]
+
+
+async def test_a_site_that_has_not_approved_by_the_end_is_told_so(peers, tmp_path):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, _ = await study.found(JOB, a=40, b=60)
+        await study.finished()
+        c = await study.start("c", 50, learner={"approve": "private"})
+        await c.until(lambda: "not in the model" in sentence(c))
+        assert c.progress.state == "stopped"
+        assert "gossipctl job approve" in headline(c.node, c.job).advice
+        assert "records of c are not" in sentence(a)
+
+
+async def test_an_author_without_a_learner_is_told_who_is_left_out(peers, tmp_path):
+    async with peers() as start:
+        author = await start("author", learner={"enabled": False})
+        study = Study(start, tmp_path)
+        await study.found(JOB, a=40, b=60)
+        await study.finished()
+        assert "not in the model" not in sentence(author)
+        await study.start("c", 50)
+        await author.until(lambda: "records of c are not" in sentence(author))
+
+
+async def test_the_same_job_again_inherits_its_sites_and_claims_no_step(peers, tmp_path):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, _ = await study.found(JOB, a=40, b=60)
+        first = await study.finished()
+        await study.start("c", 50)
+        await study.finished()
+        before = await study.check(first)
+        await a.job.submit(JOB)
+        again = await study.check(await study.finished(), inherited="ab")
+        assert (again["sites"], again["continues"]) == ([], [first])
+        assert again["model_sha256"] == before["model_sha256"]
+
+
+async def test_records_that_are_added_after_the_end_change_no_record(peers, tmp_path):
+    answers = []
+    for rows in (40, 90):
+        async with peers() as start:
+            study = Study(start, tmp_path)
+            a = await study.start("a", rows)
+            if not answers:
+                await a.job.submit(job_with(min_peers=1))
+            await a.until_state("finished")
+            answers.append(await a.call("job.record"))
+    before, after = (one["contributions"] for one in answers)
+    assert (before["own"].pop("has_same_data"), after["own"].pop("has_same_data")) == (True, False)
+    assert before == after
+    assert answers[0]["records"] == answers[1]["records"] == before["sites"][0]["records"]
+
+
+async def test_a_run_of_an_earlier_release_claims_nothing(peers, tmp_path):
+    for is_upgraded in (False, True):
+        async with peers() as start:
+            study = Study(start, tmp_path)
+            a = await study.start("a", 40)
+            if not is_upgraded:
+                await a.job.submit(job_with(min_peers=1))
+            await a.until_state("finished")
+            found, run = (await a.call("job.record"))["contributions"], a.job.run
+            said, file = sentence(a), await exported(a, tmp_path / "model.safetensors")
+            await study.stop("a")
+        store = type(a.store)(a.config.data_dir / "state.db")
+        store.put({tally_key(run): "", kept_key(run): "{}", "notices": "[]"})
+        store.close()
+    assert (found["sites"], found["is_complete"], found["own"]["is_in_model"]) == ([], False, None)
+    assert "not in the model" not in said
+    assert "an earlier version" in file.record.to_json()["gaps"][0]
+
+
+async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_path):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, b = await study.found(JOB, a=40, b=60)
+        await a.until(lambda: a.progress.round == 1)
+        unfinished = await exported(a, early := tmp_path / "early.safetensors")
+        before = await study.check(await study.finished())
+        assert unfinished.record.model_sha256 == ""
+        await a.call("model.import", path=str(early))
+        assert (await exported(a, tmp_path / "model.safetensors")).record.signed == ()
+        assert (await b.call("job.record"))["contributions"]["sites"] == before["sites"]
+
+
+async def test_exact_numbers_leave_only_if_the_job_tells_them_anyway(peers, tmp_path):
+    job = dataclasses.replace(JOB, algorithm=Algorithm(name="dpsgd"))
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, _ = await study.found(job, a=45, b=90)
+        await study.finished()
+        sites = (await a.call("job.record"))["contributions"]["sites"]
+    told = [(one["records"], one["held_out"], one["is_exact"]) for one in sites]
+    assert told == [(32, None, False), (64, None, False)]
+
+
+async def test_a_group_that_trained_apart_is_not_in_the_record(peers, tmp_path):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        sites = await study.found(job_with(min_peers=1), a=40, b=60, c=50)
+        sites[2].job.pause(True)
+        await sites[2].until_state("paused")
+        start.cut_off("c")
+        sites[2].job.pause(False)
+        await study.finished()
+        start.cut_off()
+        await sites[0].until(lambda: len(sites[0].overlay.links) == 2)
+        await trio.sleep(10)
+        found = (await sites[0].call("job.record"))["contributions"]
+        assert ([one["name"] for one in found["sites"]], found["not_in_model"]) == (
+            ["a", "b"],
+            ["c"],
+        )
+
+
+async def year(study, seed):
+    """Sites arrive one after another, and then things happen to them in any round."""
+    draw = random.Random(seed)
+    secure = seed % 4 == 3
+    least = 3 if secure else 2
+    topology = "complete" if secure else draw.choice(["complete", "ring"])
+    job = job_with(
+        secure, topology, min_peers=least, rounds=6, checkpoint_every=draw.choice([1, 3])
+    )
+    first, *others = "abcd" if secure or seed % 2 else "abc"
+    founder = await study.start(first, draw.randrange(60, 99))
+    await founder.job.submit(job)
+    for name in others:
+        await study.start(name, draw.randrange(60, 99))
+        await trio.sleep(draw.choice([0, 0, 0, 2, 30]))
+    name, event = draw.choice(others), draw.choice(["off", "more records", "gone", "disk", ""])
+    site, at = study.sites[name], draw.randrange(1, 5)
+    await site.until(lambda: site.progress.round >= at)
+    # A site whose only steps are lost with it has trained nobody's model.
+    await site.until(lambda: site.saw("train.round") or site.progress.state.startswith("fin"))
+    if event:
+        await study.stop(name)
+        await trio.sleep(draw.choice([0, 2, 60]))
+    if event == "disk":
+        await study.start(f"{name}2", 70)
+    elif event in ("off", "more records"):
+        await study.start(name, 120 if event == "more records" else None)
+    run = await study.finished()
+    await study.check(run)
+    await study.start("e", 80)
+    await study.finished()
+    await study.check(run)
+    if secure:
+        return
+    trained = study.steps(run)
+    goes_on = draw.random() < 0.5
+    training = {"rounds": 8} if goes_on else {"rounds": 2, "start": "fresh"}
+    await founder.job.submit(
+        dataclasses.replace(job, training=dataclasses.replace(job.training, **training))
+    )
+    later = await study.finished()
+    await study.stop(first)
+    await study.check(later, inherited=trained if goes_on else ())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(int(os.environ.get("RECORD_WORLDS", "100"))))
+async def test_no_record_names_a_site_without_steps_or_omits_one_with(peers, tmp_path, seed):
+    async with peers() as start:
+        await year(Study(start, tmp_path), seed)
