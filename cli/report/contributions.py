@@ -18,9 +18,10 @@ REPLACED = (
     " that one."
 )
 ROUGH = "In this job, sites tell their number of records rounded to a power of two."
+WHY_NOT = "did not train, because"
 SEEN = (
-    "These other members were seen during the run. Whether they took steps, and on how many"
-    " records, was not recorded."
+    "These other members were seen during the run. Whether they took steps was not recorded. They"
+    " told their number of records as a power of two."
 )
 
 
@@ -72,12 +73,17 @@ def took_part(found: Contributions, seen: list[dict[str, Any]]) -> list[Block]:
     if text := " ".join(filter(None, notes)):
         blocks.append(Paragraph(text))
     named = {part["name"] for part in sites}
-    others = sorted((one["name"], one["left_out"]) for one in seen if one["name"] not in named)
+    others = sorted((one for one in seen if one["name"] not in named), key=lambda one: one["name"])
     if not found.get("is_complete") and others:
-        blocks += [Paragraph(SEEN), Table(("member", "did not train, because"), others)]
-    elif with_reason := [row for row in others if row[1]]:
-        blocks.append(Table(("member", "did not train, because"), with_reason))
+        told = [(one["name"], _about(one["records"]), one["left_out"]) for one in others]
+        blocks += [Paragraph(SEEN), Table(("member", "records", WHY_NOT), told)]
+    elif reasons := [(one["name"], one["left_out"]) for one in others if one["left_out"]]:
+        blocks.append(Table(("member", WHY_NOT), reasons))
     return blocks
+
+
+def _about(records: int) -> str | None:
+    return f"about {records}" if records > 1 else None  # 1 stands for a script that does not tell
 
 
 def _about_the_end(found: Contributions) -> list[str]:

@@ -22,9 +22,10 @@ def left_out_of_model(job: LocalJob) -> tuple[str, str] | None:
     ended = "Training is finished" if has_model else "The others have finished"
     save = f" {SAVE}" * has_model
     if progress.state != "off" and is_in_model(job, record) is False:
+        who = progress.author or "You"
         return (
             f"{ended}, but this site's records are not in the model.",
-            f"{progress.author or 'You'} can train anew with all sites that are ready: {REPEAT}.{save}",
+            f"{who} can train anew with all sites that are ready: {REPEAT}.{save}",
         )
     if not progress.author and (names := not_in_model(job, record)):
         more = f" and {len(names) - NAMED} more" * (len(names) > NAMED)

@@ -218,7 +218,7 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
     found = sections(report())
     summary = found["What was trained"]
     for words in (
-        "2 sites trained the model mlp for classification (4 tensors, 9,610 values), with gossipd"
+        "The sites of a network trained the model mlp for classification (4 tensors, 9,610 values), with gossipd"
         " 0.1.0 and PyTorch 2.6.",
         "This site had 474 training records.",
         "Training had 40 rounds. In each, a site did 7 optimizer steps with batches of 32 records",
@@ -233,6 +233,7 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
         "| south \\* | 360 | 40 | accuracy | – | 80.0 ± 4.0 % | 90.0 ± 2.0 %" in found["All sites"]
     )
     assert "These figures are too good" in found["All sites"]
+    assert "Whether they took steps was not recorded" in found["Who took part"]
     assert "| lake | – | its data cannot be read |" in found["Who took part"]
     assert "| training.local\\_steps | 7 | 10 |" in found["Settings that differ from the defaults"]
     assert "training.batch" not in found["Settings that differ from the defaults"]
@@ -241,6 +242,50 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
     assert "was gone without having left" in found["What happened"]
     assert "| protocol | 15 |" in found["Versions"]
     assert "[training]" in found["The whole job"]
+
+
+def part(name, records, rounds, final="f" * 64):
+    return {
+        "name": name, "records": records, "is_exact": True, "rounds": rounds,
+        "has_ended": bool(final), "model_sha256": final,
+    }  # fmt: skip
+
+
+@pytest.fixture
+def contributions(answers):
+    found = answers.results["job.record"]["contributions"] = {
+        "model_sha256": "f" * 64, "is_complete": True, "gaps": [], "continues": [], "inherited": [],
+        "sites": [part("north", 474, 40), part("south", 147, 8, final=""), part("x", 5, 9, "e")],
+        "began_at": 1e9, "ended_at": 1e9 + 480, "seconds": 22.0,
+        "own": {"is_in_model": True, "rounds": 40, "has_same_data": True},
+    }  # fmt: skip
+    return found
+
+
+def test_who_trained_and_for_how_long_is_taken_from_the_record(contributions, report):
+    found = sections(report())
+    assert "3 sites trained" in found["What was trained"]
+    assert "The rounds took 22 s" in found["What was trained"]
+    for words in (
+        "| south | 147 | at least 8 |",
+        "The last statement is missing of south. Those of x differ",
+        "| lake | its data cannot be read |",
+    ):
+        assert words in found["Who took part"]
+    assert "power of two" not in found["Who took part"]
+
+
+def test_a_report_of_a_run_without_steps_says_whose_model_it_has(contributions, answers, report):
+    contributions |= {"sites": [], "continues": ["2-00"], "inherited": [part("south", 147, 40)]}
+    contributions["own"] |= {"is_in_model": False, "rounds": 0}
+    answers.results["job.record"]["comparison"] = compared()
+    answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
+    found = sections(report())
+    summary = found["What was trained"]
+    assert "No site took a step in this run: its model is that of run 2-00" in summary
+    assert "This site's records are not in the model" in summary
+    assert "474" not in summary
+    assert "| this site | today, not held out |" in found["This site's records"]
 
 
 def test_the_page_needs_nothing_else_and_names_stay_text(answers, ctl, data_dir, tmp_path):
@@ -266,7 +311,7 @@ def test_an_older_daemon_or_run_has_a_report_of_what_is_known(answers, report):
     assert "was trained with an earlier version of gossipd" in found["What was trained"]
     assert "not evaluated for this report: off: no learner" in found["Results"]
     assert found.keys() == {
-        "What was trained", "Results", "Who took part", "Privacy",
+        "What was trained", "Results", "Privacy",
         "Settings that differ from the defaults", "The whole job",
     }  # fmt: skip
 
