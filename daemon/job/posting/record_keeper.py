@@ -14,6 +14,8 @@ Rules kept here:
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import msgspec
 import trio
 
@@ -33,6 +35,7 @@ from daemon.job.state.messages import STATEMENTS_SINCE, Notice
 from daemon.job.state.neighbours import DONOR_STATES
 from daemon.job.state.topics import STATEMENT
 from daemon.storage.rounds import WRITE_S
+from daemon.storage.store import StoreFailed
 from daemon.version import VERSION
 from learner.job import sizes
 
@@ -46,13 +49,13 @@ class RecordKeeper:
         self._local, self._notices, self._board = local, notices, board
         self._posted: PostedJob | None = None
         self._kept = Kept()
-        self._stored = b""  # the tally as the store has it
+        self._stored: dict[str, str] = {}  # what the store has of this run
         self._seen: object = None  # the state in which the notices were last looked at
 
     def on_posted(self) -> None:
         """The current job has changed. Call it while the notices of the run before are known."""
         self.update(at_once=True)
-        self._posted, self._stored, self._seen = self._board.posted, b"", None
+        self._posted, self._stored, self._seen = self._board.posted, {}, None
         if self._posted is not None:
             self._kept = read_kept(self._local.store, self._posted.run)
             self._local.contribution.begin_run(self._posted.run)
@@ -120,7 +123,6 @@ class RecordKeeper:
         local, posted, tally = self._local, self._posted, self._local.contribution.tally
         if posted is None or tally is None:
             return
-        before = Kept(model_sha256=self._kept.model_sha256, signed=dict(self._kept.signed))
         self._note_gaps(tally, posted.run)
         is_open = not tally.model_sha256 or tally.model_sha256 != self._kept.model_sha256
         state = self._notices.version, tally.has_received, tally.model_sha256
@@ -128,13 +130,15 @@ class RecordKeeper:
             self._seen, self._kept.model_sha256 = state, tally.model_sha256
             self._take_others(takes_shared=is_open and tally.has_received, is_open=is_open)
         self._state_own(tally, posted, at_once=at_once or local.progress.state != "training")
-        values = {}
-        if (text := msgspec.json.encode(tally)) != self._stored:
-            values[tally_key(posted.run)], self._stored = text.decode(), text
-        if self._kept != before:
-            values[kept_key(posted.run)] = msgspec.json.encode(self._kept).decode()
-        if values:
-            local.remember(values)
+        self._store({tally_key(posted.run): tally, kept_key(posted.run): self._kept})
+
+    def _store(self, values: dict[str, Tally | Kept]) -> None:
+        """Write what has changed. This blocks for about 1 ms."""
+        texts = {key: msgspec.json.encode(value).decode() for key, value in values.items()}
+        if changed := {key: text for key, text in texts.items() if text != self._stored.get(key)}:
+            with suppress(StoreFailed):  # the store reports it, and the next update tries again
+                self._local.store.put(changed)
+                self._stored |= changed
 
     def _note_gaps(self, tally: Tally, run: str) -> None:
         """Members that sign no statement, or for which the record has no room."""

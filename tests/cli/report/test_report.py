@@ -218,8 +218,8 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
     found = sections(report())
     summary = found["What was trained"]
     for words in (
-        "The sites of a network trained the model mlp for classification (4 tensors, 9,610 values), with gossipd"
-        " 0.1.0 and PyTorch 2.6.",
+        "The sites of a network trained the model mlp for classification (4 tensors, 9,610 values),"
+        " with gossipd 0.1.0 and PyTorch 2.6.",
         "This site had 474 training records.",
         "Training had 40 rounds. In each, a site did 7 optimizer steps with batches of 32 records",
         "At the end, all sites took the average of their models. The job's seed is 1.",
