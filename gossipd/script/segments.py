@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import fcntl
 import mmap
 import os
@@ -9,6 +10,9 @@ import tempfile
 from collections.abc import Sequence
 
 BYTES_PER_VALUE = 4
+# Linux's values, and below its function from libc: conda's builds of Python have neither.
+MFD_CLOEXEC, MFD_ALLOW_SEALING = 1, 2
+F_ADD_SEALS, F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW = 1033, 1, 2, 4
 
 
 class Segments:
@@ -28,12 +32,14 @@ class Segments:
 def new_segment(size_bytes: int) -> int:
     """A file descriptor of anonymous shared memory. Its size cannot change, because a process that
     reads beyond a shortened end is killed (SIGBUS). Raises OSError."""
-    if not hasattr(os, "memfd_create"):  # macOS
+    libc = ctypes.CDLL(None, use_errno=True)
+    if not hasattr(libc, "memfd_create"):  # macOS
         with tempfile.TemporaryFile() as file:
             file.truncate(size_bytes)
             return os.dup(file.fileno())
-    descriptor = os.memfd_create("gossipd", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    descriptor: int = libc.memfd_create(b"gossipd", MFD_CLOEXEC | MFD_ALLOW_SEALING)
+    if descriptor < 0:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
     os.ftruncate(descriptor, size_bytes)
-    seals = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
-    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
+    fcntl.fcntl(descriptor, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL)
     return descriptor

@@ -1,6 +1,7 @@
 import gc
 import mmap
 import os
+import sys
 
 import pytest
 
@@ -105,3 +106,12 @@ def test_a_descriptor_with_less_memory_is_closed():
     with pytest.raises(ValueError, match="length"):
         map_segment(descriptor, 5000)
     assert open_files() == before
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has seals")
+def test_a_segment_cannot_shrink_also_with_the_python_of_conda(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with open(copy_to_new_segment(memoryview(b"abc")), "r+b") as file:
+        with pytest.raises(PermissionError):
+            file.truncate(1)
+        assert file.read() == b"abc"

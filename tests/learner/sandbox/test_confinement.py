@@ -40,8 +40,9 @@ def pair(kind):
     return socket.socketpair(socket.AF_UNIX, kind)[0]
 
 def libc(function, *arguments):
-    if ctypes.CDLL(None)[function](*arguments) < 0:
+    if (result := ctypes.CDLL(None)[function](*arguments)) < 0:
         raise OSError
+    return result
 
 globals().update(names)
 worked = []
@@ -90,7 +91,8 @@ OTHERS = {
     "send a raw datagram": "pair(socket.SOCK_RAW).sendto(b'a', 'datagrams')",
     "signal": "os.kill(other, signal.SIGCONT)",
     "signal a group": "os.killpg(other, signal.SIGCONT)",
-    "signal by a descriptor": "signal.pidfd_send_signal(os.pidfd_open(other), signal.SIGCONT)",
+    # pidfd_send_signal and pidfd_open, which conda's Python lacks
+    "signal by a descriptor": "libc('syscall', 424, libc('syscall', 434, other, 0), 0, None, 0)",
     "set a limit": "resource.prlimit(other, resource.RLIMIT_NOFILE, (50, 50))",
     "set a priority": "os.setpriority(os.PRIO_PROCESS, other, 19)",
     "set the priority of a group": "os.setpriority(os.PRIO_PGRP, other, 19)",
