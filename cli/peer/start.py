@@ -11,9 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.arguments import described, job_of
+from cli.printable import printable, printable_lines
 from gossipd.client import Target
 
 if TYPE_CHECKING:
+    from daemon.config.remembered import Start
     from daemon.config.settings import Config
     from daemon.node import Node
     from learner.job.settings import Job
@@ -50,12 +52,15 @@ def add_command(commands: Any) -> None:
     ))  # fmt: skip
     start.set_defaults(run=_start)
     add = start.add_argument
-    add("--config", type=Path, help="configuration file (gossipd init writes one)")
+    add("--config", type=Path, help="configuration file (gossipd init writes one); default: as at"
+        " the last start")  # fmt: skip
     add("--job", type=Path, help="job file (TOML), for the first daemon of a network")
     add("--name", help="name of this peer; default: host name")
     add(
         "--data-dir", help="folder for keys, state and checkpoints; default: $XDG_DATA_HOME/gossipd"
     )
+    add("--forget", action="store_true", help="start without what the data directory remembers of"
+        " earlier starts: data, column settings, privacy limits and --config")  # fmt: skip
     add("--listen", metavar="HOST:PORT", help="address for other peers; port 0: any free port")
     add(
         "--advertise",
@@ -85,7 +90,8 @@ def add_command(commands: Any) -> None:
     add(
         "--device", help="auto, cpu, cuda, cuda:1, xpu or mps; default: an accelerator if any works"
     )
-    add("--data", metavar="SOURCE", help="this peer's own data, for example folder:/data/scans")
+    add("--data", metavar="SOURCE", help="this peer's own data, for example folder:/data/scans;"
+        " default: as at the last start")  # fmt: skip
     add(
         "--approve",
         action="store_true",
@@ -108,21 +114,22 @@ def add_command(commands: Any) -> None:
 
 
 def _start(arguments: argparse.Namespace) -> int:
-    config, job = _read_settings(arguments)
+    start, job = _read_settings(arguments)
+    config = start.config
 
     gc.disable()  # what the imports create stays: no collection has to look at it, now or later
     import trio
 
     from cli.logs import log_to_stderr
-    from cli.printable import printable_lines
     from daemon.main import StartFailed, run_node
     from daemon.storage.lock import AlreadyRunning
 
     gc.freeze()
     gc.enable()
     log_to_stderr(config.node.log_level, config.node.log_format)
+    ready = _announcer(arguments, start)
     try:
-        trio.run(run_node, config, job, _announcer(arguments), lambda: _read_config(arguments))
+        trio.run(run_node, config, job, ready, lambda: _reload(arguments, start))
     except (AlreadyRunning, StartFailed) as error:
         print(f"gossipd: {printable_lines(str(error))}", file=sys.stderr)
         return 1
@@ -131,31 +138,31 @@ def _start(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _read_settings(arguments: argparse.Namespace) -> tuple[Config, Job | None]:
+def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     """The configuration and the job. Raises SchemaError with the problems of both."""
     from learner.job.data_sources import missing_path
     from learner.schema import Problem, SchemaError
 
     problems: list[Problem] = []
-    config = job = None
+    start = job = None
     if arguments.data and (missing := missing_path(arguments.data)):
         problems.append(Problem("command line", "--data", missing, "check the path"))
     try:
-        config = _read_config(arguments)
+        start = _recall(arguments)
     except SchemaError as error:
         problems += error.problems
     try:
-        bases_dir = None if config is None else config.bases_dir
+        bases_dir = None if start is None else start.config.bases_dir
         job = job_of(arguments.job, bases_dir) if arguments.job is not None else None
     except SchemaError as error:
         problems += error.problems
-    if config is None or problems:
+    if start is None or problems:
         raise SchemaError(problems)
-    return config, job
+    return start, job
 
 
-def _read_config(arguments: argparse.Namespace) -> Config:
-    from daemon.config.loading import load_config
+def _recall(arguments: argparse.Namespace) -> Start:
+    from daemon.config.remembered import recall
 
     flags: dict[str, Any] = {
         key: getattr(arguments, flag)
@@ -164,11 +171,41 @@ def _read_config(arguments: argparse.Namespace) -> Config:
     }
     if arguments.no_learner:
         flags["learner.enabled"] = False
-    return load_config(arguments.config, flags=flags, environ=os.environ)
+    return recall(arguments.config, flags=flags, environ=os.environ, forget=arguments.forget)
 
 
-def _announcer(arguments: argparse.Namespace) -> Any:
+def _reload(arguments: argparse.Namespace, first: Start) -> Config:
+    """The configuration after SIGHUP. A later backup has its limits too. Raises SchemaError."""
+    from dataclasses import replace  # imported here: --help should not wait for it
+
+    start = _recall(arguments)
+    if start.config.data_dir == first.config.data_dir:
+        _remember(replace(start, recalled=()))
+    return start.config
+
+
+def _remember(start: Start) -> None:
+    """Say what this start takes from the last one, and store it for the next. A start that fails
+    does not come here, so it changes nothing."""
+    import logging
+
+    from daemon.config.remembered import FORGET, remember
+
+    log = logging.getLogger("gossipd")
+    if start.recalled:
+        log.info("as at the last start: %s (to forget: %s)", "; ".join(start.recalled), FORGET)
+    for warning in start.warnings:
+        log.warning("%s", warning)
+    try:
+        remember(start)
+    except OSError as error:
+        reason = error.strerror or error
+        log.warning("this start is not remembered (%s): give its flags again next time", reason)
+
+
+def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
     def ready(node: Node) -> None:
+        _remember(start)
         overlay = node.overlay
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:
@@ -183,12 +220,14 @@ def _announcer(arguments: argparse.Namespace) -> Any:
                 "listen": overlay.address,
                 "control": node.control_binds,
                 "pid": os.getpid(),
+                "remembered": start.recalled,
             }
             print(json.dumps(facts), flush=True)
             return
         ctl = f"gossipctl --data-dir {node.config.data_dir}"
         me, lines = overlay.members.me, []
         lines.append(f"gossipd is running: peer {overlay.my_id[:8]} ({me.name})")
+        lines += [f"  remembered:       {printable(line)}" for line in start.recalled]
         if node.signer is None:
             join = f"gossipd start --insecure --join {me.addresses[0]} --data-dir ANOTHER"
             lines.append(f"  peers join with:  {join}")

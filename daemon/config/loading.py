@@ -1,14 +1,14 @@
 """Read a peer's configuration from file, environment and flags into one checked Config.
 
 Precedence: flag > GOSSIPD_* variable > file > default. All mistakes in all sources are reported at
-once, each with its source.
+once, each with its source. `remembered` adds what a daemon knows of its last start.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
@@ -60,14 +60,26 @@ def load_config(
     ('overlay.listen'). Raises SchemaError with all problems of all sources.
     """
     problems: list[Problem] = []
-    path = file or (Path(environ["GOSSIPD_CONFIG"]) if "GOSSIPD_CONFIG" in environ else None)
-    is_named = path is not None
-    path = path or default_config_file()
+    named = named_file(file, environ)
+    path = named or default_config_file()
     layers = [
-        (str(path), _read_file(path, problems)) if is_named or path.exists() else ("", {}),
-        ("environment", _read_environ(environ, problems)),
-        ("command line", _nested(flags)),
+        (str(path), read_file(path, problems)) if named or path.exists() else ("", {}),
+        ("environment", read_environ(environ, problems)),
+        ("command line", nested(flags)),
     ]
+    return config_of(layers, path, problems)
+
+
+def named_file(file: Path | None, environ: Mapping[str, str]) -> Path | None:
+    """The configuration file that the owner names, by a flag or by $GOSSIPD_CONFIG."""
+    return file or (Path(environ["GOSSIPD_CONFIG"]) if "GOSSIPD_CONFIG" in environ else None)
+
+
+def config_of(
+    layers: Sequence[tuple[str, dict[str, Any]]], path: Path, problems: list[Problem]
+) -> Config:
+    """The configuration from the tables of its sources, by their names; later ones win. `path` is
+    its file. Raises SchemaError with their problems, after the `problems` of reading them."""
     for source, table in layers:
         try:
             parse(Config, table, source=source, check=check_source_alone)
@@ -84,7 +96,8 @@ def load_config(
     return dataclasses.replace(config, file=str(path.absolute()))
 
 
-def _read_file(path: Path, problems: list[Problem]) -> dict[str, Any]:
+def read_file(path: Path, problems: list[Problem]) -> dict[str, Any]:
+    """The table in a file; empty, with further `problems`, if it cannot be read."""
     try:
         return read_toml(path)
     except FileNotFoundError:
@@ -97,7 +110,7 @@ def _read_file(path: Path, problems: list[Problem]) -> dict[str, Any]:
     return {}
 
 
-def _read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[str, Any]:
+def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[str, Any]:
     """Variables GOSSIPD_<SECTION>_<KEY>, and short forms such as GOSSIPD_DATA_DIR."""
     known = {
         f"GOSSIPD_{part.name}_{key.name}".upper(): (part.name, key)
@@ -147,7 +160,8 @@ def _from_text(text: str, hint: str) -> Any:
         return text
 
 
-def _nested(flags: Mapping[str, Any]) -> dict[str, Any]:
+def nested(flags: Mapping[str, Any]) -> dict[str, Any]:
+    """The table of settings with dotted keys."""
     table: dict[str, Any] = {}
     for dotted, value in flags.items():
         part, _, key = dotted.partition(".")

@@ -255,3 +255,15 @@ def test_init_turns_secure_aggregation_on_in_both_files(run, tmp_path, started):
     config, job = started[0]
     assert config.privacy.secure_aggregation
     assert (job.privacy.secure_aggregation, job.peers_needed) == (True, 5)
+
+
+def test_a_start_says_what_it_remembers(run, started, tmp_path_factory, monkeypatch):
+    folder = tmp_path_factory.mktemp("d")
+    monkeypatch.chdir(folder)
+    (folder / "ward.csv").touch()
+    start, line = ("start", "--data-dir", folder), f'data.source = "csv:{folder}/ward.csv"'
+    assert "remembered" not in run(*start, "--data", "ward.csv")[1]
+    assert run(*start, "--data", "mistyped.csv")[0] == 2
+    assert f"remembered:       {line}" in run(*start)[1]
+    assert json.loads(run(*start, "--json")[1])["remembered"] == [line]
+    assert "remembered" not in run(*start, "--forget")[1]

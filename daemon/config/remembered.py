@@ -1,0 +1,239 @@
+"""What a data directory remembers of its daemon's last start, so that `gossipd start` alone goes
+on.
+
+It remembers where the configuration file is, and the settings that describe the site (`SITE`) from
+all sources. Settings of the machine or of one start, such as addresses, tickets and commands, are
+not stored: they may be wrong after a restore, and may contain secrets.
+
+Rules kept here:
+- a flag, a variable or a file that is named now wins over what is remembered;
+- a file that is not named is read again. It wins where it has changed since the last start;
+- if that file is gone, as after a restore on another machine, its settings of the site stay;
+- the limits on the use of the data are remembered with the data. Permissions are not;
+- paths of data are stored as absolute ones, so the working directory does not matter.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass, field, fields
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from daemon.config.loading import config_of, named_file, nested, read_environ, read_file
+from daemon.config.settings import (
+    Config,
+    DataSettings,
+    NodeSettings,
+    PrivacySettings,
+    default_config_file,
+)
+from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.job.data_sources import PATHS, SOURCES, missing_path, source_of
+from learner.job.references import is_code_reference
+from learner.schema import Problem, toml_value
+from overlay.identity.keys import write_secret
+
+FILE = "start.json"
+VERSION = 1
+SOURCE, DATASETS = "data.source", "data.dir"
+SITE = (
+    "node.name",
+    *(f"data.{key.name}" for key in fields(DataSettings)),
+    *(f"privacy.{key.name}" for key in fields(PrivacySettings)),
+)
+# Further settings, which are remembered only where they are stricter than their default.
+LIMITS: dict[str, Callable[[Any], bool]] = {
+    "learner.approve": lambda value: value == "always",
+    "learner.code": lambda value: value == "refuse",
+    "learner.jobs_from": lambda value: value == "founder",
+    "share.least_records": lambda value: isinstance(value, int) and value > LEAST_RECORDS,
+}
+FORGET = "gossipd start --forget"
+
+Settings = dict[str, Any]  # by dotted keys
+
+
+@dataclass(frozen=True, slots=True)
+class Memory:
+    """The content of FILE. `given`: the settings that no file has, or that override it. `file`: the
+    configuration file, '' if there was none. `in_file`: its settings as they are written there,
+    and `folder`: the working directory to which its paths of data are relative."""
+
+    version: int = VERSION
+    given: Settings = field(default_factory=dict)
+    file: str = ""
+    in_file: Settings = field(default_factory=dict)
+    folder: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """The `config` of a start, and the `memory` for the next one. `recalled` says what it takes
+    from the last start, and `warnings` what is wrong with that."""
+
+    config: Config
+    memory: Memory
+    recalled: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+
+def recall(
+    file: Path | None, *, flags: Mapping[str, Any], environ: Mapping[str, str], forget: bool = False
+) -> Start:
+    """As `load_config`, with what the data directory remembers, unless that is to be forgotten.
+    Nothing is written. Raises SchemaError."""
+    problems: list[Problem] = []
+    warnings: list[str] = []
+    variables, options = read_environ(environ, problems), nested(flags)
+    now = _dotted(variables) | _dotted(options)
+    named = named_file(file, environ)
+    path = named or default_config_file()
+    of_file: list[Problem] = []
+    table = read_file(path, of_file) if named or path.exists() else {}
+    data_dir = _data_dir(_dotted(table) | now)
+    last = Memory() if forget else _read(data_dir / FILE, warnings)
+    given, recalled = dict(last.given), []
+
+    if not named and last.file and Path(last.file) != path.absolute():
+        if os.path.exists(last.file):
+            path, of_file = Path(last.file), []
+            table = read_file(path, of_file)
+            recalled.append(f"the settings in {path}")
+        elif not path.exists():
+            path = Path(last.file)  # it may return
+    if not named and last.file and not os.path.exists(last.file):
+        given = _absolute(_of_site(last.in_file), last.folder) | given
+        if last.in_file or Path(last.file) != default_config_file().absolute():
+            warnings.append(_file_is_gone(last.file))
+
+    written = _dotted(table)
+    is_same_file = not named and str(path.absolute()) == last.file
+    before = last.in_file if is_same_file else {}
+    changed = {key for key, value in written.items() if before.get(key) != value}
+    given = {key: value for key, value in given.items() if key not in changed | now.keys()}
+    folder = _folder(written, changed, last.folder if is_same_file else "")
+    if folder != _working_directory():
+        paths = {key: written[key] for key in (SOURCE, DATASETS) if key in written}
+        for key, value in _absolute(paths, folder).items():
+            table["data"][key.partition(".")[2]] = value
+
+    # A remembered file may name a data directory relative to another folder, or the one that a
+    # backup was made of.
+    here = {"node.data_dir": str(data_dir)} if recalled else {}
+    layers = [
+        (str(path), table),
+        (f"{data_dir / FILE} (see {FORGET})", nested(given | here)),
+        ("environment", variables),
+        ("command line", options),
+    ]
+    config = config_of(layers, path, [*of_file, *problems])
+    recalled += [f"{key} = {toml_value(value)}" for key, value in given.items() if value != ""]
+    if config.learner.enabled and (missing := missing_path(config.data.source)):
+        warnings.append(
+            f"this peer cannot train without its data: {missing}; put it back, or restart with"
+            " gossipd start --data FILE"
+        )
+    has_file = is_same_file or path.exists()
+    memory = Memory(
+        given=given | _absolute(_of_site(now), _working_directory()),
+        file=str(path.absolute()) if has_file else "",
+        in_file=_of_file(written),
+        folder=folder if has_file else "",
+    )
+    return Start(config, memory, tuple(recalled), tuple(warnings))
+
+
+def remember(start: Start) -> None:
+    """Store a start's memory. The caller holds the data directory. Raises OSError."""
+    path = start.config.data_dir / FILE
+    if start.memory == Memory():
+        path.unlink(missing_ok=True)
+    else:
+        write_secret(path, json.dumps(asdict(start.memory), indent=2).encode() + b"\n")
+
+
+def _read(path: Path, warnings: list[str]) -> Memory:
+    """An empty memory, and a warning, if the file cannot be used."""
+    try:
+        stored = json.loads(path.read_bytes())
+        if isinstance(stored, dict) and stored.get("version") != VERSION:
+            raise ValueError("another version of gossipd wrote it")
+        memory = msgspec.convert(stored, Memory)
+    except (FileNotFoundError, NotADirectoryError):
+        return Memory()
+    except (OSError, ValueError, RecursionError) as error:
+        warnings.append(
+            f"{path} cannot be read ({error}), so nothing of the last start is remembered; give"
+            " --data and --config again"
+        )
+        return Memory()
+    given, in_file = _of_site(memory.given), _of_file(memory.in_file)
+    return Memory(VERSION, given, memory.file, in_file, memory.folder)
+
+
+def _file_is_gone(file: str) -> str:
+    return (
+        f"{file} is gone. Its name, data, column settings and privacy limits are remembered, its"
+        " other settings are not; put it back, name another with --config, or begin anew with"
+        f" {FORGET}"
+    )
+
+
+def _data_dir(settings: Settings) -> Path:
+    """The data directory of settings that are not checked yet."""
+    named = settings.get("node.data_dir")
+    return Config(node=NodeSettings(data_dir=named if isinstance(named, str) else "")).data_dir
+
+
+def _dotted(table: Mapping[str, Any]) -> Settings:
+    """The reverse of `nested`."""
+    parts = {name: part for name, part in table.items() if isinstance(part, dict)}
+    return {f"{name}.{key}": value for name, part in parts.items() for key, value in part.items()}
+
+
+def _of_site(settings: Settings) -> Settings:
+    return {
+        key: value
+        for key, value in settings.items()
+        if key in SITE or (key in LIMITS and LIMITS[key](value))
+    }
+
+
+def _of_file(settings: Settings) -> Settings:
+    """Also the LIMITS that are not strict, to see when they change."""
+    return {key: value for key, value in settings.items() if key in SITE or key in LIMITS}
+
+
+def _working_directory() -> str:
+    try:
+        return os.getcwd()
+    except FileNotFoundError:  # it was deleted
+        return os.sep
+
+
+def _folder(written: Settings, changed: set[str], last: str) -> str:
+    """The folder to which a file's paths are relative: the `last` one, unless the file names other
+    data now, and these are found from the working directory."""
+    source = written.get(SOURCE)
+    is_here = SOURCE in changed and isinstance(source, str) and not missing_path(source)
+    return _working_directory() if is_here or not last else last
+
+
+def _absolute(settings: Settings, folder: str) -> Settings:
+    """The settings with paths of data that hold in any working directory."""
+    found = dict(settings)
+    if isinstance(path := found.get(DATASETS), str) and path:
+        found[DATASETS] = os.path.join(folder, os.path.expanduser(path))
+    source = found.get(SOURCE)
+    if isinstance(source, str) and source not in ("", *SOURCES) and not is_code_reference(source):
+        kind, colon, path = source.partition(":")
+        prefix, path = (f"{kind}:", path) if colon and kind in PATHS else ("", source)
+        found[SOURCE] = source_of(prefix + os.path.join(folder, os.path.expanduser(path)))
+        if found[SOURCE].partition(":")[0] not in PATHS:  # only a folder has no known ending
+            found[SOURCE] = f"folder:{found[SOURCE]}"
+    return found
