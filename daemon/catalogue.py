@@ -11,6 +11,8 @@ also carry the network's own topics.
 Rules kept here:
 - a job that is not known yet is kept only if its author may submit jobs;
 - new terms for an added job begin a new `LocalJob`, which goes on from the checkpoint;
+- an added job outlives its author: after a revocation it stays at the peers that have it, but is
+  not passed on;
 - peers before protocol version 17 know the first job only.
 """
 
@@ -122,11 +124,7 @@ class Catalogue:
     def shown(self) -> list[LocalJob]:
         """The jobs that are posted, were not removed, and are of this network."""
         first = [self.first] if self.first.posted is not None else []
-        return first + [
-            added.job
-            for added in self._added.values()
-            if not (added.job.is_removed or added.job.board.is_void)
-        ]
+        return first + [added.job for added in self._added.values() if _is_shown(added.job)]
 
     def trained(self) -> list[LocalJob]:
         """Those of them in which this peer takes part."""
@@ -147,6 +145,7 @@ class Catalogue:
         for job, terms in stored.items():
             added = self._added[job] = self._open(job, Terms(**terms))
             await added.job.restore()
+            added.job.spreader.check_author()
 
     async def run(self) -> None:
         """Run the jobs, until cancelled."""
@@ -206,7 +205,7 @@ class Catalogue:
 
     async def add(self, job: Job, terms: Terms) -> LocalJob:
         """Put a job beside the others, and train it. Raises as `LocalJob.submit`."""
-        shown = [one.name for one in self.shown() if one is not self.first]
+        shown = [one.name for one in self.shown() if one.id and not has_revoked_author(one)]
         if job.name in shown:
             raise JobRejected(
                 f"there is a job {job.name!r} already: give this one another name, or replace that"
@@ -232,6 +231,7 @@ class Catalogue:
             before = self._added[job.id]
             added = self._open(job.id, terms)
             await added.job.restore()
+            added.job.spreader.check_author()
             await before.job.save()
             before.scope.cancel()
             await before.ended.wait()
@@ -350,6 +350,20 @@ class Catalogue:
             with suppress(FetchFailed):
                 return await job.provide(peer, want)
         return await jobs[-1].provide(peer, want)
+
+
+def has_revoked_author(job: LocalJob) -> bool:
+    """Whether the member that submitted a job was revoked."""
+    author = job.posted and job.posted.brief()["author"]
+    return bool(author and author in job.local.overlay.members.revocations)
+
+
+def _is_shown(job: LocalJob) -> bool:
+    """Whether an added job is listed. Orders of a revoked member do not count, but a job that it
+    has removed does not return for that."""
+    if has_revoked_author(job):
+        return not (job.is_removed or job.orders.was_removed_by_revoked())
+    return not (job.is_removed or job.board.is_void)
 
 
 async def _work(job: LocalJob) -> None:

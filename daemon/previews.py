@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from daemon.catalogue import Catalogue
+from daemon.catalogue import Catalogue, has_revoked_author
 from daemon.job.local_job import LocalJob
 from daemon.storage.sent import TICKET
 from learner.schema import SchemaError
@@ -33,12 +33,17 @@ async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
         raise Denied("job", "the job is too large to be shown: ask for its file, and use --job")
     catalogue.sent.add(TICKET + ticket, posted.run, "job", round=0, size=len(text))
     catalogue.report("invitation.previewed", {"id": ticket, "name": chosen.name, "run": posted.run})
-    return Preview(text, tuple(job.name for job in catalogue.shown() if job is not chosen))
+    return Preview(text, tuple(job.name for job in _offered(catalogue) if job is not chosen))
+
+
+def _offered(catalogue: Catalogue) -> list[LocalJob]:
+    """A new member does not get the added jobs of a revoked author."""
+    return [job for job in catalogue.shown() if not (job.id and has_revoked_author(job))]
 
 
 def _chosen(catalogue: Catalogue, name: str) -> LocalJob:
     """Without a name the first job, which a new member trains; or else the only one."""
-    shown = catalogue.shown()
+    shown = _offered(catalogue)
     if not shown:
         raise Denied("job", "the network has no job yet: try again when its founder has posted one")
     if name:

@@ -98,7 +98,7 @@ def jobs(answer: dict[str, Any]) -> str:
             job["job"][:8] or None,
             _state(job),
             ", ".join(job["trainers"]) or "nobody",
-            job["author_name"],
+            f"{job['author_name']} (revoked)" if job.get("author_revoked") else job["author_name"],
         )
         for job in answer["jobs"]
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
-from daemon.catalogue import Terms
+from daemon.catalogue import Terms, has_revoked_author
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
@@ -23,8 +23,8 @@ async def jobs(node: Node, /) -> dict[str, Any]:
     """The network's jobs, the first one first.
 
     `job` is the id of an added job, '' for the first one; `joined`: this peer trains it;
-    `trainers`: the names of the members that do. The rest is as in train.status and
-    job.show."""
+    `trainers`: the names of the members that do; `author_revoked`: new members do not get it.
+    The rest is as in train.status and job.show."""
     return {"jobs": [_brief(job) for job in node.catalogue.shown()]}
 
 
@@ -90,6 +90,8 @@ async def _take_part(node: Node, name: str, terms: Terms) -> dict[str, Any]:
 def named(node: Node, name: str) -> LocalJob:
     """The job with this name, run or beginning of an id. Raises RpcError (job_invalid)."""
     found = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
+    # A new job may have taken the name of one whose author was revoked.
+    found = [job for job in found if not (job.id and has_revoked_author(job))] or found
     if not found and len(name) >= SHORT:  # an id also finds a removed job, whose models are here
         found = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
     if len(found) != 1:
@@ -114,6 +116,7 @@ def _brief(job: LocalJob) -> dict[str, Any]:
         **_answer(job),
         "trainers": [local.name_of(r.peer_id) for r in local.overlay.members.live() if r.learner],
         "author_name": author and local.name_of(author),
+        "author_revoked": has_revoked_author(job),
         "unapproved": job.board.unapproved,
         "state": local.progress.state,
         "round": local.progress.round,

@@ -24,11 +24,18 @@ JOBLESS = (
     "new members do not take the network's job, because its author was revoked, and this peer"
     " cannot submit it again: {error}; let somebody who may submit jobs do it"
 )
+KEPT = (
+    "this member added {names}. Members that have such a job keep it and its models, and go on"
+    " training it. New members get it only after: gossipctl --job NAME job submit FILE. To end it:"
+    " gossipctl job remove NAME"
+)
 
 
 @method("network.revoke")
 async def revoke(node: Node, /, peer: str, reason: str = "") -> dict[str, Any]:
-    """Exclude a member (id, beginning of the id, or name) from the network."""
+    """Exclude a member (id, beginning of the id, or name) from the network.
+
+    If it has added jobs, `added_jobs` says what happens to them."""
     credentials, signer = node.credentials, node.signer
     if signer is None:
         raise refused(PLAIN)
@@ -55,13 +62,24 @@ async def revoke(node: Node, /, peer: str, reason: str = "") -> dict[str, Any]:
         "name": record.name if record else "",
         "reason": reason,
         **await _submit_again(node, out),
+        **_added_jobs(node, out),
     }
+
+
+def _added_jobs(node: Node, revoked: str) -> dict[str, str]:
+    """What happens to the jobs that a revoked member has added. They are not submitted again,
+    because that would begin a new run of each, in the name of this peer."""
+    names = [
+        repr(job.name)
+        for job in node.catalogue.shown()
+        if job.id and job.posted is not None and job.posted.brief()["author"] == revoked
+    ]
+    return {"added_jobs": KEPT.format(names=", ".join(names))} if names else {}
 
 
 async def _submit_again(node: Node, revoked: str) -> dict[str, str]:
     """Submit the network's first job again if its author was revoked, because new members do not
-    take it from a revoked author. Returns the new run as `submitted`, or '' and a `warning`. An
-    added job ends with its author."""
+    take it from a revoked author. Returns the new run as `submitted`, or '' and a `warning`."""
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:
         return {"submitted": ""}

@@ -68,6 +68,10 @@ class Authors:
         """Why the owner of this verified certificate may not give orders or submit jobs, or ''."""
         return self._objection(read_chain(chain)) if chain else ""
 
+    def has_role(self, chain: Chain) -> bool:
+        """Whether a verified certificate has a role for jobs, even if its owner is revoked."""
+        return not chain or read_chain(chain).role in self._roles
+
     def _objection(self, author: Certified) -> str:
         if author.role not in self._roles:
             return (

@@ -63,6 +63,11 @@ class Notices:
             if notice.topic == topic and notice.text and not is_revoked:
                 yield notice
 
+    def of_revoked(self, topic: str) -> Iterator[Notice]:
+        """The last notices of revoked members on a topic."""
+        revoked = self._local.overlay.members.revocations
+        return (n for n in self._known.values() if n.topic == topic and n.peer in revoked)
+
     def own(self, topic: str) -> Notice | None:
         """This peer's newest notice on a topic, also one from before a restart."""
         return self._known.get((self._local.overlay.my_id, topic))

@@ -58,6 +58,17 @@ class Orders:
             author = newest.peer if newest is not None else ""
             local.report("job.ordered", {"order": order, "from": author})
 
+    def was_removed_by_revoked(self) -> bool:
+        """Whether the newest order was to remove the job, and came from a member that is revoked
+        now and could give orders before."""
+        run, valid = self._local.progress.run, self._newest()
+        return any(
+            (notice.run, notice.text) == (run, REMOVE)
+            and (valid is None or valid.proof.at < notice.proof.at)
+            and self._authors.has_role(notice.proof.chain)
+            for notice in self._notices.of_revoked(ORDER)
+        )
+
     def _newest(self, topic: str = ORDER) -> Notice | None:
         given = self._notices.about(topic, self._local.progress.run)
         allowed = [notice for notice in given if not self._authors.objection_to(notice.proof.chain)]

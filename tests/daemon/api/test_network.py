@@ -103,6 +103,7 @@ class World:
         node.catalogue = SimpleNamespace(
             first=SimpleNamespace(posted=None),
             may_change_network=lambda: True,
+            shown=list,
         )
         node.registrar = None if plain else registrar
         return node
