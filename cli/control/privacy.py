@@ -9,6 +9,7 @@ from typing import Any
 
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
 from cli.tables import pairs, size, table
+from cli.without_daemon import also_without_daemon
 from gossipd.client import USAGE, ControlError, Target, call
 
 NOT_YET = (
@@ -173,9 +174,16 @@ def _spent(epsilon: float | None) -> str:
     return "" if epsilon is None else f"spent: {epsilon:.2f}"
 
 
+@also_without_daemon
 def _sent(target: Target, arguments: Arguments) -> None:
     ask = {"days": arguments.days, "limit": 10_000}
-    present(lambda: call(target, "privacy.sent", ask), sent, arguments)
+    # The results of a study are also read long after its end.
+    period = f" in the last {arguments.days:g} days; --days looks further back"
+    present(
+        lambda: call(target, "privacy.sent", ask),
+        lambda answer: sent(answer) + period * (not answer["sent"]),
+        arguments,
+    )
 
 
 def sent(answer: dict[str, Any]) -> str:

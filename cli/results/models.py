@@ -21,9 +21,11 @@ from cli.control.command import (
 from cli.results.model_folder import export_folder, is_folder
 from cli.results.own_models import export_own
 from cli.tables import moment, size, table
-from cli.transfers import export_model, import_model
+from cli.transfers import export_model, import_model, write_errors
+from cli.without_daemon import also_without_daemon
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
-from learner.metadata.checkpoint_facts import read_metadata
+from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
+from learner.metadata.checkpoint_facts import PREFIX_BYTES, read_metadata
 from learner.metadata.model_figures import BEST, EXPORTED, LAST, about_export
 
 AS_FOLDER = (
@@ -52,7 +54,9 @@ def add_commands(commands: Commands) -> None:
     )
     takes_run(export)
     export.add_argument(
-        "--overwrite", action="store_true", help="replace files that the folder has already"
+        "--overwrite",
+        action="store_true",
+        help="replace a file that is no model, or files that the folder has",
     )
     which = export.add_mutually_exclusive_group()
     which.add_argument(
@@ -75,8 +79,8 @@ def add_commands(commands: Commands) -> None:
         help="a safetensors file, or a run from 'model list'",
     )  # fmt: skip
     group.add(
-        "list", "list the runs with checkpoints at this peer", shows("model.list", runs),
-        "gossipctl model list",
+        "list", "list the runs with checkpoints at this peer",
+        also_without_daemon(shows("model.list", runs)), "gossipctl model list",
     )  # fmt: skip
     delete = group.add(
         "delete", "permanently delete the checkpoints of runs",
@@ -90,12 +94,19 @@ def _evaluate(target: Target, arguments: Arguments) -> None:
 
 
 def _export(target: Target, arguments: Arguments) -> None:
+    # The models of --home and --alone are trained beside a daemon.
+    (_write if arguments.own else also_without_daemon(_write))(target, arguments)
+
+
+def _write(target: Target, arguments: Arguments) -> None:
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     patient, file = _patient(target, arguments), Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
     if arguments.own and is_folder(arguments.file):
         raise ControlError(REFUSED, "--home and --alone write a file, not a folder; name one")
+    if not arguments.overwrite:
+        _check_replaceable(file)
 
     def ask() -> Any:
         if is_folder(arguments.file):  # another process puts it together
@@ -114,6 +125,24 @@ def _export(target: Target, arguments: Arguments) -> None:
         print(f"gossipctl: {AS_FOLDER}", file=sys.stderr)
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
+
+
+def _check_replaceable(file: Path) -> None:
+    """Raises ControlError for a file with other content than a model, such as the owner's table.
+    An export that was cut off counts as a model."""
+    with write_errors(file):
+        if not file.is_file():
+            return
+        with file.open("rb") as opened:
+            head = opened.read(PREFIX_BYTES + 1)
+    # Safetensors begins with the length of its header, which is a JSON object.
+    size = int.from_bytes(head[:PREFIX_BYTES], "little")
+    if head and not (head[PREFIX_BYTES:] == b"{" and size <= MAX_MODEL_HEADER_BYTES):
+        message = (
+            f"nothing was written: {file} exists and is no model file; choose another name, such as"
+            " model.safetensors, or add --overwrite"
+        )
+        raise ControlError(REFUSED, message, {"kind": "bad_path"})
 
 
 def _is_meant_for_a_library(file: Path) -> bool:

@@ -13,6 +13,7 @@ from cli.control.command import OLDER, RESTART, Arguments, Commands, chosen_run,
 from cli.printable import printable, printable_answer
 from cli.tables import size
 from cli.whole_files import written
+from cli.without_daemon import also_without_daemon
 from gossipd.client import USAGE, ControlError, Target
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ def add_commands(commands: Commands) -> None:
     )
 
 
+@also_without_daemon
 def _report(target: Target, arguments: Arguments) -> None:
     # Imported here: other commands do not need them.
     from cli.report import markdown, page

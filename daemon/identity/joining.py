@@ -12,6 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 import logging
+import shlex
 import time
 from collections.abc import Iterable
 
@@ -68,7 +69,9 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
             raise CannotJoin(
                 "this peer's certificate has expired: ask an issuer for a ticket (gossipctl"
                 " invite) and start with --join TICKET; or set this machine's clock, if it is wrong"
-                f" (it says {today})"
+                f" (it says {today}). Your results need no daemon: gossipctl --data-dir"
+                f" {shlex.quote(str(config.data_dir))} model export FILE, and likewise report and"
+                " privacy sent"
             )
         await _enrol(tickets[0], store, credentials, tcp)
     elif time.time() >= credentials.certified.expires_at:

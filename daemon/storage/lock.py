@@ -1,14 +1,25 @@
-"""Allow only one daemon per data directory, by a kernel lock that ends with the process."""
+"""Allow only one daemon per data directory, by a kernel lock that ends with the process.
+
+A daemon's lock is exclusive. Commands that read the directory while no daemon runs share theirs,
+and a daemon that starts meanwhile waits for them.
+"""
 
 from __future__ import annotations
 
 import errno
 import fcntl
+import logging
 import os
 import tempfile
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+
+log = logging.getLogger("gossipd")
+
+READERS_S = 60.0  # less than systemd waits for a start
+POLL_S = 0.1
 
 
 class AlreadyRunning(Exception):
@@ -30,13 +41,12 @@ def locked(data_dir: Path) -> Iterator[None]:
                 pass  # the lock may be writable where the directory is not
             descriptor = os.open(data_dir / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             stack.callback(os.close, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _after_readers(descriptor, data_dir)
             os.ftruncate(descriptor, 0)
             os.write(descriptor, f"{os.getpid()}\n".encode())
         except BlockingIOError:
-            holder = os.read(descriptor, 32).decode(errors="replace").strip() or "unknown"
             raise AlreadyRunning(
-                f"{data_dir} is in use by another gossipd (process {holder});"
+                f"{data_dir} is in use by another gossipd (process {_holder(descriptor)});"
                 " stop it with 'gossipctl stop', or start this one with another --data-dir"
             ) from None
         except OSError as error:
@@ -44,6 +54,56 @@ def locked(data_dir: Path) -> Iterator[None]:
             message = f"the data directory {data_dir} cannot be used: {reason}; {_advice(error)}"
             raise Unusable(message) from error
         yield
+
+
+@contextmanager
+def reading(data_dir: Path) -> Iterator[None]:
+    """Keep daemons from a directory that exists. Raises AlreadyRunning, OSError."""
+    with ExitStack() as stack:
+        if (descriptor := _open_to_read(data_dir)) is not None:
+            stack.callback(os.close, descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                message = f"{data_dir} is in use by gossipd (process {_holder(descriptor)})"
+                raise AlreadyRunning(message) from None
+        yield
+
+
+def _open_to_read(data_dir: Path) -> int | None:
+    """The file `lock`, which a restored directory lacks. None if it cannot be created, as on a
+    read-only disk: no daemon could start there. Raises OSError."""
+    path, flags = data_dir / "lock", os.O_RDONLY | os.O_CLOEXEC
+    with suppress(FileNotFoundError):
+        return os.open(path, flags)
+    try:
+        descriptor = os.open(path, flags | os.O_CREAT, 0o600)
+    except OSError:
+        return None
+    with suppress(OSError):  # root must not lock the directory's owner out
+        os.fchown(descriptor, data_dir.stat().st_uid, -1)
+    return descriptor
+
+
+def _after_readers(descriptor: int, data_dir: Path) -> None:
+    """Take the exclusive lock. Raises BlockingIOError if a daemon has it, and AlreadyRunning if
+    readers take too long."""
+    until, has_told = time.monotonic() + READERS_S, False
+    while True:
+        with suppress(BlockingIOError):
+            return fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        if time.monotonic() >= until:
+            raise AlreadyRunning(f"gossipctl still reads {data_dir}; try again when it has ended")
+        if not has_told:
+            log.warning("gossipctl reads %s; waiting until it has ended", data_dir)
+            has_told = True
+        time.sleep(POLL_S)
+
+
+def _holder(descriptor: int) -> str:
+    return os.read(descriptor, 32).decode(errors="replace").strip() or "unknown"
 
 
 def _advice(error: OSError) -> str:

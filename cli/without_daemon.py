@@ -1,0 +1,127 @@
+"""Let a command of gossipctl read the data directory while no daemon runs.
+
+The command stays as it is. It gets the address of a child process that answers in the daemon's
+place (`daemon.reader`), and ends with the command.
+
+Rules kept here:
+- a daemon that answers is always asked. One that starts or stops is awaited for a while;
+- a daemon at another address (--url, or --socket without a data directory) has no substitute: this
+  machine's directory may be another peer's.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from gossipd.client import MAX_TIMEOUT_S, REFUSED, UNREACHABLE, ControlError, Target, data_dir_of
+
+Run = Callable[[Target, argparse.Namespace], None]
+
+HOLDER_S = 10.0  # how long a daemon may hold the directory without answering
+POLL_S = 0.1
+END_S = 5.0
+
+
+def also_without_daemon(run: Run) -> Run:
+    """A command that works from the data directory too."""
+
+    @functools.wraps(run)
+    def either(target: Target, arguments: argparse.Namespace) -> None:
+        with ExitStack() as stack:
+            data_dir = _data_dir(target, arguments)
+            if data_dir is not None and _hold(data_dir, target, stack):
+                print(f"gossipctl: no daemon runs; reading {data_dir}", file=sys.stderr)
+                socket = stack.enter_context(_reader(data_dir))
+                # A checkpoint is loaded by a new process, which takes long on a busy machine.
+                timeout_s = arguments.timeout or MAX_TIMEOUT_S
+                target = target._replace(socket_path=socket, timeout_s=timeout_s)
+            run(target, arguments)
+
+    return either
+
+
+def _data_dir(target: Target, arguments: argparse.Namespace) -> Path | None:
+    """The data directory of the daemon that is meant, None if it is not known to be here."""
+    folder = data_dir_of(arguments.data_dir)
+    is_named = arguments.data_dir or (os.environ.get("GOSSIPD_DATA_DIR") and not arguments.socket)
+    is_meant = not target.url and (is_named or target.socket_path == folder / "control.sock")
+    return folder.absolute() if is_meant and os.path.isfile(folder / "state.db") else None
+
+
+def _hold(data_dir: Path, target: Target, stack: ExitStack) -> bool:
+    """Keep daemons from the directory until the stack ends; False if one answers. Raises
+    ControlError."""
+    from daemon.storage.lock import AlreadyRunning, reading  # imported here: --help does not wait
+
+    until = time.monotonic() + min(HOLDER_S, target.timeout_s)
+    while not _answers(target):
+        try:
+            stack.enter_context(reading(data_dir))
+        except AlreadyRunning as error:
+            if time.monotonic() >= until:
+                raise ControlError(
+                    UNREACHABLE,
+                    f"{error}, which does not answer at {target.socket_path}; if it starts or"
+                    " stops, try again; if it has another socket, name that with --socket",
+                ) from None
+            time.sleep(POLL_S)
+        except OSError as error:
+            raise _unreadable(data_dir, error) from None
+        else:
+            return True
+    return False
+
+
+def _answers(target: Target) -> bool:
+    try:
+        target.connect().close()
+    except ControlError as error:
+        return error.exit_code != UNREACHABLE  # the command reports the others
+    return True
+
+
+@contextmanager
+def _reader(data_dir: Path) -> Iterator[Path]:
+    """The socket of a process that reads the directory. Raises ControlError."""
+    import subprocess  # imported here: few commands need them
+    import tempfile
+
+    with ExitStack() as stack:
+        try:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipctl-"))
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "daemon.reader", str(data_dir), folder],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                start_new_session=True,  # Ctrl-C is for the command; the reader ends after it
+            )
+        except OSError as error:
+            raise _unreadable(data_dir, error) from None
+        stack.enter_context(process)
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            said = json.loads(process.stdout.readline() or "{}")
+            if "socket" not in said:
+                raise _unreadable(
+                    data_dir, said.get("error", "the process that reads it has ended")
+                )
+            yield Path(said["socket"])
+        finally:
+            process.stdin.close()
+            try:
+                process.wait(END_S)
+            except subprocess.TimeoutExpired:
+                process.kill()
+
+
+def _unreadable(data_dir: Path, reason: object) -> ControlError:
+    return ControlError(REFUSED, f"cannot read {data_dir}: {reason}")

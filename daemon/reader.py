@@ -1,0 +1,293 @@
+"""Answer questions about results from a data directory whose daemon does not run.
+
+    python -m daemon.reader DATA_DIR FOLDER
+
+This is a real `Node` with the control API's own methods, but none of its tasks runs. `gossipctl`
+starts it, holds the directory for it (`storage.lock.reading`), and gives it an empty FOLDER for its
+socket and temporary files. It prints one line of JSON, with the `socket` or an `error`, and ends
+when its standard input is closed.
+
+Rules kept here:
+- it has no port and no links, starts no learner and downloads nothing. So it does not matter
+  whether its certificate is valid;
+- it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
+  are read where they are;
+- it offers only the methods that read, and the exports.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import logging
+import os
+import random
+import shutil
+import sqlite3
+import sys
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NoReturn
+
+import trio
+
+from daemon.api import methods
+from daemon.api.catalogue import named
+from daemon.api.dashboard import Dashboard
+from daemon.catalogue import LEFT
+from daemon.config.remembered import recall
+from daemon.config.settings import Config
+from daemon.control.access import Access
+from daemon.control.app import ControlApp
+from daemon.control.errors import Code, RpcError, job_invalid, refused
+from daemon.control.jsonrpc import Method
+from daemon.control.listener import serve
+from daemon.control.transfers import Transfers
+from daemon.dashboard.sessions import Sessions
+from daemon.events import EventLog
+from daemon.identity.credentials import Credentials
+from daemon.job.local_job import LocalJob
+from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
+from daemon.node import Node
+from daemon.results.run_record import read_record
+from daemon.results.stored_runs import StoredRuns
+from daemon.storage.backup import DATABASE
+from daemon.storage.members import MemberKeeper
+from daemon.storage.store import Store, StoreFailed
+from learner.job.data_sources import DOWNLOAD
+from learner.metadata.checkpoint_facts import read_meaning
+from learner.schema import SchemaError
+from overlay.identity.keys import KeyUnusable
+from overlay.machine.machine import OverlayMachine
+from overlay.membership.signatures import NoSigner
+from overlay.runtime import Overlay
+from overlay.timing import PROFILES
+from overlay.transport.resources import Resources
+from overlay.transport.websocket import open_unwrapping_nursery
+from overlay.wire.records import Record
+
+EXPORTS = ("model.export", "model.export_folder")
+NO_DAEMON = "no daemon runs"
+NO_ADDRESS = "ws://127.0.0.1:0"  # for the status, which needs one
+# A report has this as the reason why it lacks intervals and plots.
+NEEDS_DAEMON = "no daemon runs, and gossipctl compare was not run on the last model."
+ENDS = {"train.finished": "finished", "train.finished_alone": "finished alone"}
+# What makes a directory unreadable.
+FAILURES = (DirectoryTooNew, KeyUnusable, SchemaError, StoreFailed, OSError, sqlite3.Error)
+
+
+class NoNetwork:
+    """An overlay's Network in which no connection ever begins."""
+
+    secured = False
+
+    async def _never(self, *_: object, **__: object) -> NoReturn:
+        await trio.sleep_forever()
+
+    connect = secure = accept = listen = _never
+
+
+class Reader:
+    """The methods of a node that only reads. Implements `control.app.Service`."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+
+    async def methods(self, job: str) -> Mapping[str, Method]:
+        """The methods that speak of a job, given by its name or id. Raises RpcError."""
+        meant = self._meant(job)
+        table = methods.table(self.node, meant, Dashboard(Sessions(), _needs_daemon))
+        for name in ("model.evaluate", *EXPORTS):
+            table[name] = _without_download(table[name], meant)
+        return {
+            name: one if one.read_only or name in EXPORTS else _refusing(one)
+            for name, one in table.items()
+        }
+
+    async def events_of(self, job: str) -> EventLog:
+        """The events of a job. Raises RpcError."""
+        return self._meant(job).local.events
+
+    async def metrics(self) -> str:
+        """Nothing happens that could be measured."""
+        return ""
+
+    def _meant(self, name: str) -> LocalJob:
+        """The error lists the jobs, because `gossipctl job list` needs a daemon."""
+        catalogue = self.node.catalogue
+        try:
+            return named(self.node, name) if name else catalogue.usual()
+        except RpcError as error:
+            jobs = [job for job in catalogue.jobs() if job.posted is not None]
+            names = [f"{job.name} ({job.id[:8]})" if job.id else job.name for job in jobs]
+            found = str(error).rpartition(";")[0]
+            raise job_invalid(f"{found}; the jobs here: {', '.join(names) or 'none'}") from None
+
+
+async def _needs_daemon(*_: object, **__: object) -> NoReturn:
+    raise RpcError(Code.NOT_TRAINING, NEEDS_DAEMON)
+
+
+def _refusing(method: Method) -> Method:
+    @functools.wraps(method.handler)
+    async def handler(*_: object, **__: object) -> NoReturn:
+        await _needs_daemon()
+
+    return replace(method, handler=handler)
+
+
+def _without_download(method: Method, job: LocalJob) -> Method:
+    """The method, which refuses a run whose data set it would have to download."""
+
+    @functools.wraps(method.handler)
+    async def handler(**given: Any) -> Any:
+        config, run = job.config, given.get("run") or job.run
+        for saved in await StoredRuns(job).all():
+            if saved.run != run or saved.newest is None or (settings := saved.job) is None:
+                continue
+            # An export needs the data only if its checkpoint does not describe the inputs.
+            needs_data = method.name not in EXPORTS or not read_meaning(saved.newest)
+            downloads = DOWNLOAD in settings.local_names(own_data=bool(config.data.source))
+            if needs_data and downloads and not (config.datasets / "MNIST").is_dir():
+                raise refused(f"{config.datasets} lacks MNIST; a running daemon downloads it")
+        return await method.handler(**given)
+
+    return replace(method, handler=handler)
+
+
+@asynccontextmanager
+async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
+    """Read the configuration's data directory. `folder` is empty. Raises one of FAILURES."""
+    data_dir = config.data_dir
+    # Without a key there is no membership, and the key that is made instead must not stay.
+    credentials = Credentials(data_dir if (data_dir / "identity.pem").exists() else folder)
+    store, has_own_names = _copy_store(data_dir, folder)
+    if has_own_names:
+        node, data = replace(config.node, data_dir=str(folder)), config.data
+        config = replace(config, node=node, data=replace(data, dir=str(config.datasets)))
+    with closing(store):
+        async with open_unwrapping_nursery() as nursery:
+            found = _idle_node(config, store, credentials, nursery)
+            await found.catalogue.restore()
+            for job in found.catalogue.jobs():
+                await _restore_progress(job)
+            yield Reader(found)
+            nursery.cancel_scope.cancel()
+
+
+def _copy_store(data_dir: Path, folder: Path) -> tuple[Store, bool]:
+    """A copy of the database in this program's format, and whether its runs have other names than
+    in the data directory. Then `folder` has links to their checkpoints by these names."""
+    # The log first: `gossipd backup` may move it into the database meanwhile.
+    for name in (f"{DATABASE}-wal", DATABASE):
+        if (data_dir / name).exists():
+            shutil.copyfile(data_dir / name, folder / name)
+    with closing(Store(folder / DATABASE, version=VERSION)) as store:
+        version = store.version
+        store.put({KEPT: str(version)})  # the original is the copy for the version before
+    if version > VERSION:
+        raise DirectoryTooNew("a later version of gossipd wrote it; install that version again")
+    if version == 0:
+        (folder / "checkpoints").mkdir()
+        for run in data_dir.glob("checkpoints/*"):
+            (folder / "checkpoints" / run.name).symlink_to(run)
+    return open_store(folder), version == 0
+
+
+def _idle_node(
+    config: Config, store: Store, credentials: Credentials, nursery: trio.Nursery
+) -> Node:
+    """A node with the stored members, whose overlay neither listens nor runs its timers."""
+    signer = credentials.signer() if credentials.chain else None
+    peer = credentials.peer_id if signer else store.get("peer") or credentials.peer_id
+    name = store.get("name") or config.display_name
+    me = Record(peer, name, (), 1, config.learner.enabled and not store.get(LEFT), -1)
+    keeper, network, now = MemberKeeper(store), NoNetwork(), trio.current_time()
+    profile, network_id = (
+        PROFILES[config.overlay.profile],
+        credentials.network or store.get("network"),
+    )
+    machine = OverlayMachine(
+        me, network_id=network_id, profile=profile, rng=random.Random(), now=now, signer=signer
+    )
+    machine.remember(keeper.remembered(None), now)  # also expired ones: results name them
+    for revocation in keeper.revoked(None):
+        machine.revoke(revocation, now)
+
+    def no_learner(*_: object) -> NoReturn:
+        raise AssertionError("a reader runs no job")
+
+    def make_node(overlay: Overlay) -> Node:
+        return Node(
+            overlay,
+            config=config,
+            store=store,
+            credentials=credentials,
+            events=EventLog(),
+            control_binds=[],
+            keeper=keeper,
+            transport=network,
+            signer=signer,
+            read_config=lambda: config,
+            start_learner=lambda _: no_learner,
+        )
+
+    signs = signer or NoSigner(peer)
+    overlay = Overlay(machine, network, profile, nursery, signs, Resources(), make_node)
+    overlay.address = NO_ADDRESS
+    assert isinstance(overlay.host, Node)
+    return overlay.host
+
+
+async def _restore_progress(job: LocalJob) -> None:
+    """Set how far a job's run has come, which otherwise its learner tells."""
+    progress = job.local.progress
+    progress.state, progress.reason = "stopped", NO_DAEMON
+    if job.posted is None:
+        return
+    progress.rounds = job.posted.job.training.rounds
+    for saved in await StoredRuns(job).all():
+        if saved.run == job.run and (facts := saved.facts) is not None:
+            progress.round = progress.checkpoint_round = facts.round
+            progress.earlier = facts.trained - facts.round
+    record = read_record(job.local.store, job.run)
+    # A peer that has finished alone goes on when the others return.
+    ends = [
+        event
+        for event in record["events"]
+        if event["kind"] in ENDS and event["data"].get("round", 0) == progress.round
+    ]
+    if ends:
+        progress.state = ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
+    elif not record["versions"] and progress.round >= progress.rounds:  # an earlier version's run
+        progress.state = "finished"
+
+
+async def _answer(data_dir: Path, folder: Path) -> None:
+    """Serve the control API in `folder` until standard input is closed. Raises one of FAILURES."""
+    socket = folder / "control.sock"
+    flags = {"node.data_dir": str(data_dir), "control.socket": str(socket)}
+    config = recall(None, flags=flags, environ=os.environ).config
+    async with open_reader(config, folder) as reader, open_unwrapping_nursery() as nursery:
+        app = ControlApp(reader, reader.node.events, access=Access(), transfers=Transfers(folder))
+        await nursery.start(serve, app, f"unix:{socket}")
+        print(json.dumps({"socket": str(socket)}), flush=True)
+        await trio.lowlevel.wait_readable(sys.stdin)
+        nursery.cancel_scope.cancel()
+
+
+def main(data_dir: str, folder: str) -> int:
+    """Run the program. Returns its exit code."""
+    logging.basicConfig(level=logging.WARNING, format="gossipctl: %(message)s")
+    try:
+        trio.run(_answer, Path(data_dir), Path(folder))
+    except FAILURES as error:
+        print(json.dumps({"error": str(error)}), flush=True)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
