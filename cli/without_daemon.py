@@ -35,15 +35,21 @@ def also_without_daemon(run: Run) -> Run:
 
     @functools.wraps(run)
     def either(target: Target, arguments: argparse.Namespace) -> None:
+        if (data_dir := _data_dir(target, arguments)) is None:
+            return run(target, arguments)
         with ExitStack() as stack:
-            data_dir = _data_dir(target, arguments)
-            if data_dir is not None and _hold(data_dir, target, stack):
-                print(f"gossipctl: no daemon runs; reading {data_dir}", file=sys.stderr)
-                socket = stack.enter_context(_reader(data_dir))
-                # A checkpoint is loaded by a new process, which takes long on a busy machine.
-                timeout_s = arguments.timeout or MAX_TIMEOUT_S
-                target = target._replace(socket_path=socket, timeout_s=timeout_s)
-            run(target, arguments)
+            if not _hold(data_dir, target, stack):
+                try:
+                    return run(target, arguments)
+                except ControlError as error:
+                    # After `gossipctl stop`, the daemon may end during the command.
+                    if error.exit_code != UNREACHABLE or not _hold(data_dir, target, stack):
+                        raise
+            print(f"gossipctl: no daemon runs; reading {data_dir}", file=sys.stderr)
+            socket = stack.enter_context(_reader(data_dir))
+            # A checkpoint is loaded by a new process, which takes long on a busy machine.
+            timeout_s = arguments.timeout or MAX_TIMEOUT_S
+            return run(target._replace(socket_path=socket, timeout_s=timeout_s), arguments)
 
     return either
 

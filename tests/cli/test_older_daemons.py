@@ -66,7 +66,7 @@ def test_a_model_that_an_older_daemon_wrote_elsewhere_is_no_success(
 ):
     file = tmp_path / "m"
     if is_there:
-        file.write_text("old")
+        file.write_bytes((2).to_bytes(8, "little") + b"{}")  # an earlier export
     daemon.results = {"model.export": {"path": str(file), "size_bytes": 3}}
     code, shown, problem = ctl("--data-dir", data_dir, "model", "export", file)
     assert (code, shown) == (1, "")

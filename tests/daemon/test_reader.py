@@ -89,12 +89,14 @@ async def test_current_earlier_and_added_runs_are_read(peers, small_job, read, t
 
     async with peers() as start:
         a = await start("a", job=small_job)
-        await start("b")
+        b = await start("b")
         runs = [("", await finished(a.job))]
         await a.job.submit(dataclasses.replace(small_job, seed=1))
         runs.append(("", await finished(a.job)))
         added = await a.catalogue.add(dataclasses.replace(small_job, name="second"), Terms())
         runs.append(("second", await finished(added)))
+        b.vanish()
+        await trio.sleep(60)  # until nothing more is sent or recorded
         await a.node.keeper.save(a.overlay.members, a.overlay.network_id)
         sent = await a.call("privacy.sent")
         records = [
@@ -191,8 +193,10 @@ def ctl(tmp_path_factory, monkeypatch, capsys):
 
 
 @pytest.mark.long
-def test_the_commands_say_that_they_read_the_directory(ctl):
+def test_the_commands_say_that_they_read_the_directory(ctl, monkeypatch):
     before, said = files_of(ctl.folder), f"gossipctl: no daemon runs; reading {ctl.folder}\n"
+    answers = iter([True])  # a daemon that ends during the first command
+    monkeypatch.setattr(without_daemon, "_answers", lambda _: next(answers, False))
     code, out, err = ctl("--json", "privacy", "sent", "--days", "9999")
     assert (code, json.loads(out)["sent"][0]["name"], err) == (0, "bob", said)
     code, out, err = ctl("report", "--markdown", "--output", "-")
