@@ -68,6 +68,11 @@ class Notices:
         """The notices on a topic for one run, also those of blocked and revoked members."""
         return [one for one in self._known.values() if (one.topic, one.run) == (topic, run)]
 
+    def of_revoked(self, topic: str) -> Iterator[Notice]:
+        """The last notices of revoked members on a topic."""
+        revoked = self._local.overlay.members.revocations
+        return (n for n in self._known.values() if n.topic == topic and n.peer in revoked)
+
     def own(self, topic: str) -> Notice | None:
         """This peer's newest notice on a topic, also one from before a restart."""
         return self._known.get((self._local.overlay.my_id, topic))
