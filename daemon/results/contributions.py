@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
 from daemon.job.local_job import LocalJob
 from daemon.job.record.statements import GAPS, OLDER, Part, Record, site_of, unrecorded
 from daemon.job.state.contribution import Tally, read_tally
@@ -47,15 +45,15 @@ def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
     if tally is None and record.run != job.run:
         found["gaps"] = [GAPS[OLDER]]
     own = tally or Tally()
-    today = job.local.contribution.data_digest
-    is_current = record.run == job.run and bool(today and own.data_digest)
     return found | {
         "is_complete": tally is not None and not unrecorded(record.gaps),
         "not_in_model": not_in_model(job, record),
         "own": {
             "is_in_model": is_in_model(job, record),
-            **{key: msgspec.structs.asdict(own)[key] for key in ("rounds", "records", "held_out")},
-            "has_same_data": today == own.data_digest if is_current else None,
+            "rounds": own.rounds,
+            "records": own.records,
+            "held_out": own.held_out,
+            "has_same_data": own.loaded_digest == own.data_digest if own.data_digest else None,
             "is_replaced": own.is_replaced,
         },
     }

@@ -58,11 +58,11 @@ class StoredRuns:
 
     async def job(self, run: str) -> Job:
         """The job of a run. Raises RpcError (unknown_run)."""
-        return _job(await self.named(run))
+        return self._job_of(await self.named(run))
 
     async def export(self, saved: SavedRun, target: Path) -> dict[str, Any]:
         """Write a run's model as safetensors. Raises RpcError, OSError."""
-        async with written_for(target, saved.folder, _job(saved)) as file:
+        async with written_for(target, saved.folder, self._job_of(saved)) as file:
             return await self._ask(saved, export=str(file)) | {"path": str(target)}
 
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
@@ -75,23 +75,40 @@ class StoredRuns:
     async def evaluate(self, saved: SavedRun) -> dict[str, Any]:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
         board = self._job.board
-        code = [name for name in _job(saved).local_names(own_data=True) if is_code_reference(name)]
+        code = [
+            name
+            for name in self._job_of(saved).local_names(own_data=True)
+            if is_code_reference(name)
+        ]
         # A client that may only read must not start code that the owner has taken back.
         if saved.run != board.own_run and (names := board.not_allowed(code)):
             raise refused(
                 f"run {saved.run} uses {', '.join(names)} of this machine, which this peer's owner"
                 f" does not allow; if you trust it: gossipctl allow {shlex.join(names)}"
             )
-        if saved.run != board.own_run and _job(saved).brings_code and board.code == "refuse":
+        if (
+            saved.run != board.own_run
+            and self._job_of(saved).brings_code
+            and board.code == "refuse"
+        ):
             raise refused(
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
             )
         return await self._ask(saved)
 
+    def _job_of(self, saved: SavedRun) -> Job:
+        """Checkpoints of the first release do not have their job. Raises RpcError."""
+        if (job := saved.job) is not None:
+            return job
+        if (posted := self._job.posted) is not None and posted.run == saved.run:
+            return posted.job
+        message = f"the job of run {saved.run} cannot be read by this version of gossipd"
+        raise RpcError(Code.UNKNOWN_RUN, message)
+
     async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
         _readable(saved)
-        config, job = self._job.config, _job(saved)
+        config, job = self._job.config, self._job_of(saved)
         with trio.move_on_after(COLUMNS_S):
             try:
                 job = await self._job.attachments.whole(job, lambda reason: None)
@@ -125,10 +142,3 @@ def _readable(saved: SavedRun) -> Path:
         message = f"run {saved.run} has no checkpoint that can be read; choose another one"
         raise RpcError(Code.UNKNOWN_RUN, message)
     return saved.newest
-
-
-def _job(saved: SavedRun) -> Job:
-    if (job := saved.job) is None:
-        message = f"the job of run {saved.run} cannot be read by this version of gossipd"
-        raise RpcError(Code.UNKNOWN_RUN, message)
-    return job

@@ -138,6 +138,7 @@ async def test_an_expired_site_of_an_earlier_release_is_read(read, tmp_path, mon
 async def test_the_first_release_is_read_without_converting_it(read, tmp_path):
     async with read(written_by("0410fba", tmp_path / "a")) as call:
         assert [run["in_force"] for run in (await call("model.list"))["runs"]] == [True]
+        assert (await call("model.export", path=str(tmp_path / "model")))["size_bytes"]
         assert len((await call("metrics.get"))["history"]) == 3
 
 

@@ -36,7 +36,7 @@ DATA_KEY = "record key"  # in the store: the secret of this site's data digests
 class Tally(msgspec.Struct, kw_only=True):
     """As in `Statement`, with exact numbers. `last_round` is the last one with steps.
     `has_received`: other members' models are in this peer's. `is_replaced`: the owner has imported
-    another model after the end."""
+    another model after the end. `loaded_digest` is of the data that a learner has loaded last."""
 
     format: int = FORMAT
     rounds: int = 0
@@ -47,6 +47,7 @@ class Tally(msgspec.Struct, kw_only=True):
     records: int = 0
     held_out: int = 0
     data_digest: str = ""
+    loaded_digest: str = ""
     continues: str = ""
     inherited: tuple[Part, ...] = ()
     gaps: tuple[str, ...] = ()
@@ -106,20 +107,19 @@ class Contribution:
         self._store = store
         self.run = ""
         self.tally: Tally | None = None  # None until a learner has loaded the run
-        self.data_digest = ""  # of the data that the learner has loaded last
         self._held_out = 0
 
     def begin_run(self, run: str) -> None:
         """Another run is the current one, or the daemon has started."""
         if run != self.run:
-            self.run, self.tally, self.data_digest = run, read_tally(self._store, run), ""
+            self.run, self.tally = run, read_tally(self._store, run)
 
     def on_loaded(self, *, is_trained: bool, continues: str, held_out: int, digest: str) -> None:
         """A learner is ready, with a model that `is_trained`: in this run, or in the one that it
         `continues`."""
-        self._held_out, self.data_digest = held_out, digest
         if self.tally is None:
             self.tally = Tally(gaps=(OLDER,) if is_trained and not continues else ())
+        self._held_out, self.tally.loaded_digest = held_out, digest
         if not continues:
             return
         earlier = read_tally(self._store, continues)
@@ -138,7 +138,8 @@ class Contribution:
         """This peer has taken steps in round `number`, on so many records."""
         if (tally := self.tally) is None:
             return
-        tally.records, tally.held_out, tally.data_digest = records, self._held_out, self.data_digest
+        tally.records, tally.held_out = records, self._held_out
+        tally.data_digest = tally.loaded_digest
         tally.model_sha256, tally.is_replaced = "", False
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
@@ -161,7 +162,9 @@ class Contribution:
         if not tally.is_shared:
             # Steps under an earlier release may have been shared.
             gaps = (OLDER,) if OLDER in tally.gaps else ()
-            tally = self.tally = Tally(gaps=gaps, model_sha256=tally.model_sha256)
+            tally = self.tally = Tally(
+                gaps=gaps, model_sha256=tally.model_sha256, loaded_digest=tally.loaded_digest
+            )
         tally.has_received, tally.is_replaced = True, False
 
     def on_imported(self) -> None:
