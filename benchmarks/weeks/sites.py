@@ -94,7 +94,7 @@ class Site:
             if (row["at"], row["round"]) in self._seen:
                 continue
             self._seen.add((row["at"], row["round"]))
-            partners = frozenset([*(row["weights"] or ()), *(row.get("exchanged") or ())])
+            partners = frozenset([*(row.get("weights") or ()), *(row.get("exchanged") or ())])
             at = min(row["at"], time.time())  # its clock may be wrong
             self.record.rounds.append(Round(at, row["round"], row["accuracy_after"], partners))
 
