@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Sequence
 
 BYTES_PER_VALUE = 4
-# Linux's values, and below its function from libc: conda's builds of Python have neither.
+# conda's builds of Python lack these constants of Linux and os.memfd_create, so libc is called.
 MFD_CLOEXEC, MFD_ALLOW_SEALING = 1, 2
 F_ADD_SEALS, F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW = 1033, 1, 2, 4
 
