@@ -109,7 +109,7 @@ class Catalogue:
         self.bases = BaseDirectory(config.bases_dir)
         self.first = LocalJob(self._local, config, start_learner(config), self._places, self.bases)
         self.notices = self.first.notices
-        self.versions = MemberVersions(self._local, self.notices)
+        self.versions = MemberVersions(self._local, self.notices, self._touch)
         self.name_of, self.news = self._local.name_of, self._local.news
         self._participation = Participation(self.notices, overlay.members)
         self._nursery: trio.Nursery | None = None

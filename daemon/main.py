@@ -184,6 +184,7 @@ async def _open_node(
         if node.signer is not None:
             nursery.start_soon(keep_certificate, node)
             nursery.start_soon(take_appointment, node)
+            nursery.start_soon(node.keep_sites)
         yield node
         nursery.cancel_scope.cancel()
 

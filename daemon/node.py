@@ -16,9 +16,11 @@ from daemon.config.settings import Config, OverlaySettings
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
+from daemon.identity.renewal import take_site
 from daemon.job.training.supervisor import StartLearner
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview
+from daemon.site_tickets import SiteTickets
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
 from learner.schema import SchemaError
@@ -74,7 +76,10 @@ class Node:
             clock=clock,
         )
         shown = partial(preview, self.catalogue)
-        registrar = Registrar(credentials, store, overlay, self.exclude, self.report, shown)
+        self.site_tickets = sites = SiteTickets(
+            credentials, store, overlay, self.catalogue, self.exclude
+        )
+        registrar = Registrar(credentials, store, overlay, self.exclude, self.report, shown, sites)
         self.registrar = registrar if signer else None
         self.router = PortMapping(overlay, lambda: self.config.overlay.map_port)
         self.started_at = time.monotonic()
@@ -97,10 +102,14 @@ class Node:
     def use_certificate(self) -> None:
         """The certificate was renewed: show it on new links, and tell everybody."""
         assert self.signer is not None
-        assert isinstance(self.transport, Tls)
         self.signer.renew(self.credentials.chain)
-        self.transport.contexts = self.credentials.contexts()
+        if isinstance(self.transport, Tls):
+            self.transport.contexts = self.credentials.contexts()
         self.overlay.describe_me()
+
+    async def keep_sites(self) -> None:
+        """See `SiteTickets.keep`; for a network with certificates."""
+        await self.site_tickets.keep(partial(take_site, self))
 
     def restart(self) -> None:
         """Begin to leave, and to come back in the same process: under another id, or in another

@@ -67,6 +67,7 @@ class DraftJob(Question[str]):
     events: list[str] = field(default_factory=list)
     classes: list[str] = field(default_factory=list)
     secure_aggregation: bool = False
+    sites: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ from typing import Any
 
 from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.control.privacy import secure_sums
+from cli.control.study import described
 from cli.printable import printable, printable_answer, printable_lines
 from cli.tables import pairs
 from gossipd.bases.pin import megabytes
@@ -190,6 +191,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
     return pairs(
         [
             ("job", job["name"]),
+            *described(job.get("study")),
             ("asks you", author if answer["author"] else None),
             ("changed", _changed(answer.get("changes"))),
             ("trains", f"{job['model']['name']}, {training['rounds']} rounds of {work}"),

@@ -25,7 +25,7 @@ A model can reveal something about its records; you read what this job does abou
 2. Check that your data fit the job. This sends nothing about them, and the ticket stays valid.
    {data}
        gossipd data check {place} --join {ticket}
-3. Join, and approve the job after you have read it. Add --name to choose what others call you:
+3. Join, and approve the job after you have read it. {name}:
        gossipd start --data {place} --join {ticket}
 
 The ticket is like a password. It admits {uses} until {until}.
@@ -72,14 +72,18 @@ def add_commands(commands: Commands) -> None:
 def _add_tickets(commands: Commands) -> None:
     invite = commands.add(
         "invite", "create a ticket with which others can join the network", _invite,
-        "gossipctl invite", "gossipctl invite --ttl 7d --uses 20",
+        "gossipctl invite", "gossipctl invite --site Zurich", "gossipctl invite --ttl 7d --uses 20",
     )  # fmt: skip
     invite.add_argument(
         "--ttl",
         type=_duration_s,
-        default=3600.0,
         metavar="TIME",
-        help="validity: 30m, 1h, 7d (default: 1h)",
+        help="validity: 30m, 1h, 7d (default: 1h, or 14d for a site)",
+    )
+    invite.add_argument(
+        "--site",
+        metavar="NAME",
+        help="for this site of a study; its peer takes the place of the site's former member",
     )
     invite.add_argument(
         "--uses", type=int, default=1, help="number of peers that can use it (default: 1)"
@@ -138,13 +142,19 @@ def ticket_in(text: str) -> str:
 def joined(answer: dict[str, Any]) -> str:
     """`gossipctl join`."""
     network = answer["network"][:SHORT]
+    if answer.get("site"):
+        return f"this peer stands for {answer['site']} in network {network}"
+    if answer.get("warning"):
+        return f"connected to network {network}, but {answer['warning']}"
     if answer["peer"] is None:
         return f"joined network {network}; no member answers yet, see: gossipctl status"
     return f"connected to {answer['peer'][:SHORT]} of network {network}"
 
 
 def _invite(target: Target, arguments: Arguments) -> None:
-    params = {"ttl_s": arguments.ttl, "uses": arguments.uses, "role": arguments.role}
+    given = {"ttl_s": arguments.ttl, "site": arguments.site}
+    params = {"uses": arguments.uses, "role": arguments.role}
+    params |= {key: value for key, value in given.items() if value is not None}
     if arguments.remote or arguments.mail or _is_for_another_machine(target):
         params["remote"] = True
     answer = call(target, "network.invite", params)
@@ -176,12 +186,16 @@ def _is_for_another_machine(target: Target) -> bool:
 def listed(answer: list[dict[str, Any]]) -> str:
     """`gossipctl tickets`."""
     rows = [
-        (ticket["id"][:SHORT], ticket["role"], f"{len(ticket['used'])} of {ticket['uses']}",
+        (ticket["id"][:SHORT], _admits(ticket), f"{len(ticket['used'])} of {ticket['uses']}",
          moment(ticket["expires_at"]), ", ".join(user["name"] for user in ticket["used"]))
         for ticket in answer
     ]  # fmt: skip
     head = ("TICKET", "ROLE", "USED", "VALID UNTIL", "BY")
     return table(head, rows) if rows else "no ticket can be used; to make one: gossipctl invite"
+
+
+def _admits(ticket: dict[str, Any]) -> str:
+    return str(ticket["role"]) + (f" for {ticket['site']}" if ticket.get("site") else "")
 
 
 def invitation(answer: dict[str, Any]) -> str:
@@ -212,6 +226,9 @@ def mail(answer: dict[str, Any], wanted: tuple[str, str]) -> str:
         data=wanted[1],
         ticket=answer["ticket"],
         until=moment(answer["expires_at"]),
+        name=f"The others see you as {answer['site']}"
+        if answer.get("site")
+        else "Add --name to choose what others call you",
         uses="one peer" if count == 1 else f"{count} peers",
     )
 

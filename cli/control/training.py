@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from cli.control.command import SHORT, Commands, plain, shows, takes_run
+from cli.control.study import roster
 from cli.tables import DASH, number, pairs, percent, table
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from learner.metadata.model_figures import OTHER, TOO_GOOD
@@ -104,6 +105,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         ("training", state),
         # The state already shows one of them.
         *(("ATTENTION", text) for text in train["warnings"] if text != train["reason"]),
+        *roster(train.get("roster")),
         ("round", _round(train) if train["rounds"] else None),
         ("merge", _merge(train["merged"]) if train["merged"] else None),
         ("model", train["model"]),

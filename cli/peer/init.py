@@ -26,6 +26,7 @@ def add_command(commands: Any) -> None:
         "write gossipd.toml and job.toml: for your data, or with all settings explained",
         "gossipd init --data ward.csv --predict outcome", "gossipd init --data /data/scans",
         "gossipd init --data cohort.csv --predict died --time days",
+        "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip
     init.set_defaults(run=_init, has_owners=False)
@@ -81,7 +82,16 @@ def add_command(commands: Any) -> None:
         action=_Owners,
         metavar="N",
         help="training waits until so many owners are there (default: 2, or 3 with secure"
-        " aggregation)",
+        " aggregation; of --sites a majority, or all with secure aggregation)",
+    )
+    init.add_argument(
+        "--sites",
+        action="extend",
+        default=[],
+        type=lambda text: text.split(","),
+        metavar="NAMES",
+        help="the institutions of a study, yours first, with commas between them: the first round"
+        " waits for all of them (docs/studies.md)",
     )
     init.add_argument(
         "--secure-aggregation",
@@ -151,6 +161,8 @@ def _init(arguments: argparse.Namespace) -> int:
         sys.exit("gossipd: --event needs --time; for two classes, set data.event in job.toml")
     if arguments.time and (arguments.data is None or arguments.kind):
         sys.exit("gossipd: --time needs --data and --predict, and no --kind")
+    if arguments.sites:
+        _settle_sites(arguments)
     if arguments.secure_aggregation:
         _settle_owners(arguments)
     if arguments.data is None:
@@ -180,6 +192,28 @@ def _init(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _settle_sites(arguments: argparse.Namespace) -> None:
+    """The roster, and how many of its sites keep training going. Exits if they do not fit."""
+    from learner.job.sections.study import site_name, why_no_sites
+    from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+
+    arguments.sites = [*map(site_name, arguments.sites)]
+    count, is_secure = len(arguments.sites), arguments.secure_aggregation
+    if wrong := why_no_sites(arguments.sites):
+        sys.exit(f"gossipd: --sites: {wrong}")
+    if count < 2:
+        sys.exit("gossipd: --sites needs at least two names, as in --sites Cleveland,Zurich")
+    if is_secure and not LEAST_MEMBERS <= count <= MOST_MEMBERS:
+        sys.exit(
+            f"gossipd: --secure-aggregation is for {LEAST_MEMBERS} to {MOST_MEMBERS} sites, not"
+            f" {count}; change --sites, or leave it out"
+        )
+    if not arguments.has_owners:
+        arguments.owners, arguments.has_owners = count if is_secure else count // 2 + 1, True
+    elif not 2 <= arguments.owners <= count:
+        sys.exit(f"gossipd: with these --sites, --owners is 2 to {count}; or leave it out")
+
+
 def _settle_owners(arguments: argparse.Namespace) -> None:
     """The owners of a job with secure aggregation. Exits if they are too few or too many."""
     from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
@@ -202,6 +236,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     source = source_of(arguments.data)
     flags = "predict", "kind", "owners", "rows", "time", "classes", "base", "secure_aggregation"
     wishes = {name: getattr(arguments, name) for name in flags} | {"events": arguments.event}
+    wishes["sites"] = arguments.sites
     text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))
     if text is None:
         return {}
@@ -227,7 +262,7 @@ def _explained(arguments: argparse.Namespace) -> dict[str, str]:
     """Files with every setting."""
     from daemon.config.settings import Config
     from learner.job.settings import Job
-    from learner.schema import commented_toml
+    from learner.schema import commented_toml, toml_value
 
     texts = {
         "gossipd.toml": commented_toml(
@@ -241,11 +276,14 @@ def _explained(arguments: argparse.Namespace) -> dict[str, str]:
             "\nwith its default. Start a network with: gossipd start --job job.toml",
         ),
     }
-    if not arguments.secure_aggregation:
-        return texts
+    if arguments.sites:
+        roster = f"sites = {toml_value(arguments.sites)}"
+        texts["job.toml"] = texts["job.toml"].replace("# sites = []", roster)
     if arguments.has_owners:
         least = f"min_peers = {arguments.owners}"
         texts["job.toml"] = texts["job.toml"].replace("# min_peers = 1", least)
+    if not arguments.secure_aggregation:
+        return texts
     off, on = "# secure_aggregation = false", "secure_aggregation = true"
     return {name: text.replace(off, on) for name, text in texts.items()}
 

@@ -17,6 +17,7 @@ from daemon.advice.doctor import (
     training,
     unapproved_members,
 )
+from daemon.advice.roster import awaited_sites
 from daemon.job.local_job import LocalJob
 from daemon.job.monitors.absences import Absence, absences
 from daemon.job.monitors.evaluator import harmful
@@ -89,6 +90,8 @@ def _training(job: LocalJob) -> Headline:
     reason = _sentence(progress.reason)
     if (lack := unapproved_members(job)) is not None:
         return Headline("attention", _sentence(lack.found), _sentence(lack.remedy))
+    if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):
+        return Headline("attention", *awaited)
     if progress.state == "training" and (found := next(_concerns(job), None)):
         return found
     if progress.told == NO_BASE:
@@ -252,7 +255,7 @@ def _waiting(job: LocalJob) -> Headline:
     """Who is missing, and how many peers."""
     posted = job.board.posted
     assert posted is not None
-    missing = posted.job.peers_needed - job.local.trainers()
+    missing = posted.job.peers_needed - job.local.ready_trainers()
     waits = f"Training waits for {_count(max(1, missing), 'more peer')}."
     if missing <= 0 and posted.job.privacy.secure_aggregation:  # the reason names whom it needs
         waits = _sentence(f"Training waits: {job.local.progress.reason}")

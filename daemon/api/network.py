@@ -14,7 +14,7 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
-from overlay.identity.certificates import read_chain
+from overlay.identity.certificates import read_chain, site_of
 from overlay.identity.ids import read_id, spelled
 from overlay.membership.revocations import MAX_REVOCATIONS
 from overlay.membership.signatures import seal
@@ -52,7 +52,7 @@ async def revoke(node: Node, /, peer: str, reason: str = "") -> dict[str, Any]:
         raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
     return {
         "revoked": out,
-        "name": record.name if record else "",
+        "name": (site_of(record.chain) or record.name) if record else "",
         "reason": reason,
         **await _submit_again(node, out),
     }
@@ -148,6 +148,9 @@ def peer_named(node: Node, word: str, *, besides: Iterable[str] = ()) -> str:
         peer for peer, name in known.items()
         if word and (word in (name, name.rpartition(":")[0]) or peer.startswith(word))
     ]  # fmt: skip
+    # So has a site, which only an issuer can give.
+    of_site = [r.peer_id for r in records if word and site_of(r.chain) == word]
+    found = [peer for peer in of_site if peer not in node.overlay.members.revocations] or found
     if len(found) > 1:  # prefer live members to those that have left
         table = node.overlay.members
         found = [peer for peer in found if table.is_live(peer)] or found

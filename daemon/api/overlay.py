@@ -23,7 +23,8 @@ from learner.job.byzantine.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
 from overlay.enrolment.messages import Denied, Unreachable
-from overlay.enrolment.tickets import is_ticket, read_ticket
+from overlay.enrolment.protocol import enrol
+from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import short
 from overlay.membership.neighbours import MEMBERSHIP_RINGS, Neighbourhood
@@ -85,7 +86,8 @@ async def members(node: Node, job: LocalJob, /) -> list[dict[str, Any]]:
     of this peer, and of neighbours that share it (`share.metrics`). `trains`: yes, no, or the
     state of a neighbour's training; `left_out`: why a member does not train, ''.
     `deputy`: whether it can take over from the founder. `version`: of its gossipd, null if it
-    has not told this peer."""
+    has not told this peer. `site`: the institution for which it is certified, or null; a member
+    with a site has its `name`."""
     left_out, having_key = job.left_out.members() | too_old(node, job), deputies(node)
     versions = node.catalogue.versions.known()
     return [
@@ -113,7 +115,8 @@ def _member(
     certificate = _certificate(record)
     return {
         "peer": record.peer_id,
-        "name": record.name,
+        "name": job.local.sites.name_in(record),
+        "site": job.local.sites.of(record.peer_id) or None,
         "state": str(member.state),
         "version": version,
         "addresses": list(record.addresses),
@@ -177,7 +180,7 @@ async def topology(node: Node, job: LocalJob, /, graph: str = "", round: int = 0
     figures = await _report(node, rounds, steps.index(at), rule, hood.me)
     unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
     table, choice = node.overlay.members, hood.choice
-    names = {peer: record.name for peer in rounds[0] if (record := table.get(peer))}
+    names = {p: job.local.sites.name_in(record) for p in rounds[0] if (record := table.get(p))}
     return {
         "peer": hood.me,
         "graph": which,
@@ -213,7 +216,8 @@ async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -
 async def join(node: Node, /, address: str) -> dict[str, Any]:
     """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
 
-    With a ticket, all links restart."""
+    With a ticket, all links restart. A member that is not on the roster becomes the `site` of a
+    ticket, or gets a `warning`."""
     if is_ticket(address):
         return await _join_by_ticket(node, address)
     _check_not_revoked(node)
@@ -256,6 +260,9 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
     is_back = ticket.network == node.credentials.network
     is_revoked = node.is_revoked(node.overlay.my_id)
     if is_back and not needs_ticket(node.credentials, is_revoked=is_revoked):
+        listed = node.site_tickets.listed()
+        if listed and node.credentials.site not in listed:
+            return await _join_as_site(node, ticket)
         return await _join_at_any(node, ticket.addresses)
     if node.signer is None:
         raise _not_joined("this daemon has plain links (--insecure); start another without")
@@ -274,6 +281,29 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
     node.restart()
     successor = await node.successor()
     return {"peer": await successor.first_neighbour(), "network": ticket.network}
+
+
+async def _join_as_site(node: Node, ticket: Ticket) -> dict[str, Any]:
+    """A member that is on no roster uses a ticket, which may be for a site. One that is refused,
+    such as that with which the member has joined, still has addresses."""
+    credentials, warning = node.credentials, "the ticket is for no site"
+    try:
+        async with node.certificate_lock:
+            enrolled = await enrol(
+                Tcp(loopback_only=bool(node.config.lie.attack)), ticket, credentials.key
+            )
+            if read_chain(enrolled.chain).site not in ("", credentials.site):
+                credentials.renew(enrolled.chain)
+                node.use_certificate()
+                node.report("site.certified", {"site": credentials.site})
+                peer = next(iter(node.overlay.links), None)
+                return {"peer": peer, "network": ticket.network, "site": credentials.site}
+    except (Denied, Unreachable) as error:
+        warning = f"the ticket gives this peer no site: {error}"
+    except OSError as error:
+        raise _not_joined(f"the certificate cannot be stored: {error}") from None
+    advice = "for a site of the roster, ask the founder for: gossipctl invite --site NAME"
+    return await _join_at_any(node, ticket.addresses) | {"warning": f"{warning}; {advice}"}
 
 
 @method("overlay.leave")

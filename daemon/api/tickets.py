@@ -8,6 +8,7 @@ from daemon.control.declaring import method
 from daemon.control.errors import refused
 from daemon.identity.invitations import InvitationRefused, Registrar
 from daemon.node import Node
+from learner.job.sections.study import site_name
 from overlay.addresses import MAX_ADDRESSES, is_loopback, is_private, split_address
 from overlay.identity.certificates import Role
 
@@ -27,27 +28,52 @@ HERE_ONLY = (
 )
 # Members beside this one at which a ticket can be used: this peer's address may change.
 OTHERS = 3
+TTL_S, SITE_TTL_S = 3600.0, 14 * 86400.0  # institutions read their mail days apart
 PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
 
 
 @method("network.invite")
 async def invite(
-    node: Node, /, ttl_s: float = 3600.0, uses: int = 1, role: str = "member", remote: bool = False
+    node: Node,
+    /,
+    ttl_s: float | None = None,
+    uses: int = 1,
+    role: str = "member",
+    remote: bool = False,
+    site: str | None = None,
 ) -> dict[str, Any]:
     """A ticket with which `uses` peers can join within `ttl_s` seconds, as member or issuer.
 
     Only the founder and issuers can create one. With `remote`, for peers on other machines: if
-    the daemon listens on 127.0.0.1, it first starts over and listens for them, too."""
-    registrar = _registrar(node)
+    the daemon listens on 127.0.0.1, it first starts over and listens for them, too.
+
+    With `site`, the one peer that uses it is certified for this institution, and takes the place of
+    its former member. `ttl_s` is an hour by default, and two weeks for a site."""
+    if site is not None and node.registrar is None:
+        raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
+    registrar, notes = _registrar(node), []
+    if ttl_s is None:
+        ttl_s = TTL_S if site is None else SITE_TTL_S
     wanted: Role = "issuer" if role == "issuer" else "member"
     if role not in ("member", "issuer"):
         raise refused(f"{role[:40]!r} is no role: member or issuer")
+    if site is not None:
+        site = site_name(site)
+        if uses != 1:
+            raise refused("a site has one member, so its ticket has one use: leave --uses out")
+        try:
+            registrar.check(ttl_s, uses, role)
+            notes.append(node.site_tickets.check(site))
+        except InvitationRefused as error:
+            raise refused(str(error)) from None
     if remote and is_loopback(split_address(node.overlay.address)[0]):
         node = await _listen_for_others(node)
         registrar = _registrar(node)
     addresses, warning = await _addresses(node)
     try:
-        text, ticket = await registrar.invite(addresses, ttl_s=ttl_s, uses=uses, role=wanted)
+        text, ticket = await registrar.invite(
+            addresses, ttl_s=ttl_s, uses=uses, role=wanted, site=site or ""
+        )
     except InvitationRefused as error:
         raise refused(str(error)) from None
     return {
@@ -57,18 +83,21 @@ async def invite(
         "expires_at": ticket.expires_at,
         "uses": uses,
         "role": wanted,
-        "warning": warning,
+        "site": site,
+        "warning": "\n".join(filter(None, [*notes, warning])),
     }
 
 
 @method("network.tickets", read_only=True)
 async def tickets(node: Node, /) -> list[dict[str, Any]]:
-    """The tickets made here that can still be used: `id`, `role`, `uses`, who `used` it."""
-    made = await _registrar(node).tickets()
+    """The tickets made here that can still be used: `id`, `role`, `site`, `uses`, who `used` it."""
+    registrar = _registrar(node)
+    made = await registrar.tickets()
     return [
         {
             "id": invitation.hash,
             "role": invitation.role,
+            "site": registrar.site_of(invitation) or None,
             "uses": invitation.uses,
             "used": [{"peer": p, "name": node.catalogue.name_of(p)} for p in used],
             "expires_at": invitation.expires_at,

@@ -79,6 +79,11 @@ class Credentials:
         return read_chain(self.chain)
 
     @property
+    def site(self) -> str:
+        """The site for which this peer is certified, or ''."""
+        return self.certified.site if self.chain else ""
+
+    @property
     def may_enrol(self) -> bool:
         """Whether this peer may issue certificates."""
         return bool(self.chain) and self.certified.role != "member"
@@ -141,12 +146,13 @@ class Credentials:
         self._save_identity(key, chain)
         self.key, self.chain = key, chain
 
-    def renew_own(self) -> None:
-        """The founder issues a new certificate for itself. It ends no earlier than the current one,
-        because the clock may be behind."""
+    def renew_own(self, site: str = "") -> None:
+        """The founder issues a new certificate for itself, for `site` or the one that it has. It
+        ends no earlier than the current one, because the clock may be behind."""
         left_s = self.certified.expires_at - time.time() if self.chain else 0.0
         lifetime_s = max(self._lifetime_s, left_s)
-        self.renew(self.certify(self.key.public_key(), "founder", lifetime_s=lifetime_s))
+        key, site = self.key.public_key(), site or self.site
+        self.renew(self.certify(key, "founder", lifetime_s=lifetime_s, site=site))
 
     def sign_again(self, revocation: Revocation) -> Revocation:
         """The founder's own revocation of the same member, for as long as its certificates last."""
@@ -156,7 +162,7 @@ class Credentials:
         return seal(unsigned, self.authority_key, self.network, chain=())
 
     def certify(
-        self, key: Ed25519PublicKey, role: Role, *, lifetime_s: float | None = None
+        self, key: Ed25519PublicKey, role: Role, *, lifetime_s: float | None = None, site: str = ""
     ) -> Chain:
         """Issue a certificate. Raises ValueError if this peer may not issue one for this role."""
         return certify(
@@ -166,6 +172,7 @@ class Credentials:
             issuer=() if self.authority_key is not None else self.chain,
             authority=self.authority,
             lifetime_s=lifetime_s or self._lifetime_s,
+            site=site,
         )
 
     def signer(self) -> MemberSigner:

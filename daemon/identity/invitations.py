@@ -16,7 +16,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -29,7 +29,7 @@ from overlay.enrolment.messages import Apply, Ask, Denied, Unreachable
 from overlay.enrolment.preview import Accept, Preview, pass_question_on
 from overlay.enrolment.protocol import pass_on
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, is_ticket, read_ticket, write_ticket
-from overlay.identity.certificates import Chain, Role, check_chain
+from overlay.identity.certificates import ROLES, Chain, Role, check_chain, read_chain
 from overlay.identity.keys import key_id
 from overlay.runtime import Overlay
 from overlay.wire.revocation import Revocation
@@ -52,6 +52,16 @@ class InvitationRefused(Exception):
     """This peer makes no such ticket; the message says why."""
 
 
+class SiteRegister(Protocol):
+    """The sites of tickets, which are named by their hashes; see `daemon.site_tickets`."""
+
+    async def bind(self, ticket: str, site: str, expires_at: int) -> None: ...
+    def site_of(self, ticket: str) -> str: ...
+    def check_admission(self, ticket: str, newcomer: str) -> None: ...
+    async def admit(self, ticket: str, newcomer: str) -> str: ...
+    def on_changed(self) -> None: ...
+
+
 class Registrar:
     """One member's (`overlay.enrolment.Registrar`)."""
 
@@ -63,6 +73,7 @@ class Registrar:
         exclude: Callable[[Revocation], Awaitable[bool]],
         report: Callable[[str, dict[str, Any]], None],
         preview: Callable[[str, str], Awaitable[Preview]],
+        sites: SiteRegister | None = None,
     ) -> None:
         """`exclude` stores and spreads a revocation; it returns False for one that does not
         count. `preview` gives the job with a name to the holder of the ticket with an id, or raises
@@ -70,7 +81,7 @@ class Registrar:
         self._credentials = credentials
         self._store = store
         self._overlay, self._exclude = overlay, exclude
-        self._report, self._preview = report, preview
+        self._report, self._preview, self._sites = report, preview, sites
         self._previews = trio.CapacityLimiter(MOST_PREVIEWS)
         self._asking = trio.Lock()  # strangers can cause it
 
@@ -80,22 +91,29 @@ class Registrar:
         return self._credentials.authority
 
     async def invite(
-        self, addresses: tuple[str, ...], *, ttl_s: float, uses: int, role: Role
+        self, addresses: tuple[str, ...], *, ttl_s: float, uses: int, role: Role, site: str = ""
     ) -> tuple[str, Ticket]:
         """A new ticket as text, and what it says. Raises InvitationRefused, StoreFailed."""
-        self._check(ttl_s, uses, role)
+        self.check(ttl_s, uses, role)
         secret = secrets.token_bytes(SECRET_BYTES)
         expires_at = int(time.time() + ttl_s)
         invitation = Invitation(_hash(secret), role, uses, expires_at)
+        if site and self._sites is not None:  # first: no such ticket is stored without its site
+            await self._sites.bind(invitation.hash, site, expires_at)
         await self._store.in_thread(self._store.add_invitation, invitation)
         ticket = Ticket(self._credentials.network, addresses, secret, expires_at)
-        self._report("invitation.made", {"role": role, "uses": uses, "expires_at": expires_at})
+        made = {"role": role, "uses": uses, "expires_at": expires_at}
+        self._changed("invitation.made", made | ({"site": site} if site else {}))
         return write_ticket(ticket), ticket
 
     async def tickets(self) -> list[tuple[Invitation, list[str]]]:
         """The tickets that can still be used, and the ids of those who used them already."""
         made = await self._store.in_thread(self._store.invitations, time.time())
         return [(ticket, used) for ticket, used in made if len(used) < ticket.uses]
+
+    def site_of(self, invitation: Invitation) -> str:
+        """The site for which a ticket is, or ''."""
+        return "" if self._sites is None else self._sites.site_of(invitation.hash)
 
     async def cancel(self, text: str) -> str:
         """Cancel a ticket, named by its text or the beginning of its id. Returns its id. Raises
@@ -109,7 +127,7 @@ class Registrar:
             count = "no ticket" if not ids else "more than one ticket"
             raise InvitationRefused(f"{count} has this id; to list them: gossipctl tickets")
         await self._store.in_thread(self._store.cancel_invitation, ids[0])
-        self._report("invitation.cancelled", {"id": ids[0][:SHOWN]})
+        self._changed("invitation.cancelled", {"id": ids[0][:SHOWN]})
         return ids[0]
 
     async def admit(self, secret: bytes, key: Ed25519PublicKey) -> Chain:
@@ -117,12 +135,25 @@ class Registrar:
         newcomer = key_id(key)
         if newcomer in self._overlay.members.revocations:
             raise Denied("revoked", "this peer's key was revoked: start with a new data directory")
-        invitation = self._valid(secret)
+        invitation, sites = self._valid(secret), self._sites
+        if sites is not None:
+            sites.check_admission(invitation.hash, newcomer)
         if not await self._store.in_thread(self._store.redeem, invitation.hash, newcomer):
             raise Denied("used", USED)
-        chain = self._certify(key, invitation.role)
-        self._report("member.enrolled", {"peer": newcomer, "role": invitation.role})
+        role, site = invitation.role, ""
+        if sites is not None:
+            if sites.site_of(invitation.hash) and (known := self._overlay.members.get(newcomer)):
+                role = min(role, read_chain(known.chain).role, key=ROLES.index)
+            site = await sites.admit(invitation.hash, newcomer)
+        chain = self._certify(key, role, site)
+        self._changed("member.enrolled", {"peer": newcomer, "role": role})
         return chain
+
+    def _changed(self, kind: str, data: dict[str, Any]) -> None:
+        """Report what has happened to a ticket."""
+        if self._sites is not None:
+            self._sites.on_changed()
+        self._report(kind, data)
 
     def _valid(self, secret: bytes) -> Invitation:
         """The ticket with this secret, which may have been used up. Raises Denied."""
@@ -210,20 +241,21 @@ class Registrar:
             raise Denied("revoked", "this peer was revoked")
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer")
-        made = self._certify(key, member.role)
+        made = self._certify(key, member.role, member.site)
         if new != member.peer_id:
             names_it = revocation is not None and revocation.key == (member.peer_id, new)
             if revocation is None or not names_it or not await self._exclude(revocation):
                 raise Denied("malformed", "a new key needs a revocation of the old id naming it")
         return made
 
-    def _certify(self, key: Ed25519PublicKey, role: Role) -> Chain:
+    def _certify(self, key: Ed25519PublicKey, role: Role, site: str) -> Chain:
         try:
-            return self._credentials.certify(key, role)
+            return self._credentials.certify(key, role, site=site)
         except ValueError as error:
             raise Denied("role", str(error)) from None
 
-    def _check(self, ttl_s: float, uses: int, role: str) -> None:
+    def check(self, ttl_s: float, uses: int, role: str) -> None:
+        """Raises InvitationRefused if this peer makes no such ticket."""
         mine = self._credentials
         if mine.peer_id in self._overlay.members.revocations:
             raise InvitationRefused("this peer was excluded from the network")

@@ -4,7 +4,7 @@ Rules kept here:
 - a certificate is renewed when two thirds of its life are over, by any issuer that answers (an
   issuer's by the founder); until that works it is tried again and again, and said;
 - it is never replaced by a worse one, whatever the issuer says: one that is not valid now, ends no
-  later, or is for a lower role;
+  later, is for a lower role, or lacks this peer's site;
 - a new key is a new id: the peer is certified under it by means of its old certificate, revokes
   the old id itself, and starts over under the new one with all that it has learnt. What an issuer
   said of others under the old id the founder, who certifies it, says again.
@@ -123,6 +123,16 @@ async def renew(node: Renewing) -> None:
     node.report("certificate.renewed", {"expires_at": expires_at})
 
 
+async def take_site(node: Renewing, site: str) -> None:
+    """The founder certifies itself for a site. Raises OSError."""
+    async with node.certificate_lock:
+        if node.wants_restart:
+            return
+        node.credentials.renew_own(site)
+        node.use_certificate()
+    node.report("site.certified", {"site": site})
+
+
 async def rotate(node: Renewing) -> str:
     """Change this peer's key; its new id. The daemon starts over under it. Raises NotRenewed,
     OSError or StoreFailed."""
@@ -132,7 +142,7 @@ async def rotate(node: Renewing) -> str:
         key = credentials.next_key or new_key()
         change = signer.revocation(credentials.peer_id, "its owner changed the key", successor=key)
         if credentials.is_founder:
-            chain = credentials.certify(key.public_key(), "founder")
+            chain = credentials.certify(key.public_key(), "founder", site=credentials.site)
         else:
             chain = await _from_an_issuer(node, key, change)
         credentials.prepare(key, chain)
@@ -184,6 +194,8 @@ def _flaw(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
     held = node.credentials.certified
     if ROLES.index(offered.role) > ROLES.index(held.role):
         return f"a certificate of role {offered.role}, and this peer's is {held.role}"
+    if held.site and offered.site != held.site:  # releases before 0.3.0 leave it out
+        return f"a certificate without the site {held.site}: upgrade gossipd there"
     if must_outlast and offered.expires_at <= held.expires_at and not _has_lost_its_issuer(node):
         return "a certificate that ends no later than the one that this peer has"
     return ""

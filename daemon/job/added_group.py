@@ -45,6 +45,7 @@ class AddedPeer(LocalPeer):
         self.group = group
         own_store, events = PrefixedStore(store, group.job, COMMON), EventLog(job=group.job)
         super().__init__(group, own_store, events, first.sent, first.planned_steps)
+        self.sites = first.sites
 
     def send(self, peer: str, note: Note) -> None:
         """What is about training goes only to those who train this job too."""

@@ -23,6 +23,7 @@ from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import FOR_GOOD, Orders
+from daemon.job.posting.readiness import Readiness
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.round.modes import exchange_of
@@ -100,6 +101,7 @@ class LocalJob:
         )
         self.board, self.approval_keeper = self.spreader.board, self.spreader.approval_keeper
         self.left_out = LeftOut(local, self.notices, self.board)
+        self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)
         self._supervisor = Supervisor(
@@ -155,6 +157,7 @@ class LocalJob:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
+            nursery.start_soon(self._readiness.keep)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(share_sizes, self.local, self.notices, self.board)
             nursery.start_soon(
@@ -378,6 +381,7 @@ class LocalJob:
             author = posted.brief()["author"]
             is_own = author in (None, local.overlay.my_id)
             local.progress.begin_run(posted.run, "" if is_own else local.name_of(author))
+            local.ready = frozenset()
             self.approval_keeper.load()
             self.notices.begin_run(posted.run)
             self.orders.obey()

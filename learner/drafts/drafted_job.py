@@ -35,6 +35,14 @@ weighting = "samples"  # each record counts the same; "equal": each owner, as pr
 [training]
 {why}min_peers = {owners}  # training waits until so many owners are there
 """
+STUDY = """\
+[study]
+title = ""  # what the study asks; owners read these three before they approve
+purpose = ""
+contact = ""
+sites = {sites}  # the first round waits for all; the first is yours
+
+"""
 SECURE = """\
 [privacy]
 secure_aggregation = true  # owners get only the sum of the updates (docs/privacy.md)
@@ -98,13 +106,15 @@ def draft_job(
     classes: Sequence[str] = (),
     base: str = bases.NO_BASE,
     secure_aggregation: bool = False,
+    sites: Sequence[str] = (),
     say: Say = lambda _: None,
 ) -> str:
     """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: the
     records of all owners, 0 if they are to tell each other. With the column `time`, the job
     predicts the time until that in `predict` has one of the `events`. `classes` are those that
     other owners may have. `base` is a name, a folder's path, or `bases.DEFAULT`; each may be
-    downloaded. `say` gets lines for the owner alone. Raises LearnerError."""
+    downloaded. With a roster of `sites`, training goes on while `owners` of them are there. `say`
+    gets lines for the owner alone. Raises LearnerError."""
     form, _, path = source.partition(":")
     wishes = Wishes(classes, base, say)
     if form == "csv":
@@ -120,7 +130,9 @@ def draft_job(
         rest, weights = _of_images(Path(path).expanduser(), wishes)
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
     training = TRAINING.format(owners=owners, why=ALL_OWNERS if secure_aggregation else "")
-    head = f"{START}name = {name}\n\n{SECURE * secure_aggregation}{training}"
+    study = STUDY.format(sites=toml_value(list(sites))) if sites else ""
+    head = f"{START}name = {name}\n\n{study}{SECURE * secure_aggregation}{training}"
+    owners = len(sites) or owners
     exchange = masked_exchange(weights) if secure_aggregation else exchange_for(weights, owners)
     return f"{head}{_length(rows, owners, exchange)}\n{exchange.section}{rest}"
 

@@ -22,6 +22,7 @@ from learner.job.data_sources import DOWNLOAD, is_local
 from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
 from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model
+from learner.job.sections.study import Study
 from learner.job.sections.training import Privacy, Training
 from learner.job.secure_sums import LEAST_MEMBERS
 from learner.schema import section, setting, table_without
@@ -46,6 +47,7 @@ __all__ = [
     "Partition",
     "Privacy",
     "Robust",
+    "Study",
     "Training",
 ]
 
@@ -314,6 +316,7 @@ class Job:
     gossip: Gossip = section(Gossip)
     robust: Robust = section(Robust)
     privacy: Privacy = section(Privacy)
+    study: Study = section(Study)
 
     def rests(self, round: int) -> bool:
         """Whether round `round` only mixes."""

@@ -6,7 +6,7 @@ issuer's certificate is an authority's of path length zero, so it appoints no fu
 
 Rules kept here:
 - a certificate names the id of its key (common name) and its role (organizational unit); the id is
-  computed from the key, never read;
+  computed from the key, never read. It may name a site, the member's institution (organization);
 - a chain is the member's certificate and, if an issuer made it, that issuer's: as DER, without the
   authority's own;
 - nothing outlives who certified it, and everything begins `BACKDATED` ago: the clock of who
@@ -43,6 +43,8 @@ AUTHORITY_YEARS = 20
 BACKDATED = datetime.timedelta(days=7)
 # A member's certificate has about 400 bytes, and a chain two of them.
 MAX_CERTIFICATE_BYTES = 2048
+MAX_SITE = 64  # characters (RFC 5280, ub-organization-name)
+ORGANIZATION = bytes.fromhex("060355040a")  # that attribute's identifier in DER
 
 
 class BadCertificate(Exception):
@@ -85,6 +87,7 @@ def certify(
     issuer: Chain,
     authority: bytes,
     lifetime_s: float = LIFETIME_S,
+    site: str = "",
 ) -> Chain:
     """The chain of a new member. `issuer` is the chain of the issuing member, empty when
     `issuer_key` is the authority's. Raises ValueError if that one may not appoint this role."""
@@ -94,7 +97,7 @@ def certify(
     now = datetime.datetime.now(datetime.UTC)
     end = min(now + datetime.timedelta(seconds=lifetime_s), by.not_valid_after_utc)
     path_length = None if role == "member" else 0
-    name = _name(key_id(public_key), role)
+    name = _name(key_id(public_key), role, site)
     made = _build(name, by.subject, public_key, issuer_key, now, end, path_length=path_length)
     return (made, *issuer)
 
@@ -115,6 +118,12 @@ def check_chain(chain: Chain, authority: bytes, now: float) -> Certified:
 def read_chain(chain: Chain) -> Certified:
     """What a chain says, unverified: for one that was checked before. Raises BadCertificate."""
     return _read(_parsed_chain(chain))
+
+
+def site_of(chain: Chain) -> str:
+    """The site in a chain that was checked before, or ''. Most have none, and are not parsed: a
+    network may have more members than `read_chain` remembers."""
+    return read_chain(chain).site if chain and ORGANIZATION in chain[0] else ""
 
 
 def request(key: Ed25519PrivateKey) -> bytes:
@@ -202,6 +211,7 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
     if role is None or (_path_length(leaf) is None) != (role == "member"):
         raise BadCertificate("malformed", "a certificate without a role")
     sites = leaf.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
+    site = str(sites[0].value) if sites else ""
     issuers = []
     for above in parsed[1:]:
         their_key = above.public_key()
@@ -215,7 +225,7 @@ def _said(parsed: tuple[x509.Certificate, ...]) -> Certified:
         max(one.not_valid_before_utc.timestamp() for one in parsed),
         min(one.not_valid_after_utc.timestamp() for one in parsed),
         tuple(issuers),
-        str(sites[0].value) if sites else "",
+        site if len(site) <= MAX_SITE and site.isprintable() else "",  # terminals show it
     )
 
 
@@ -250,11 +260,12 @@ def _load(der: bytes) -> x509.Certificate:
         return x509.load_der_x509_certificate(der)
 
 
-def _name(identity: str, role: str) -> x509.Name:
+def _name(identity: str, role: str, site: str = "") -> x509.Name:
     return x509.Name(
         [
             x509.NameAttribute(NameOID.COMMON_NAME, identity),
             x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, role),
+            *([x509.NameAttribute(NameOID.ORGANIZATION_NAME, site)] if site else []),
         ]
     )
 

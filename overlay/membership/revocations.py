@@ -53,6 +53,14 @@ class Revocations:
             return None
         return self._held[revoked, min(self._successors[revoked])]
 
+    def successor(self, peer: str) -> str:
+        """A member's id after all changes of its key; '' if it is revoked."""
+        passed = set()
+        while peer and (revocation := self.get(peer)) is not None:
+            passed.add(peer)
+            peer = "" if revocation.successor in passed else revocation.successor
+        return peer
+
     def held(self, revocation: Revocation) -> Revocation | None:
         """The stored revocation that `add` would replace with this one. If a key has too many
         successors, the smallest ids are kept, so that all peers keep the same ones."""

@@ -48,6 +48,8 @@ from learner.protocol.messages import (
 )
 from learner.session import PAUSE_EVERY_S
 from overlay.addresses import split_address
+from overlay.enrolment.protocol import Enrolled
+from overlay.enrolment.tickets import read_ticket
 from overlay.identity.ids import id_of_key
 from overlay.machine.events import Join
 from overlay.runtime import open_overlay
@@ -298,6 +300,7 @@ class Peer:
         self.events = EventLog()
         config.data_dir.mkdir(parents=True, exist_ok=True)
         self.store = Store(config.data_dir / "state.db")
+        self.credentials, self.signer = Credentials(config.data_dir), None
         self.prepare = lambda peer: None  # called once the node is there, before its first link
         self.learners = []
         self.work_s, self.configure_s, self.mix_s = 0.1, 0.0, 0.0
@@ -322,11 +325,11 @@ class Peer:
             overlay,
             config=self.config,
             store=self.store,
-            credentials=Credentials(self.config.data_dir),
+            credentials=self.credentials,
             events=self.events,
             keeper=MemberKeeper(self.store),
             transport=self._network,
-            signer=None,
+            signer=self.signer,
             control_binds=[],
             read_config=lambda: self.config,
             start_learner=lambda config: self._start_learner,
@@ -338,13 +341,31 @@ class Peer:
         self.prepare(self)
         return self.node
 
+    async def certify(self, issuer, site, ticket):
+        """Found a network with certificates, or join that of `issuer`, unless this peer has."""
+        mine = self.credentials
+        if issuer is None and not mine.chain:
+            mine.found()
+        elif not mine.chain:
+            ticket = ticket or (await issuer.call("network.invite", site=site))["ticket"]
+            registrar = issuer.node.registrar
+            chain = await registrar.admit(read_ticket(ticket).secret, mine.key.public_key())
+            mine.take(Enrolled(registrar.authority, chain))
+        self.id, self.signer = mine.peer_id, mine.signer()
+
     async def call(self, method, /, about=None, **parameters):
         """Call a method of the control API, `about` a job or the usual one. Raises RpcError."""
         found = table(self.node, about or self.catalogue.usual(), None)[method]
         return await found.handler(**parameters)
 
     async def live(self, network_id, join, task_status):
-        me = Record(self.id, self.config.display_name, (), 1, True, -1)
+        incarnation = 1
+        if self.signer is not None:
+            network_id, incarnation = (
+                self.signer.network,
+                1 + int(100 * trio.current_time() % 2**40),
+            )
+        me = Record(self.id, self.config.display_name, (), incarnation, True, -1)
         try:
             with self._scope:
                 async with (
@@ -357,11 +378,14 @@ class Peer:
                         network=self._network,
                         profile=self.profile,
                         rng=random.Random(self.id),
+                        signer=self.signer,
                     ),
                     trio.open_nursery() as nursery,
                 ):
                     await self.catalogue.restore()
                     nursery.start_soon(self.catalogue.run)
+                    if self.signer is not None:
+                        nursery.start_soon(self.node.keep_sites)
                     if join:
                         self.overlay.step(Join((join,)))
                     task_status.started()
@@ -417,16 +441,30 @@ def seldom_heartbeats(monkeypatch):
 
 @pytest.fixture
 def peers(clock, tmp_path):
-    """A network of peers in memory: `async with peers() as start: a = await start("a", job=…)`."""
+    """A network of peers in memory: `async with peers() as start: a = await start("a", job=…)`.
+
+    In `peers(certified=True)` the first peer founds a network with certificates, and the others
+    join `by` it or another member: with a `ticket`, or a new one for a `site`."""
 
     @contextlib.asynccontextmanager
-    async def open_network():
+    async def open_network(*, certified=False):
         network, network_id = MemoryNetwork(), id_of_key(b"network")
         founder = []
 
         async with trio.open_nursery() as nursery:
 
-            async def start(name, *, job=None, work_s=0.1, peer_id=None, prepare=None, **sections):
+            async def start(
+                name,
+                *,
+                job=None,
+                work_s=0.1,
+                peer_id=None,
+                prepare=None,
+                site=None,
+                ticket=None,
+                by=None,
+                **sections,
+            ):
                 config = Config()
                 node = {"name": name, "data_dir": str(tmp_path / name), **sections.pop("node", {})}
                 changes = {k: dataclasses.replace(getattr(config, k), **v) for k, v in
@@ -434,7 +472,10 @@ def peers(clock, tmp_path):
                 peer = Peer(dataclasses.replace(config, **changes), network.line(name), peer_id)
                 peer.work_s = work_s
                 peer.prepare = prepare or peer.prepare
-                join = founder[0].overlay.address if founder else ""
+                by = by or (founder[0] if founder else None)
+                join = by.overlay.address if by else ""
+                if certified:
+                    await peer.certify(by, site, ticket)
                 founder.append(peer)
                 await nursery.start(
                     lambda task_status: peer.live("" if join else network_id, join, task_status)

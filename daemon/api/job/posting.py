@@ -221,7 +221,10 @@ def check_company(job: LocalJob, settings: Job) -> None:
     are too few. Older members are named when the job is posted."""
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
-    if (count := len(job.approval_keeper.possible() | job.approval_keeper.older())) < LEAST_MEMBERS:
+    keeper = job.approval_keeper
+    if (
+        count := len(settings.study.expected or keeper.possible() | keeper.older())
+    ) < LEAST_MEMBERS:
         raise job_invalid(
             f"secure aggregation needs at least {LEAST_MEMBERS} members, and {count} can train now:"
             " of two, each could subtract its own update from the sum. Invite more (gossipctl"

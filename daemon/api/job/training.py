@@ -26,6 +26,10 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
     `shares`: if the job's sites tell their training records, for each member by id its `name`, the
     `records` that it claims, how many of them are `counted`, and its `share` of the joint model.
 
+    `roster`: null unless the job has `study.sites`. Whether the study has `begun`, and its `sites`,
+    each with its `name`, its member (`peer`), whether it is `expected` for the first round, its
+    `state` (docs/studies.md) and a `detail`.
+
     `not_shared`: why the neighbours do not get figures that `share.metrics` allows.
 
     `features`, while a pretrained base computes them: `done` of `total` pictures or different

@@ -304,6 +304,12 @@ function pretrained(base) {
     (base.lacks ? ` Attention: ${base.lacks}.` : "");
 }
 
+// What the author says of a study. It is shown as text, never as markup.
+function study({ title, purpose, contact, sites, without } = {}) {
+  const parts = [["Study", title], ["Purpose", purpose], ["Contact", contact], ["Sites", sites?.join(", ")], ["Begins without", without?.join(", ")]];
+  return parts.filter(([, value]) => value).map(([name, value]) => `${name}: “${value}”. `).join("");
+}
+
 // Let the owner read a job that waits.
 async function approve(wanted = "") {
   const { run, job, unapproved, private_data: data, code, base, sums } = await daemon.call("job.show", wanted ? { run: wanted } : {});
@@ -327,7 +333,7 @@ async function approve(wanted = "") {
     (free ? `; this machine cannot keep it from ${free}. ` : "; it cannot read your other files or use the network. ") +
     "Approve it only if you understand it or trust its author." : "";
   const answer = await ask({
-    title: "Train this job on your data?", text: text + pretrained(base) + warning, value: code ? code.text : "", label: "Code", confirm: "Approve",
+    title: "Train this job on your data?", text: study(job.study) + text + pretrained(base) + warning, value: code ? code.text : "", label: "Code", confirm: "Approve",
   });
   if (answer !== "yes") return;
   await daemon.call("job.approve", { run, ...members, ...(code && { code: code.hash }) });

@@ -64,7 +64,7 @@ def _after(
         record = local.overlay.members.get(peer)
         if record is None or not record.learner:
             return known
-        newest = {**known, peer: (record.name, event.at)}
+        newest = {**known, peer: (local.sites.name_in(record), event.at)}
         return dict(sorted(newest.items(), key=lambda item: item[1][1])[-MAX_NAMED:])
     if event.kind in PRESENT_OR_OUT:
         return {other: absence for other, absence in known.items() if other != peer}

@@ -8,7 +8,9 @@ Rules kept here:
 - a later version of the job that needs no new approval gets the members of the last one;
 - a member that changes its key stays approved under its new id, and a revoked one does not.
   A member that is away stays, because it may return. One that does not train the job is left aside;
-- a member of an earlier release is never approved.
+- a member of an earlier release is never approved;
+- in a study, only the members of the expected sites count. An approval also names those that are
+  away, but no member that joins later: an issuer could certify anybody for a site.
 """
 
 from __future__ import annotations
@@ -37,6 +39,12 @@ class ApprovalKeeper:
         """The live members that could take part, also if they have not joined an added job yet."""
         return self._local.able_to_sum() | self._first.able_to_sum()
 
+    def _candidates(self, job: Job) -> frozenset[str]:
+        """The members that a new approval of a job names."""
+        if not job.study.sites:
+            return self.possible()
+        return self._local.sites.members_of_all(job.study.expected) - self.older()
+
     def older(self) -> frozenset[str]:
         """The live members with a learner whose release has no secure aggregation."""
         learners = {r.peer_id for r in self._first.overlay.members.live() if r.learner}
@@ -52,7 +60,7 @@ class ApprovalKeeper:
         training, possible = len(self._local.able_to_sum()), len(self.possible())
         # Members join an added job afterwards. Its author may say how many are to take part.
         is_known = training >= LEAST_MEMBERS or job.training.min_peers > 1
-        members = training if is_known else possible
+        members = len(job.study.expected) or (training if is_known else possible)
         job = for_members(job, members)
         if problems := check_members(job, members, "job"):
             raise JobRejected("\n".join(map(str, problems)))
@@ -62,8 +70,9 @@ class ApprovalKeeper:
         """The values for the store when the owner submits a job."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        members = self.possible()
-        is_open = len(members) < posted.job.peers_needed and not self._board.asks(posted.job)
+        members, needed = self._candidates(posted.job), len(posted.job.study.expected)
+        is_open = len(members) < (needed or posted.job.peers_needed)
+        is_open = is_open and not self._board.asks(posted.job)
         return self.of_approval(posted, None if is_open else members)
 
     def of_approval(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
@@ -75,6 +84,9 @@ class ApprovalKeeper:
 
     def shown(self) -> frozenset[str]:
         """The members that an approval would name now."""
+        posted = self._board.posted
+        if posted is not None and posted.job.study.sites:
+            return self._candidates(posted.job) | {self._local.overlay.my_id}
         return (self._local.approvals.named or frozenset()) | self.possible()
 
     # The current approval.
@@ -112,25 +124,26 @@ class ApprovalKeeper:
         if smallest != board.smallest_before and not (posted.refused or board.unapproved):
             board.smallest_before = smallest
             local.remember({SMALLEST: str(smallest)})
-        if not smallest or (named := approvals.named) is None:
+        if not smallest:
             return
-        now = frozenset(filter(None, map(self._successor, named)))
+        if (named := approvals.named) is None:
+            approvals.aside = self._outsiders(posted.job, local.able_to_sum())
+            return
+        now = frozenset(filter(None, map(local.overlay.members.revocations.successor, named)))
         records = filter(None, map(local.overlay.members.get, now))
         aside = frozenset({record.peer_id for record in records if not record.learner})
-        aside |= now & self.older()
+        aside |= (now & self.older()) | self._outsiders(posted.job, now)
         if now != named:  # revocations end, so the new ids are stored
             local.remember(record_of(posted.run, now, approvals.origin))
         if (now, aside) != (named, approvals.aside):
             approvals.named, approvals.aside = now, aside
             local.touch()
 
-    def _successor(self, peer: str) -> str:
-        """A member's id after all changes of its key; '' if it is revoked."""
-        revocations, passed = self._local.overlay.members.revocations, set()
-        while peer and (revocation := revocations.get(peer)) is not None:
-            passed.add(peer)
-            peer = "" if revocation.successor in passed else revocation.successor
-        return peer
+    def _outsiders(self, job: Job, members: frozenset[str]) -> frozenset[str]:
+        """Those other `members` that do not stand for an expected site of a study."""
+        if not job.study.sites:
+            return frozenset()
+        return members - self._candidates(job) - {self._local.overlay.my_id}
 
     def uncounted(self) -> frozenset[str]:
         """The present members that train the job and are not approved."""
@@ -139,13 +152,17 @@ class ApprovalKeeper:
             return frozenset()
         if posted.refused or self._board.unapproved:
             return frozenset()
-        return local.able_to_sum() - local.approvals.current.members
+        uncounted = local.able_to_sum() - local.approvals.current.members
+        return uncounted - self._outsiders(posted.job, uncounted)
 
     def needed(self) -> frozenset[str]:
         """The same if training waits for them, and would go on if the owner approved them."""
         local = self._local
         if local.progress.state.startswith("finished") or not (uncounted := self.uncounted()):
             return frozenset()
+        if local.progress.roster and not local.progress.has_begun:  # once, when all have joined
+            has_all = all(site.peer for site in local.progress.roster if site.expected)
+            return uncounted if has_all else frozenset()
         approved, present = local.approvals.current, local.able_to_sum()
         # Peers whose updates repeat sum only if all of them approved the same members.
         repeats = local.progress.sums is not None and bool(local.progress.sums.repeats)

@@ -226,8 +226,14 @@ class JobBoard:
         return LARGE_BASE if self.posted is not None and self._too_large(self.posted.job) else CODE
 
     def is_approved(self, posted: PostedJob) -> bool:
-        """Whether this peer's owner has submitted or approved this job, or all jobs of its kind."""
+        """Whether this peer's owner has submitted or approved this job, or all jobs of its kind.
+        It may wait for fewer sites: `training.min_peers` says with how few it trains."""
         is_same = posted.text == self.approval.text or posted.run == self.approval.run
+        if not is_same and posted.job.study.without and (last := self.approved_job) is not None:
+            is_same = (
+                replace(last, study=replace(last.study, without=posted.job.study.without))
+                == posted.job
+            )
         # Compute the kind again: the stored digest is outdated once a release adds a setting.
         last = self.approved_job if self.approval.kind and not is_same else None
         return is_same or (last is not None and kind_of(last) == kind_of(posted.job))

@@ -11,24 +11,36 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 import re
+from collections.abc import Callable
+
+import trio
 
 from daemon.job.posting.notices import MAX_PROGRAMS, Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
+from learner.job.sections.study import STUDIES_SINCE
 
 TOLD_SINCE, EARLIER_RELEASES = 18, "0.1.0"
 # The protocol version of each release that tells its version, the oldest first.
 PROTOCOLS = {"0.2.0": 18, "0.3.0": 19}
+# A member that has not told its version for so long is taken to run an earlier release. A guess at
+# how long a notice travels through a busy network.
+SILENT_S = 30.0
 TEXT = re.compile(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})")
 
 
 class MemberVersions:
     """The versions of the members' programs."""
 
-    def __init__(self, local: LocalPeer, notices: Notices) -> None:
-        self._local, self._notices = local, notices
+    def __init__(
+        self, local: LocalPeer, notices: Notices, touch: Callable[[], None] | None = None
+    ) -> None:
+        """`touch` wakes the tasks of all jobs."""
+        self._local, self._notices, self._touch = local, notices, touch or local.touch
+        self._silent_until: dict[str, float] = {}  # by member, in Trio's time
         self._linked: dict[str, tuple[int, int]] = {}  # incarnation and protocol at the last link
 
     def known(self) -> dict[str, str]:
@@ -84,6 +96,17 @@ class MemberVersions:
                 found[notice.peer] = told[1]
         return found
 
+    def _note_older(self) -> float:
+        """Keep `LocalPeer.older`. Returns when it may change by itself, in Trio's time."""
+        now, before = trio.current_time(), self._silent_until
+        self._silent_until = {peer: before.get(peer, now + SILENT_S) for peer in self.silent()}
+        older = {peer for peer, protocol in self.protocols().items() if protocol < STUDIES_SINCE}
+        older |= {peer for peer, until in self._silent_until.items() if until <= now}
+        if older != self._local.older:
+            self._local.older = frozenset(older)
+            self._touch()
+        return min((at for at in self._silent_until.values() if at > now), default=math.inf)
+
     async def tell(self) -> None:
         """Tell the others this peer's version in each incarnation, until cancelled."""
         overlay = self._local.overlay
@@ -96,4 +119,5 @@ class MemberVersions:
             # the notice would be dated outside that period, and neighbours would close the link.
             if is_new and overlay.links and overlay.signer.knows(me):
                 self._notices.post(PROGRAM, text)
-            await self._local.news()
+            with trio.move_on_at(self._note_older()):
+                await self._local.news()

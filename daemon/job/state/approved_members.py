@@ -58,15 +58,15 @@ class MemberApprovals:
         self._store, self._present = store, present
         self._run, self._smallest = "", 0
         self.named: frozenset[str] | None = None  # None while the approval is open
-        self.aside = frozenset[str]()  # those of them that do not train the job
+        self.aside = frozenset[str]()  # members that do not train the job, or are not its sites
         self.origin = UNASKED
 
     @property
     def current(self) -> ApprovedMembers:
         """The approved members now. Read them for each group: the owner may have approved more
         members."""
-        members = self._present() if self.named is None else self.named - self.aside
-        return ApprovedMembers(members, self._smallest)
+        members = self._present() if self.named is None else self.named
+        return ApprovedMembers(members - self.aside, self._smallest)
 
     @property
     def is_open(self) -> bool:

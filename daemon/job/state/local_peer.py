@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 import trio
@@ -27,6 +27,7 @@ from daemon.job.state.messages import (
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
 from daemon.job.state.site_sizes import SiteSizes
+from daemon.job.state.sites import Sites
 from daemon.job.state.topics import topic_named
 from daemon.job.state.trust import Trust
 from daemon.storage.job_store import JobStore
@@ -36,7 +37,6 @@ from daemon.storage.store import PrivateSteps, StoreFailed
 from gossipd.tasks.withholding import LEAST_RECORDS, TRAINING_LOSS, why_withheld
 from learner.job.sizes import about
 from learner.protocol.messages import Judged
-from overlay.identity.ids import short
 from overlay.transfer.data_link import Blob
 from overlay.wire.records import State
 
@@ -86,6 +86,9 @@ class LocalPeer:
         self.others_ended, self.ended_and_left = False, 0
         self.left_out = frozenset[str]()  # members that report that their models are not mixed
         self.preparing = frozenset[str]()  # the other live ones of them that are about to join
+        self.ready = frozenset[str]()  # members that count as ready without a link (`readiness`)
+        self.older = frozenset[str]()  # members whose releases do not tell that; in the first job
+        self.sites = Sites(overlay, store, self.remember)
         self.sizes = SiteSizes()
         # Of this job's blobs. One counts as a whole when it is handed to a link, and a received
         # message in the round that it is for, whenever it has travelled.
@@ -94,8 +97,6 @@ class LocalPeer:
         self.shares_metrics = False  # with neighbours
         self.least_records = LEAST_RECORDS  # behind a figure that others get
         self._shared_at = -SHARE_S
-        # How many live members have each name, in this version of the member table.
-        self._names, self._named_at = Counter[str](), -1
         self._changed, self._news = trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot()
 
     @property
@@ -124,31 +125,40 @@ class LocalPeer:
         self._changed.unpark_all()
 
     def name_of(self, peer: str) -> str:
-        """A member's name for people and their commands. The beginning of its id if it has none,
-        or if another live member has the same, as machines from one image do."""
-        members = self.overlay.members
-        if (record := members.get(peer)) is None or not record.name:
-            return short(peer)
-        if self._named_at != members.version:
-            self._named_at, self._names = members.version, Counter(r.name for r in members.live())
-        others = self._names[record.name] - members.is_live(peer)
-        return short(peer) if others else record.name
+        """A member's name for people and their commands: its site, or else the name that it has
+        chosen. The beginning of its id if it has none, or if another live member has the same, as
+        machines from one image do."""
+        return self.sites.name_of(peer)
 
     def trainers(self) -> int:
-        """The number of live members that train or will train soon, including this peer.
+        """An estimate of the live members that train or will train soon, including this peer.
 
         A neighbour counts if its learner is ready. Other members and blocked neighbours count if
         their member record says that they have a learner, and their protocol version is supported,
         but not while they prepare their records for a pretrained base.
         """
+        links = self.overlay.links
+        return self._count(lambda peer: peer not in links or self.view.is_ready(peer))
+
+    def ready_trainers(self) -> int:
+        """How many of them are known to be ready for this run; they count for `min_peers`."""
+        links = self.overlay.links
+        return self._count(
+            lambda peer: self.reports_ready(peer) or (peer not in links and peer in self.ready)
+        )
+
+    def reports_ready(self, peer: str) -> bool:
+        """Whether a neighbour has said that it is ready for this run."""
+        state = self.view.state(peer)
+        return state is not None and state.run == self.progress.run and self.view.is_ready(peer)
+
+    def _count(self, is_ready: Callable[[str], bool]) -> int:
         overlay = self.overlay
         learners = {record.peer_id for record in overlay.members.live() if record.learner}
         learners -= {overlay.my_id, *(conflict.peer for conflict in overlay.version_conflicts())}
         learners -= self.preparing
-        return (1 + self.ended_and_left) + sum(
-            peer not in overlay.links or self.view.is_ready(peer) or self.trust.blocks(peer)
-            for peer in learners
-        )
+        others = sum(is_ready(peer) or self.trust.blocks(peer) for peer in learners)
+        return 1 + self.ended_and_left + others
 
     def able_to_sum(self) -> frozenset[str]:
         """The live members with a learner for this job, including this peer, except those whose

@@ -6,6 +6,7 @@ import time
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
+from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
 from learner.protocol.messages import Evaluated
 
@@ -67,6 +68,8 @@ class Progress:
     steps: int = 0
     features: Features | None = None  # while the learner computes them
     awaited: tuple[str, ...] = ()  # the names of preparing members for which the first round waits
+    roster: tuple[Site, ...] = ()  # the sites of a study (`readiness`)
+    has_begun: bool = False  # whether it waits for them no more
     warnings: list[str] = field(default_factory=list)
     pace_s: float = 0.0  # duration of a round, smoothed
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
@@ -122,7 +125,8 @@ class Progress:
         self.pace_s = self.company = 0.0
         self.was_joint, self.features, self.awaited = False, None, ()
         self.ends_at = self.last_round = 0
-        self.is_spent = False
+        self.is_spent = self.has_begun = False
+        self.roster = ()
         self.layout = self.layout_text = self.facts = self.meaning = ""
         self.preparation, self.depends_on_preparation = 0, False
         self.changes_in_version_3 = False
@@ -180,6 +184,9 @@ class Progress:
             "step": self.step,
             "steps": self.steps,
             "features": self.features and asdict(self.features),
+            "roster": {"begun": self.has_begun, "sites": [*map(asdict, self.roster)]}
+            if self.roster
+            else None,
             "warnings": self.warnings,
             "standing": self.standing,
             "shortfall": self.shortfall,

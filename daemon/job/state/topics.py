@@ -48,6 +48,10 @@ DEPUTIES = _declare("deputies", Topic(is_stored=True))
 DEPUTY = _declare("deputy", Topic())
 # Which added jobs a member trains.
 JOBS = _declare("jobs", Topic(is_stored=True))
+# Whether a member is ready for a run, and whether its study has begun.
+READY = _declare("ready", Topic())
+# Which sites an issuer has invited, and which have joined.
+SITES = _declare("sites", Topic(is_stored=True))
 # The version of gossipd that a member runs.
 PROGRAM = _declare("program", Topic())
 

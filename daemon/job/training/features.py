@@ -24,6 +24,7 @@ from daemon.config.settings import Config
 from daemon.job.processes.reach import features_folder
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Features
+from daemon.job.state.roster import in_words, missing
 from learner.job.bases import feature_folders
 from learner.job.settings import Job
 from learner.protocol.messages import Working
@@ -67,11 +68,18 @@ class FirstRound:
     answer may change by itself, in Trio's time."""
 
     def __init__(self, local: LocalPeer, run: str, job: Job) -> None:
-        self._local, self._run = local, run
+        self._local, self._run, self._has_roster = local, run, bool(job.study.sites)
         self._liars = job.robust.liars if job.robust.active else 0
         self._began, self._preparing_until = trio.current_time(), math.inf
         self._fetching_until = math.inf if job.trains_script else -math.inf
         self.until = math.inf
+
+    def sites(self) -> str:
+        """For which sites of a roster it waits (`daemon.job.posting.readiness`), or ''."""
+        progress = self._local.progress
+        if not self._has_roster or progress.has_begun:
+            return ""
+        return f"the study waits for {in_words(missing(progress.roster)) or 'its sites'}"
 
     def waits(self) -> str:
         """For whom it waits, '' if it does not."""

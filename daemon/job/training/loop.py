@@ -3,6 +3,7 @@
 Rules kept here:
 - a joining peer is `bootstrapping` until it has the average: it neither sends messages nor is it
   mixed;
+- a study's first round waits for its sites;
 - below `min_peers`, training waits and continues automatically when enough peers are present;
 - before and after its end, a peer takes any later joint model, so that all end with the same;
 - a peer that should have mixed with others and did not reports this at the end.
@@ -187,7 +188,8 @@ class Loop:
         while True:
             unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
             present, problem = local.trainers(), graph.topology.problem
-            if not is_evaluated and (local.pause or present < wanted):
+            ready, sites = local.ready_trainers() if wanted > 1 else 1, self._first_round.sites()
+            if not is_evaluated and (local.pause or sites or ready < wanted):
                 await evaluate_last(local, self._learner)
                 is_evaluated = True
                 continue
@@ -201,6 +203,8 @@ class Loop:
                 if local.progress.reason != problem:
                     local.report("train.failed", {"kind": "job", "reason": problem})
                 local.enter("failed", problem)
+            elif sites:
+                local.enter("waiting", sites)
             elif present == 1 and (conflict := local.version_conflict()):
                 # A model that it trained alone would replace theirs after the upgrade.
                 local.enter("waiting", conflict)
@@ -211,8 +215,8 @@ class Loop:
                 continue
             elif self._needs_group and (why := self._needs_group.why_wait()):
                 local.enter("waiting", why)
-            elif present < wanted:
-                local.enter("waiting", f"{present} of at least {wanted} peers are here")
+            elif ready < wanted:
+                local.enter("waiting", f"{ready} of at least {wanted} peers are here")
             elif self._expects_links(present):
                 local.enter("waiting", "the links to the other peers are not up yet")
                 with trio.move_on_at(self._links_until):

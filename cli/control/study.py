@@ -1,0 +1,96 @@
+"""Studies: job begin and job repeat, and what the status and the approval say of a study."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+from cli.control.command import Arguments, Commands, present
+from gossipd.client import Target, call
+
+
+def add_study_actions(group: Commands) -> None:
+    """Declare the commands of this module in the group `job`."""
+    begin = group.add(
+        "begin", "let a study begin without some of its sites", _begin,
+        "gossipctl job begin", "gossipctl job begin --without Zurich",
+    )  # fmt: skip
+    repeat = group.add(
+        "repeat", "train the job anew, with today's sites and data", _repeat,
+        "gossipctl job repeat", "gossipctl job repeat --continue --without Zurich",
+    )  # fmt: skip
+    repeat.add_argument(
+        "--continue",
+        dest="continues",
+        action="store_true",
+        help="start from the last model, which contains what its sites have contributed",
+    )
+    for command, help in (
+        (begin, "these sites, with commas; default: all that are missing now"),
+        (repeat, "take these sites off the roster, with commas"),
+    ):
+        command.add_argument(
+            "--without", action="extend", type=lambda text: text.split(","), metavar="NAMES",
+            help=help,
+        )  # fmt: skip
+
+
+def _begin(target: Target, arguments: Arguments) -> None:
+    present(lambda: call(target, "job.begin", {"without": arguments.without}), begun, arguments)
+
+
+def _repeat(target: Target, arguments: Arguments) -> None:
+    params = {"continues": arguments.continues, "without": arguments.without}
+    present(lambda: call(target, "job.repeat", params), repeated, arguments)
+
+
+def begun(answer: dict[str, Any]) -> str:
+    """`gossipctl job begin`."""
+    first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
+    return "\n".join([first, *_next(answer)])
+
+
+def repeated(answer: dict[str, Any]) -> str:
+    """`gossipctl job repeat`."""
+    start = "the last model" if answer["continues"] else "fresh weights"
+    lines = [f"version {answer['version']} trains anew, from {start}"]
+    lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
+    if away := ",".join(answer["away"]):
+        lines.append(
+            f"away: {away}; to drop them: gossipctl job repeat --without {shlex.quote(away)}"
+        )
+    return "\n".join([*lines, *_next(answer)])
+
+
+def _next(answer: dict[str, Any]) -> list[str]:
+    whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
+    waits = answer["sites"] or answer["min_peers"] > 1
+    lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
+    return lines + [answer[key] for key in ("secure_aggregation", "warning") if answer.get(key)]
+
+
+def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:
+    """The lines of a status: the sites that are ready, and each other one with its reason."""
+    sites = found["sites"] if found else []
+    ready = ", ".join(site["name"] for site in sites if site["state"] == "ready")
+    return [("sites ready", ready)] * bool(ready) + [
+        (
+            "missing" if site["expected"] else "begins without",
+            f"{site['name']}: {site['state']}" + (f" ({site['detail']})" if site["detail"] else ""),
+        )
+        for site in sites
+        if site["state"] != "ready"
+    ]
+
+
+def described(study: dict[str, Any] | None) -> list[tuple[str, str | None]]:
+    """The lines of an approval. The author's texts are escaped, and stay on one line each, so that
+    they cannot pass for other lines."""
+    study = study or {}
+    return [
+        ("study", study.get("title") or None),
+        ("purpose", study.get("purpose", "").replace("\\n", " ").strip() or None),
+        ("contact", study.get("contact") or None),
+        ("sites", ", ".join(study.get("sites", ())) or None),
+        ("begins without", ", ".join(study.get("without", ())) or None),
+    ]

@@ -1,0 +1,53 @@
+"""For whom a study waits, and what the owner of this peer can do about it."""
+
+from __future__ import annotations
+
+import shlex
+
+from daemon.job.local_job import LocalJob
+from daemon.job.state.roster import Site, Standing, in_words, missing
+
+# For one site, whose name is {site}, or {word} in a command.
+REMEDIES = {
+    Standing.NOT_INVITED: "The founder invites it: gossipctl invite --site {word}.",
+    Standing.NOT_JOINED: "Ask {site} to use its ticket.",
+    Standing.AWAY: (
+        "Ask {site} to start gossipd again. If its disk is lost, the founder invites it anew."
+    ),
+    Standing.TWICE: "The founder revokes one of them: gossipctl revoke PEER.",
+    Standing.TOO_OLD: "Ask {site} to upgrade gossipd.",
+    Standing.NOT_APPROVED: "Its owner types: gossipctl job approve.",
+    Standing.MISFIT: "Its owner sees what to correct with: gossipctl status.",
+}
+BY_NAME = "Without certificates, a peer stands for a site by its name: gossipd start --name {word}."
+WITHOUT = "To begin without it: gossipctl job begin --without {word}."
+NO_SITE = (
+    "This peer is not one of the sites. If it should be, ask the founder for a ticket (gossipctl"
+    " invite --site NAME), then: gossipctl join TICKET."
+)
+
+
+def awaited_sites(job: LocalJob) -> tuple[str, str] | None:
+    """A sentence and advice while the job waits for sites of its roster; else None."""
+    progress, me = job.local.progress, job.local.overlay.members.me
+    if progress.has_begun or not (sites := missing(progress.roster)):
+        return None
+    # One at which somebody has to act, before one that needs a moment.
+    site = min(sites, key=lambda site: site.state not in REMEDIES)
+    is_outside = me.chain and me.learner and all(one.peer != me.peer_id for one in progress.roster)
+    advice = [_detail(site), _remedy(site, is_certified=bool(me.chain))]
+    if is_outside:
+        advice = [NO_SITE]
+    elif not progress.author and site.peer != me.peer_id:
+        advice.append(WITHOUT.format(word=shlex.quote(site.name)))
+    return f"The study waits for {in_words(sites)}.", " ".join(filter(None, advice))
+
+
+def _detail(site: Site) -> str:
+    return f"{site.name}: {site.detail}." if site.detail else ""
+
+
+def _remedy(site: Site, *, is_certified: bool) -> str:
+    is_by_name = site.state is Standing.NOT_JOINED and not is_certified
+    remedy = BY_NAME if is_by_name else REMEDIES.get(site.state, "")
+    return remedy.format(site=site.name, word=shlex.quote(site.name))

@@ -1,0 +1,50 @@
+"""Where each site of a study's roster stands (`daemon.job.posting.readiness`), in the same words
+for all who show it."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+NAMED = 6  # sites in a sentence
+
+
+class Standing(enum.StrEnum):
+    """Whether a site is ready, or why not. The control API returns these words."""
+
+    READY = "ready"
+    NOT_INVITED = "not invited"
+    NOT_JOINED = "not joined"
+    AWAY = "away"
+    WITHDRAWN = "has withdrawn"
+    TWICE = "has two members"
+    TOO_OLD = "needs an upgrade"
+    NOT_APPROVED = "has not approved"
+    MISFIT = "data do not fit"
+    NOT_LINKED = "not linked"
+    NOT_READY = "not ready"
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """`detail` says more about its `state`, or is ''. `peer` is the id of its member, None while
+    none is known. `expected`: this version of the job does not begin without it."""
+
+    name: str
+    state: Standing
+    detail: str = ""
+    peer: str | None = None
+    expected: bool = True
+
+
+def missing(roster: Iterable[Site]) -> list[Site]:
+    """The sites that keep a study from beginning."""
+    return [site for site in roster if site.expected and site.state is not Standing.READY]
+
+
+def in_words(sites: list[Site]) -> str:
+    """'Zurich (not invited) and Budapest (away)'"""
+    named = [f"{site.name} ({site.state})" for site in sites[:NAMED]]
+    named += [f"{len(sites) - NAMED} more"] * (len(sites) > NAMED)
+    return " and ".join(filter(None, (", ".join(named[:-1]), *named[-1:])))

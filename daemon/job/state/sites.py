@@ -1,0 +1,116 @@
+"""Which member stands for which site. A site is an institution; its members' keys come and go.
+
+Rules kept here:
+- a member's site is in its certificate, so only an issuer can give it. A network without
+  certificates trusts every peer, and there a member stands for the site that has its name;
+- a site's member is remembered however long it is away, although the member table forgets it;
+- a member that changes its key keeps its site, and a revoked one loses it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+from daemon.job.state.group import Group
+from daemon.storage.job_store import JobStore
+from overlay.identity.certificates import site_of
+from overlay.identity.ids import short
+from overlay.wire.records import Record
+
+STORED = "sites"  # in the store: the ids of each site's members
+MAX_KNOWN = 1024  # overflow rule: the sites that were seen first are forgotten
+
+
+class Sites:
+    """The sites of one network, as this peer knows them."""
+
+    def __init__(
+        self, overlay: Group, store: JobStore, remember: Callable[[dict[str, str]], None]
+    ) -> None:
+        self._overlay, self._remember = overlay, remember
+        # A site without members has had one, which was revoked.
+        self._members: dict[str, list[str]] = json.loads(store.get(STORED, "{}"))
+        self._sites = self._by_member()
+        self._names, self._known_at = Counter[str](), -1  # of the live members
+        self.listed: set[str] = set()  # the names on all rosters so far, in lower case
+        # What issuers tell: until when a site's ticket is valid (Unix time), and who has used one.
+        self.invited: dict[str, int] = {}
+        self.enrolled = frozenset[str]()
+
+    def of(self, peer: str) -> str:
+        """The site for which a member is certified, or ''."""
+        self.follow()
+        record = self._overlay.members.get(peer)
+        return self._sites.get(peer) or (site_of(record.chain) if record is not None else "")
+
+    def held(self) -> list[str]:
+        """The sites for which a member is certified."""
+        self.follow()
+        return [site for site, members in self._members.items() if members]
+
+    def members_of(self, site: str) -> list[str]:
+        """The ids of a site's members, also if they are away. Normally there is one."""
+        self.follow()
+        table = self._overlay.members
+        if table.me.chain:
+            return list(self._members.get(site, ()))
+        named = [row.record.peer_id for row in table.members() if row.record.name == site]
+        return [*filter(table.is_live, named)] or named[:1]
+
+    def members_of_all(self, sites: Iterable[str]) -> frozenset[str]:
+        """The same of several sites."""
+        return frozenset(peer for site in sites for peer in self.members_of(site))
+
+    def is_excluded(self, site: str) -> bool:
+        """Whether a site's member was revoked, and none has taken its place."""
+        self.follow()
+        return self._members.get(site) == []
+
+    def name_in(self, record: Record) -> str:
+        """A member's site, or else the name that it has chosen, unless that is a site's."""
+        if site := self.of(record.peer_id):
+            return site
+        is_taken = record.chain and record.name.casefold() in self.listed
+        return short(record.peer_id) if is_taken else record.name
+
+    def name_of(self, peer: str) -> str:
+        """See `LocalPeer.name_of`."""
+        table, site = self._overlay.members, self.of(peer)
+        name = site if (record := table.get(peer)) is None else self.name_in(record)
+        if site:
+            return site if self._members.get(site) in ([peer], []) else short(peer)
+        return short(peer) if not name or self._names[name] > table.is_live(peer) else name
+
+    def add(self, peer: str, site: str) -> None:
+        """This peer has certified a member, whose record has yet to arrive."""
+        self.follow()
+        self._keep(self._sites | {peer: site})
+
+    def follow(self) -> None:
+        """Take over what has changed in the member table."""
+        table = self._overlay.members
+        if self._known_at == table.version:
+            return
+        self._known_at, self._names = table.version, Counter(r.name for r in table.live())
+        records = (row.record for row in table.members())
+        certified = {r.peer_id: site for r in records if (site := site_of(r.chain))}
+        self._keep(certified | {p: s for p, s in self._sites.items() if not certified.get(p)})
+
+    def _keep(self, claims: dict[str, str]) -> None:
+        """Store the sites of these members, after all changes of keys and revocations."""
+        found: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
+        for peer, site in claims.items():
+            now, members = self._overlay.members.revocations.successor(peer), found.get(site, [])
+            stays = now and claims.get(now, site) == site
+            found[site] = sorted({*members, now}) if stays else members
+        found = dict([*found.items()][-MAX_KNOWN:])
+        self.listed.update(site.casefold() for site in found)
+        if found != self._members:
+            self._members = found
+            self._sites = self._by_member()
+            self._remember({STORED: json.dumps(found)})
+
+    def _by_member(self) -> dict[str, str]:
+        return {peer: site for site, members in self._members.items() for peer in members}

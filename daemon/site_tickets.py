@@ -1,0 +1,227 @@
+"""How members get their sites: by a ticket for the site, and the founder by the first roster.
+
+Rules kept here:
+- a site has one valid ticket at each issuer, for one use: a new ticket cancels the last one;
+- a ticket for a site that has a member replaces that member, which is revoked when the ticket is
+  used. Only the founder can revoke every member, so only the founder invites a replacement;
+- a member that uses a ticket again keeps its site, and with a site's ticket also its role;
+- issuers tell all members which sites are invited and which have joined, but no secret;
+- the site is stored beside its ticket, under a key that earlier releases ignore. After a downgrade,
+  such a ticket admits a member without a site.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from daemon.catalogue import Catalogue
+from daemon.identity.credentials import Credentials
+from daemon.identity.invitations import InvitationRefused
+from daemon.job.state.topics import SITES
+from daemon.storage.store import Store
+from learner.job.sections.study import MAX_SITES, why_no_sites
+from overlay.enrolment.messages import Denied
+from overlay.identity.certificates import read_chain
+from overlay.identity.ids import short
+from overlay.membership.signatures import seal
+from overlay.runtime import Overlay
+from overlay.wire.revocation import Revocation
+
+log = logging.getLogger("gossipd")
+
+STORED = "site_tickets"  # in the store: for each site, the hash of its ticket and when it expires
+JOINED = 0  # in a notice, in place of the time at which a site's ticket expires
+MAX_TOLD = MAX_SITES  # tickets, and as many sites with members; overflow rule: the last ones stay
+LOOK_S = 60.0  # after the disk was full, and for the rosters of added jobs
+
+
+class SiteTickets:
+    """Those of one member (`daemon.identity.invitations.SiteRegister`)."""
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        store: Store,
+        overlay: Overlay,
+        catalogue: Catalogue,
+        exclude: Callable[[Revocation], Awaitable[bool]],
+    ) -> None:
+        """`exclude` stores and spreads a revocation."""
+        self._credentials, self._store, self._overlay = credentials, store, overlay
+        self._catalogue, self._exclude = catalogue, exclude
+        self._local = catalogue.first.local
+        self._sites = self._local.sites
+        self._tickets: dict[str, tuple[str, int]] = json.loads(store.get(STORED, "{}"))
+        self._open: dict[str, int] | None = None  # when the unused ones expire, once it is read
+        self._lock = trio.Lock()
+
+    def listed(self) -> list[str]:
+        """The sites on the rosters of all jobs."""
+        jobs = [job.posted.job for job in self._catalogue.shown() if job.posted is not None]
+        return [*dict.fromkeys(site for job in jobs for site in job.study.sites)]
+
+    # Tickets.
+
+    def check(self, site: str) -> str:
+        """What the issuer has to know about a ticket for this site, or ''. Raises
+        InvitationRefused."""
+        if wrong := why_no_sites([site]):
+            raise InvitationRefused(wrong)
+        listed, members = self.listed(), self._sites.members_of(site)
+        if site not in listed and not members and (meant := self._meant(site, listed)):
+            raise InvitationRefused(
+                f"{site!r} is not on the roster; did you mean {meant!r}? If it is another site, add"
+                " it to study.sites first, and submit the job again"
+            )
+        if reason := self._why_not_replaced(members):
+            raise InvitationRefused(f"{site} has a member already: {reason}")
+        if members:
+            return (
+                f"{site} has a member already ({short(members[0])}). It is revoked when another"
+                " peer uses this ticket; if you do not want that: gossipctl tickets cancel"
+            )
+        if listed and site not in listed:
+            return (
+                f"{site} is not on the roster ({', '.join(listed)}), so no job waits for it. Once"
+                " it has joined, gossipctl job repeat adds it"
+            )
+        return ""
+
+    def _meant(self, site: str, listed: list[str]) -> str:
+        """The site of which this is a misspelling, or ''. 'Site 5' is none while 'Site 4' is
+        here."""
+        is_live = self._overlay.members.is_live
+        absent = [one for one in listed if not any(map(is_live, self._sites.members_of(one)))]
+        same = [one for one in [*listed, *self._sites.held()] if one.casefold() == site.casefold()]
+        near = difflib.get_close_matches(site, absent, n=1, cutoff=0.75)
+        return next(iter(same + near), "")
+
+    def _why_not_replaced(self, members: list[str]) -> str:
+        """Revoking an issuer or an author has consequences that its owner should see."""
+        authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
+        for peer in members:
+            record = self._overlay.members.get(peer)
+            if peer == self._overlay.my_id:
+                return "this peer"
+            if not self._credentials.is_founder:
+                return "only the founder invites a replacement"
+            if peer in authors or (record and read_chain(record.chain).role != "member"):
+                return (
+                    f"it may invite others or has submitted a job; first: gossipctl revoke {peer}"
+                )
+        return ""
+
+    async def bind(self, ticket: str, site: str, expires_at: int) -> None:
+        """The ticket with this hash is for a site. Raises StoreFailed."""
+        async with self._lock:
+            others = {name: one for name, one in self._tickets.items() if name != site}
+            # A ticket whose site is forgotten would admit a member without one.
+            dropped = [*others][: max(0, len(others) + 1 - MAX_TOLD)]
+            for name in {site, *dropped} & self._tickets.keys():
+                await self._store.in_thread(self._store.cancel_invitation, self._tickets[name][0])
+                others.pop(name, None)
+            tickets = others | {site: (ticket, expires_at)}
+            await self._store.in_thread(self._store.put, {STORED: json.dumps(tickets)})
+            self._tickets = tickets
+
+    def site_of(self, ticket: str) -> str:
+        """The site of the ticket with this hash, or ''."""
+        return next((site for site, one in self._tickets.items() if one[0] == ticket), "")
+
+    def check_admission(self, ticket: str, newcomer: str) -> None:
+        """Raises Denied if the ticket's site has got a member that cannot be replaced."""
+        site = self.site_of(ticket)
+        others = [peer for peer in self._sites.members_of(site) if peer != newcomer]
+        if site and self._why_not_replaced(others):
+            raise Denied("used", f"{site} has a member already: ask the founder for a new ticket")
+
+    async def admit(self, ticket: str, newcomer: str) -> str:
+        """The site of a peer that has used this ticket, or ''. Its former member is revoked. Raises
+        StoreFailed."""
+        if not (site := self.site_of(ticket)):
+            return self._sites.of(newcomer)
+        mine = self._credentials
+        for peer in self._sites.members_of(site):
+            if peer != newcomer and mine.authority_key is not None:
+                signer, reason = mine.signer(), f"replaced as {site} by {short(newcomer)}"
+                revocation = signer.revocation(peer, reason, self._overlay.members.get(peer))
+                await self._exclude(seal(revocation, mine.authority_key, signer.network, chain=()))
+        self._sites.add(newcomer, site)
+        return site
+
+    def on_changed(self) -> None:
+        """A ticket was made, used or cancelled."""
+        self._open = None
+        self._local.touch()
+
+    # What all members know.
+
+    async def keep(self, certify_own: Callable[[str], Awaitable[None]]) -> None:
+        """Give the founder its site, and exchange with the others which sites are invited. Runs
+        until cancelled."""
+        while True:
+            if site := self._founders_site():
+                try:
+                    await certify_own(site)
+                except OSError as error:
+                    log.error("the certificate for %s cannot be stored yet: %s", site, error)
+                    await trio.sleep(LOOK_S)
+                    continue
+            if self._open is None:
+                self._open = self._unused()
+            self._tell(self._open)
+            self._listen()
+            with trio.move_on_after(LOOK_S):
+                await self._catalogue.news()
+
+    def _founders_site(self) -> str:
+        """The first site of a roster, if this peer has founded the network, trains, has no site,
+        and no other member has been invited for that one."""
+        mine, sites = self._credentials, self._sites
+        if not mine.is_founder or mine.deputy_key is not None or mine.certified.site:
+            return ""
+        studies = [job.posted.job.study for job in self._catalogue.trained() if job.posted]
+        site = next((study.sites[0] for study in studies if study.sites), "")
+        is_taken = sites.members_of(site) or sites.is_excluded(site)
+        return "" if is_taken or site in sites.invited or site in self._tickets else site
+
+    def _unused(self) -> dict[str, int]:
+        """When each site's ticket expires or has expired, unless it was used or cancelled."""
+        if not self._tickets:
+            return {}
+        after = min(expires_at for _, expires_at in self._tickets.values()) - 1
+        unused = {one.hash for one, used in self._store.invitations(after) if not used}
+        return {site: at for site, (ticket, at) in self._tickets.items() if ticket in unused}
+
+    def _tell(self, tickets: dict[str, int]) -> None:
+        notices, overlay = self._catalogue.notices, self._overlay
+        if not self._credentials.may_enrol:
+            return
+        told = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_TOLD:], JOINED)
+        text, last = json.dumps(told, sort_keys=True, ensure_ascii=False), notices.own(SITES)
+        is_new = text != (last.text if last is not None else "{}")
+        if is_new and overlay.signer.knows(overlay.members.me):  # as in `member_versions`
+            notices.post(SITES, text)
+
+    def _listen(self) -> None:
+        invited: dict[str, int] = {}
+        enrolled: set[str] = set()
+        for notice in self._catalogue.notices.about(SITES, ""):
+            if read_chain(notice.proof.chain).role == "member":
+                continue
+            with suppress(msgspec.DecodeError, RecursionError):  # a later release's format
+                for site, at in msgspec.json.decode(notice.text, type=dict[str, int]).items():
+                    if at == JOINED:
+                        enrolled.add(site)
+                    else:
+                        invited[site] = max(at, invited.get(site, 0))
+        if (invited, enrolled) != (self._sites.invited, self._sites.enrolled):
+            self._sites.invited, self._sites.enrolled = invited, frozenset(enrolled)
+            self._local.touch()

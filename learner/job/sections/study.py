@@ -1,0 +1,91 @@
+"""The section [study] of a job: what is asked, by whom, and of which sites (docs/studies.md)."""
+
+from __future__ import annotations
+
+import unicodedata
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from learner.schema import Problem, setting, suggestion
+
+STUDIES_SINCE = 19  # the protocol version
+MAX_SITES = 64
+MAX_SITE_NAME = 64  # characters of an organization's name in a certificate (RFC 5280)
+MAX_TEXTS = {"title": 200, "purpose": 2000, "contact": 200}  # characters
+
+
+@dataclass(frozen=True, slots=True)
+class Study:
+    """What the owners read before they approve, and the sites that train (docs/studies.md)."""
+
+    title: str = setting("", "what the study asks, in a line", since=STUDIES_SINCE, continues=True)
+    purpose: str = setting(
+        "", "why the records are used; owners read it before they approve",
+        since=STUDIES_SINCE, continues=True,
+    )  # fmt: skip
+    contact: str = setting("", "whom owners can ask", since=STUDIES_SINCE, continues=True)
+    sites: tuple[str, ...] = setting(
+        (),
+        "the roster: the first round waits for all these institutions. The first is the founder's;"
+        " the others join with gossipctl invite --site NAME",
+        since=STUDIES_SINCE,
+        continues=True,
+    )
+    without: tuple[str, ...] = setting(
+        (),
+        "sites of the roster for which this version does not wait; gossipctl job begin sets it",
+        since=STUDIES_SINCE,
+        continues=True,
+    )
+
+    @property
+    def expected(self) -> tuple[str, ...]:
+        """The sites for which the first round waits."""
+        return tuple(site for site in self.sites if site not in self.without)
+
+
+def site_name(text: str) -> str:
+    """A site's name as somebody typed it, in the form in which names are compared."""
+    return unicodedata.normalize("NFC", " ".join(text.split()))
+
+
+def why_no_sites(names: Sequence[str]) -> str:
+    """Why these cannot be the names of different sites, or ''."""
+    if len(names) > MAX_SITES:
+        return f"a roster has at most {MAX_SITES} sites, not {len(names)}"
+    seen: set[str] = set()
+    for name in names:
+        if not 0 < len(name) <= MAX_SITE_NAME or not name.isprintable() or "," in name:
+            return (
+                f"{name!r:.80} is no name of a site: take 1 to {MAX_SITE_NAME} printable characters"
+                " without a comma"
+            )
+        if name != site_name(name):
+            return f"{name!r} has spare spaces or separate accents: write {site_name(name)!r}"
+        if name.casefold() in seen:
+            return f"{name!r} is named twice"
+        seen.add(name.casefold())
+    return ""
+
+
+def check_study(study: Study, source: str) -> list[Problem]:
+    """Every mistake in the section. Terminals show its texts, and would execute control
+    characters; only the purpose may have several lines."""
+    problems = []
+    for key, most in MAX_TEXTS.items():
+        text: str = getattr(study, key)
+        if len(text) > most:
+            problems.append(Problem(source, f"study.{key}", f"has more than {most} characters"))
+        if not (text.replace("\n", "") if key == "purpose" else text).isprintable():
+            message = "must be printable: no control characters"
+            problems.append(Problem(source, f"study.{key}", message))
+    if wrong := why_no_sites(study.sites):
+        return [*problems, Problem(source, "study.sites", wrong)]
+    for site in study.without:
+        if site not in study.sites:
+            message = f"{site!r:.80} is not in study.sites"
+            hint = suggestion(site, study.sites) if study.sites else "leave it out"
+            problems.append(Problem(source, "study.without", message, hint))
+    if study.sites and not study.expected:
+        problems.append(Problem(source, "study.without", "names all sites", "keep at least one"))
+    return problems
