@@ -139,7 +139,7 @@ class SiteTickets:
         """Raises Denied if the ticket's site has got a member that cannot be replaced."""
         site = self.site_of(ticket)
         others = [peer for peer in self._sites.members_of(site) if peer != newcomer]
-        if site and self._why_not_replaced(others):
+        if self._why_not_replaced(others):
             raise Denied("used", f"{site} has a member already: ask the founder for a new ticket")
 
     async def admit(self, ticket: str, newcomer: str) -> str:

@@ -152,7 +152,8 @@ def joined(answer: dict[str, Any]) -> str:
 
 
 def _invite(target: Target, arguments: Arguments) -> None:
-    given = {"ttl_s": arguments.ttl, "site": arguments.site}
+    is_usual = arguments.ttl is None and arguments.site is None
+    given = {"ttl_s": 3600.0 if is_usual else arguments.ttl, "site": arguments.site}
     params = {"uses": arguments.uses, "role": arguments.role}
     params |= {key: value for key, value in given.items() if value is not None}
     if arguments.remote or arguments.mail or _is_for_another_machine(target):

@@ -56,9 +56,8 @@ def repeated(answer: dict[str, Any]) -> str:
     lines = [f"version {answer['version']} trains anew, from {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
     if away := ",".join(answer["away"]):
-        lines.append(
-            f"away: {away}; to drop them: gossipctl job repeat --without {shlex.quote(away)}"
-        )
+        again = "gossipctl job repeat" + " --continue" * answer["continues"]
+        lines.append(f"away: {away}; to drop them: {again} --without {shlex.quote(away)}")
     return "\n".join([*lines, *_next(answer)])
 
 

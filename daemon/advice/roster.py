@@ -16,8 +16,8 @@ REMEDIES = {
     ),
     Standing.TWICE: "The founder revokes one of them: gossipctl revoke PEER.",
     Standing.TOO_OLD: "Ask {site} to upgrade gossipd.",
-    Standing.NOT_APPROVED: "Its owner types: gossipctl job approve.",
-    Standing.MISFIT: "Its owner sees what to correct with: gossipctl status.",
+    Standing.NOT_APPROVED: "The owner at {site} types: gossipctl job approve.",
+    Standing.MISFIT: "The owner at {site} sees what to correct with: gossipctl status.",
 }
 BY_NAME = "Without certificates, a peer stands for a site by its name: gossipd start --name {word}."
 WITHOUT = "To begin without it: gossipctl job begin --without {word}."

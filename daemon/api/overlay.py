@@ -216,8 +216,8 @@ async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -
 async def join(node: Node, /, address: str) -> dict[str, Any]:
     """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
 
-    With a ticket, all links restart. A member that is not on the roster becomes the `site` of a
-    ticket, or gets a `warning`."""
+    With a ticket, all links restart. If a job has a roster, a member takes the `site` of the
+    ticket; one that is left without a site gets a `warning`."""
     if is_ticket(address):
         return await _join_by_ticket(node, address)
     _check_not_revoked(node)
@@ -260,8 +260,7 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
     is_back = ticket.network == node.credentials.network
     is_revoked = node.is_revoked(node.overlay.my_id)
     if is_back and not needs_ticket(node.credentials, is_revoked=is_revoked):
-        listed = node.site_tickets.listed()
-        if listed and node.credentials.site not in listed:
+        if node.site_tickets.listed():
             return await _join_as_site(node, ticket)
         return await _join_at_any(node, ticket.addresses)
     if node.signer is None:
@@ -284,8 +283,8 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
 
 
 async def _join_as_site(node: Node, ticket: Ticket) -> dict[str, Any]:
-    """A member that is on no roster uses a ticket, which may be for a site. One that is refused,
-    such as that with which the member has joined, still has addresses."""
+    """A member of a network with a roster uses a ticket, which may be for a site. One that is
+    refused, such as that with which the member has joined, still has addresses."""
     credentials, warning = node.credentials, "the ticket is for no site"
     try:
         async with node.certificate_lock:
@@ -302,8 +301,11 @@ async def _join_as_site(node: Node, ticket: Ticket) -> dict[str, Any]:
         warning = f"the ticket gives this peer no site: {error}"
     except OSError as error:
         raise _not_joined(f"the certificate cannot be stored: {error}") from None
+    answer = await _join_at_any(node, ticket.addresses)
+    if credentials.site in node.site_tickets.listed():
+        return answer | {"site": credentials.site}
     advice = "for a site of the roster, ask the founder for: gossipctl invite --site NAME"
-    return await _join_at_any(node, ticket.addresses) | {"warning": f"{warning}; {advice}"}
+    return answer | {"warning": f"{warning}; {advice}"}
 
 
 @method("overlay.leave")

@@ -136,15 +136,16 @@ class Registrar:
         if newcomer in self._overlay.members.revocations:
             raise Denied("revoked", "this peer's key was revoked: start with a new data directory")
         invitation, sites = self._valid(secret), self._sites
-        if sites is not None:
+        role = invitation.role
+        if sites is not None and sites.site_of(invitation.hash):
             sites.check_admission(invitation.hash, newcomer)
+            if (known := self._overlay.members.get(newcomer)) is not None:
+                role = min(role, read_chain(known.chain).role, key=ROLES.index)
+            if role != "member" and not self._credentials.is_founder:
+                raise Denied("role", "only the founder gives an issuer a site: ask it for a ticket")
         if not await self._store.in_thread(self._store.redeem, invitation.hash, newcomer):
             raise Denied("used", USED)
-        role, site = invitation.role, ""
-        if sites is not None:
-            if sites.site_of(invitation.hash) and (known := self._overlay.members.get(newcomer)):
-                role = min(role, read_chain(known.chain).role, key=ROLES.index)
-            site = await sites.admit(invitation.hash, newcomer)
+        site = "" if sites is None else await sites.admit(invitation.hash, newcomer)
         chain = self._certify(key, role, site)
         self._changed("member.enrolled", {"peer": newcomer, "role": role})
         return chain

@@ -246,6 +246,29 @@ def test_the_help_of_every_command_has_examples_that_are_valid(program, parser):
             parser.parse_args(shlex.split(example))
 
 
+@pytest.mark.parametrize(
+    ("flags", "sites", "min_peers"),
+    [
+        (["--sites", "A, Long  Beach,C,D"], ("A", "Long Beach", "C", "D"), 3),
+        (["--sites", "A,B,C,D", "--secure-aggregation"], ("A", "B", "C", "D"), 4),
+        (["--sites", "A,B", "--sites", "C", "--owners", "3"], ("A", "B", "C"), 3),
+        (["--owners", "3"], (), 3),
+    ],
+)
+def test_a_draft_for_several_owners_waits_for_them(run, tmp_path, flags, sites, min_peers):
+    assert run("init", tmp_path, *flags)[0] == 0
+    job = job_from_file(tmp_path / "job.toml")
+    assert (job.study.sites, job.training.min_peers) == (sites, min_peers)
+
+
+@pytest.mark.parametrize(
+    "flags", ["A", "A,a", "A,,B", "A,B --owners 1", "A,B --secure-aggregation"]
+)
+def test_init_refuses_a_wrong_roster(run, tmp_path, flags):
+    assert run("init", tmp_path, "--sites", *flags.split())[0] != 0
+    assert not (tmp_path / "job.toml").exists()
+
+
 def test_init_turns_secure_aggregation_on_in_both_files(run, tmp_path, started):
     assert run("init", tmp_path, "--secure-aggregation", "--owners", "2")[0] != 0
     assert run("init", tmp_path, "--secure-aggregation", "--owners", "5")[0] == 0

@@ -24,4 +24,5 @@ def test_the_version_is_higher_than_that_of_each_release(release):
 
 
 def test_the_daemon_knows_the_protocol_of_each_release_that_tells_its_version():
-    assert {r.version: r.protocol for r in RELEASES if r.protocol >= TOLD_SINCE} == PROTOCOLS
+    told = {r.version: r.protocol for r in RELEASES if r.protocol >= TOLD_SINCE}
+    assert told | {VERSION: PROTOCOL_VERSION} == PROTOCOLS

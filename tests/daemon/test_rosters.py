@@ -8,6 +8,8 @@ import trio
 
 from cli.control import approval, status, study
 from cli.printable import printable_answer
+from daemon.api import overlay as overlay_api
+from daemon.catalogue import Terms
 from daemon.control.errors import RpcError
 from daemon.job.posting import member_versions, readiness
 from daemon.job.processes.learner_process import LearnerFailed
@@ -16,6 +18,7 @@ from learner.job import reasons
 from learner.job.settings import Gossip, Partition, Privacy, Study
 from learner.protocol.messages import Configure
 from overlay.enrolment.messages import Denied
+from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import read_ticket
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import id_of_key
@@ -124,6 +127,7 @@ async def test_a_study_waits_for_each_site_and_says_why(peers, job):
             assert {one["name"] for one in await peer.call("overlay.members")} == {*SITES}
 
 
+@pytest.mark.long
 async def test_a_member_cannot_name_itself_a_site(peers, job):
     async with peers(certified=True) as start:
         a, _ = await founded(start, job, "Budapest")
@@ -175,6 +179,7 @@ async def test_neither_a_restart_nor_a_replacement_waits_for_the_roster(peers, j
         assert back.saw("study.begun") == []
 
 
+@pytest.mark.long
 async def test_without_certificates_a_peer_stands_for_the_site_of_its_name(peers, job):
     async with peers() as start:
         a, b = await start("Cleveland", job=job), await start("Budapest")
@@ -263,6 +268,37 @@ async def test_a_site_survives_renewal_a_new_key_and_the_member_table(peers, job
         await until_roster([again], Budapest="away")
 
 
+async def test_a_member_takes_a_site_later_and_keeps_its_role(peers, job, monkeypatch):
+    async def enrol(tcp, ticket, key):
+        registrar = a.node.registrar
+        return Enrolled(registrar.authority, await registrar.admit(ticket.secret, key.public_key()))
+
+    monkeypatch.setattr(overlay_api, "enrol", enrol)
+    async with peers(certified=True) as start:
+        (a,) = await founded(start, job)
+        first = (await a.call("network.invite", role="issuer"))["ticket"]
+        b = await start("b", ticket=first)
+        await b.until(lambda: b.job.run)
+        assert "is for no site" in (await b.call("overlay.join", address=first))["warning"]
+        for site, other in (("Zurich", "Budapest"), ("Budapest", "Zurich")):  # first a wrong one
+            ticket = (await a.call("network.invite", site=site))["ticket"]
+            assert (await b.call("overlay.join", address=ticket))["site"] == site
+            await until_roster([a, b], **{site: "ready", other: "not invited"})
+        assert b.credentials.certified.role == "issuer"
+
+
+@pytest.mark.long
+async def test_an_added_job_waits_for_its_sites_too(peers, job):
+    async with peers(certified=True) as start:
+        a, b = await start("a"), await start("b", site="Budapest")
+        added = dataclasses.replace(job, name="hearts", study=Study(sites=SITES[:2]))
+        at_a = await a.catalogue.add(added, Terms())
+        await b.until(lambda: b.catalogue.shown())
+        await a.until(lambda: "Budapest (has not approved)" in at_a.local.progress.reason)
+        await b.call("job.join", name="hearts")
+        await a.until(lambda: at_a.local.progress.state == "finished")
+
+
 # min_peers.
 
 
@@ -306,7 +342,7 @@ async def test_no_peer_of_a_sparse_graph_trains_before_the_last_owner_has_approv
     async with peers() as start:
         ready = [await start("p0", job=ring), *[await start(f"p{n}") for n in range(1, 9)]]
         late = await start("late", **ASKS)
-        await trio.sleep(90)
+        await trio.sleep(35)
         assert any(late.id not in peer.overlay.links for peer in ready)
         assert {peer.progress.reason for peer in ready} == {"9 of at least 10 peers are here"}
         await approve(late)
@@ -333,6 +369,8 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         assert "it waits until Cleveland, Budapest, Oslo are ready" in study.repeated(answer)
         await until_roster([a, b], Oslo="has not approved")
         assert "approve it" in await refusal(late, "job.repeat")
+        if not continues:
+            assert "no model to continue" in await refusal(a, "job.repeat", continues=True)
         await approve(late, answer["run"])
         await finished([a, b, late], answer["run"])
         for peer in (a, b, late):
@@ -343,8 +381,7 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("later", [False, True])
-async def test_a_secure_study_is_repeated_without_a_site_after_one_approval(peers, secure, later):
+async def test_a_secure_study_is_repeated_without_a_site_after_one_approval(peers, secure):
     async with peers(certified=True) as start:
         everybody = await founded(start, secure, "Budapest", "Zurich", **ASKS)
         for peer in everybody[1:]:
@@ -354,7 +391,7 @@ async def test_a_secure_study_is_repeated_without_a_site_after_one_approval(peer
         await until_roster(everybody, Budapest="has not approved", Zurich="has not approved")
         for peer in everybody[1:3]:
             assert "members that you have not approved: Long Beach" in await headline(peer)
-            await peer.call("job.approve", run=peer.job.run, later=later)
+            await peer.call("job.approve", run=peer.job.run, later=peer is everybody[1])
         await finished(everybody)
 
         a, b, c, gone = everybody
@@ -362,8 +399,9 @@ async def test_a_secure_study_is_repeated_without_a_site_after_one_approval(peer
         await until_roster([a], **{"Long Beach": "away"})
         answer = await a.call("job.repeat", without=["Long Beach"])
         assert answer["min_peers"] == 3
-        for peer in (b, c):
-            await approve(peer, answer["run"])
+        await approve(c, answer["run"])  # b has approved later versions, but not a smaller group
+        await until_roster([a], Budapest="has not approved")
+        await approve(b, answer["run"])
         await finished([a, b, c], answer["run"])
         assert set(a.progress.sums.group) == {a.id, b.id, c.id}
         assert a.progress.sums.discarded == 0

@@ -28,6 +28,10 @@ from learner.job.settings import Job
 from learner.schema import suggestion
 
 NO_ROSTER = "the job has no roster (study.sites), so it waits for no site"
+NO_MODEL = (
+    "the current version starts from fresh weights and has not begun, so it has no model to"
+    " continue: leave --continue out"
+)
 HAS_BEGUN = "the study has begun; to train it anew: gossipctl job repeat --without NAME"
 
 
@@ -66,6 +70,8 @@ async def repeat(
     settings, study, roster = posted.job, posted.job.study, local.progress.roster
     if without and not study.sites:
         raise job_invalid(NO_ROSTER)
+    if continues and roster and not local.progress.has_begun and settings.training.start == "fresh":
+        raise refused(NO_MODEL)
     learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
     new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
     dropped = {site.name for site in roster if site.state is Standing.WITHDRAWN}

@@ -155,6 +155,8 @@ class Readiness:
             return Standing.AWAY, ""
         if peer in self._first.older and peer not in told and not reason:
             return Standing.TOO_OLD, "its gossipd cannot read a job with a roster"
+        if not record.learner and local is not self._first:  # joining is its first approval
+            return Standing.NOT_APPROVED, "it has not joined this job (gossipctl job join)"
         if not record.learner:
             return Standing.WITHDRAWN, "its member does not take part in this job"
         if local.trust.blocks(peer):

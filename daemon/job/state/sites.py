@@ -29,10 +29,10 @@ class Sites:
     def __init__(
         self, overlay: Group, store: JobStore, remember: Callable[[dict[str, str]], None]
     ) -> None:
-        self._overlay, self._remember = overlay, remember
+        self._overlay, self._store, self._remember = overlay, store, remember
         # A site without members has had one, which was revoked.
-        self._members: dict[str, list[str]] = json.loads(store.get(STORED, "{}"))
-        self._sites = self._by_member()
+        self._members: dict[str, list[str]] = {}
+        self._sites: dict[str, str] = {}  # the same by member
         self._names, self._known_at = Counter[str](), -1  # of the live members
         self.listed: set[str] = set()  # the names on all rosters so far, in lower case
         # What issuers tell: until when a site's ticket is valid (Unix time), and who has used one.
@@ -93,6 +93,9 @@ class Sites:
         table = self._overlay.members
         if self._known_at == table.version:
             return
+        if self._known_at < 0:
+            self._members = json.loads(self._store.get(STORED, "{}"))
+            self._sites = self._by_member()
         self._known_at, self._names = table.version, Counter(r.name for r in table.live())
         records = (row.record for row in table.members())
         certified = {r.peer_id: site for r in records if (site := site_of(r.chain))}

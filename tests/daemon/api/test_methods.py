@@ -45,7 +45,7 @@ def api(blocks):
 
 
 def api_of(blocks, names, gone=()):
-    records = [SimpleNamespace(peer_id=peer, name=name) for peer, name in names.items()]
+    records = [SimpleNamespace(peer_id=peer, name=name, chain=()) for peer, name in names.items()]
     table = SimpleNamespace(records=lambda: records, is_live=lambda peer: peer not in gone)
     overlay = SimpleNamespace(my_id=ME, members=table)
     node = SimpleNamespace(overlay=overlay, catalogue=SimpleNamespace(jobs=lambda: [blocks]))

@@ -104,6 +104,7 @@ class World:
             first=SimpleNamespace(posted=None),
             may_change_network=lambda: True,
         )
+        node.site_tickets = SimpleNamespace(listed=list)
         node.registrar = None if plain else registrar
         return node
 
@@ -138,6 +139,7 @@ async def test_an_invitation_says_what_its_ticket_says(world, name):
     assert answer == {
         "ticket": answer["ticket"], "network": world.founder.network, "addresses": [ADDRESS],
         "expires_at": ticket.expires_at, "uses": 3, "role": "member", "warning": answer["warning"],
+        "site": None,
     }  # fmt: skip
     assert ("127.0.0.1" in ADDRESS) == ("only peers on this machine" in answer["warning"])
     assert (ticket.network, ticket.addresses) == (world.founder.network, (ADDRESS,))

@@ -10,7 +10,7 @@ A, B, C, GONE = ("a" * 52, "ab" + "b" * 50, "c" * 52, "g" * 52)
 
 
 def named(word, names, *, gone=(), besides=()):
-    records = [SimpleNamespace(peer_id=peer, name=name) for peer, name in names.items()]
+    records = [SimpleNamespace(peer_id=peer, name=name, chain=()) for peer, name in names.items()]
     table = SimpleNamespace(records=lambda: records, is_live=lambda peer: peer not in gone)
     overlay = SimpleNamespace(members=table)
     return peer_named(SimpleNamespace(overlay=overlay), word, besides=besides)

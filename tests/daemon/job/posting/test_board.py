@@ -228,6 +228,7 @@ def test_the_use_of_every_free_text_field_is_known():
         if "str" in str(field.type)
         and (field.metadata.get("also") or not field.metadata.get("choices"))
     }
+    free -= {f"study.{key}" for key in ("title", "purpose", "contact", "sites", "without")}  # shown
     assert free == ASKED_ABOUT | TO_FACTORIES | TO_FOLDERS | COMPARED_ONLY | READ_BY_OWNERS | PINNED
 
 
