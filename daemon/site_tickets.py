@@ -222,6 +222,6 @@ class SiteTickets:
                         enrolled.add(site)
                     else:
                         invited[site] = max(at, invited.get(site, 0))
-        if (invited, enrolled) != (self._sites.invited, self._sites.enrolled):
+        if invited != self._sites.invited or enrolled != self._sites.enrolled:
             self._sites.invited, self._sites.enrolled = invited, frozenset(enrolled)
             self._local.touch()

@@ -230,8 +230,8 @@ def _told(job: dict[str, Any]) -> str | None:
     """What others learn of the number of records (`learner.job.sizes`)."""
     if job["privacy"]["mechanism"] != "none":
         return None
-    if job["algorithm"]["weighting"] == "samples":
-        return "the other members how many records you train on"
+    if job["algorithm"]["weighting"] == "samples" or job.get("study", {}).get("sites"):
+        return "the other members how many records you train on and hold out"
     return "the other members about how many records you train on"
 
 

@@ -30,6 +30,7 @@ A model can reveal something about its records; you read what this job does abou
 
 The ticket is like a password. It admits {uses} until {until}.
 """
+TTL_S = 3600.0
 
 
 def add_commands(commands: Commands) -> None:
@@ -77,6 +78,7 @@ def _add_tickets(commands: Commands) -> None:
     invite.add_argument(
         "--ttl",
         type=_duration_s,
+        default=TTL_S,
         metavar="TIME",
         help="validity: 30m, 1h, 7d (default: 1h, or 14d for a site)",
     )
@@ -152,10 +154,11 @@ def joined(answer: dict[str, Any]) -> str:
 
 
 def _invite(target: Target, arguments: Arguments) -> None:
-    is_usual = arguments.ttl is None and arguments.site is None
-    given = {"ttl_s": 3600.0 if is_usual else arguments.ttl, "site": arguments.site}
-    params = {"uses": arguments.uses, "role": arguments.role}
-    params |= {key: value for key, value in given.items() if value is not None}
+    params = {"ttl_s": arguments.ttl, "uses": arguments.uses, "role": arguments.role}
+    if arguments.site is not None:
+        params["site"] = arguments.site
+        if arguments.ttl is TTL_S:  # not given: a typed 1h is another object
+            del params["ttl_s"]
     if arguments.remote or arguments.mail or _is_for_another_machine(target):
         params["remote"] = True
     answer = call(target, "network.invite", params)

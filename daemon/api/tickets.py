@@ -36,7 +36,7 @@ PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for n
 async def invite(
     node: Node,
     /,
-    ttl_s: float | None = None,
+    ttl_s: float = TTL_S,
     uses: int = 1,
     role: str = "member",
     remote: bool = False,
@@ -52,8 +52,8 @@ async def invite(
     if site is not None and node.registrar is None:
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
     registrar, notes = _registrar(node), []
-    if ttl_s is None:
-        ttl_s = TTL_S if site is None else SITE_TTL_S
+    if site is not None and ttl_s is TTL_S:  # not given: a parsed 3600 is another object
+        ttl_s = SITE_TTL_S
     wanted: Role = "issuer" if role == "issuer" else "member"
     if role not in ("member", "issuer"):
         raise refused(f"{role[:40]!r} is no role: member or issuer")

@@ -102,8 +102,10 @@ class Registrar:
             await self._sites.bind(invitation.hash, site, expires_at)
         await self._store.in_thread(self._store.add_invitation, invitation)
         ticket = Ticket(self._credentials.network, addresses, secret, expires_at)
-        made = {"role": role, "uses": uses, "expires_at": expires_at}
-        self._changed("invitation.made", made | ({"site": site} if site else {}))
+        self._on_changed()
+        self._report(
+            "invitation.made", {"role": role, "uses": uses, "expires_at": expires_at, "site": site}
+        )
         return write_ticket(ticket), ticket
 
     async def tickets(self) -> list[tuple[Invitation, list[str]]]:
@@ -127,7 +129,8 @@ class Registrar:
             count = "no ticket" if not ids else "more than one ticket"
             raise InvitationRefused(f"{count} has this id; to list them: gossipctl tickets")
         await self._store.in_thread(self._store.cancel_invitation, ids[0])
-        self._changed("invitation.cancelled", {"id": ids[0][:SHOWN]})
+        self._on_changed()
+        self._report("invitation.cancelled", {"id": ids[0][:SHOWN]})
         return ids[0]
 
     async def admit(self, secret: bytes, key: Ed25519PublicKey) -> Chain:
@@ -147,14 +150,13 @@ class Registrar:
             raise Denied("used", USED)
         site = "" if sites is None else await sites.admit(invitation.hash, newcomer)
         chain = self._certify(key, role, site)
-        self._changed("member.enrolled", {"peer": newcomer, "role": role})
+        self._on_changed()
+        self._report("member.enrolled", {"peer": newcomer, "role": role})
         return chain
 
-    def _changed(self, kind: str, data: dict[str, Any]) -> None:
-        """Report what has happened to a ticket."""
+    def _on_changed(self) -> None:
         if self._sites is not None:
             self._sites.on_changed()
-        self._report(kind, data)
 
     def _valid(self, secret: bytes) -> Invitation:
         """The ticket with this secret, which may have been used up. Raises Denied."""

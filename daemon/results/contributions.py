@@ -26,8 +26,8 @@ def is_in_model(job: LocalJob, record: Record) -> bool | None:
 
 
 def not_in_model(job: LocalJob, record: Record) -> list[str]:
-    """The names of the other members with a learner whose records are not in the current run's
-    final model."""
+    """The names of the roster's other sites, and of the other members with a learner, whose
+    records are not in the current run's final model."""
     if record.run != job.run or not record.model_sha256 or unrecorded(record.gaps):
         return []
     local, parts = job.local, record.parts
@@ -36,7 +36,10 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
         for member in local.overlay.members.members()
         if member.record.learner and member.state not in (State.LEFT, State.REVOKED)
     } - {local.overlay.my_id}
-    return sorted({local.name_of(peer) for peer in others if not _is_named(job, peer, parts)})
+    members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
+    roster = job.posted.job.study.sites if job.posted is not None else ()
+    own = local.sites.name_in(local.overlay.members.me)
+    return sorted(members | ({*roster} - {own, *(part.name for part in parts)}))
 
 
 def contributions(job: LocalJob, record: Record) -> dict[str, Any]:

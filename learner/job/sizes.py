@@ -43,7 +43,7 @@ def are_told(job: Job) -> bool:
 
 def are_recorded_exactly(job: Job) -> bool:
     """Whether a site's signed statement has its exact numbers of records, and not `about`."""
-    return weighs_records(job)
+    return weighs_records(job) or bool(job.study.sites)
 
 
 def about(records: int) -> int:

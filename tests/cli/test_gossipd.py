@@ -15,6 +15,7 @@ from cli import gossipd
 from daemon import main as node
 from daemon.main import StartFailed
 from daemon.storage.lock import AlreadyRunning
+from learner.job.reading import job_from_file
 from learner.study.__main__ import parser as laboratory_parser
 
 
