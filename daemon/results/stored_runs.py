@@ -74,23 +74,15 @@ class StoredRuns:
 
     async def evaluate(self, saved: SavedRun) -> dict[str, Any]:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
-        board = self._job.board
-        code = [
-            name
-            for name in self._job_of(saved).local_names(own_data=True)
-            if is_code_reference(name)
-        ]
+        board, job = self._job.board, self._job_of(saved)
+        code = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
         # A client that may only read must not start code that the owner has taken back.
         if saved.run != board.own_run and (names := board.not_allowed(code)):
             raise refused(
                 f"run {saved.run} uses {', '.join(names)} of this machine, which this peer's owner"
                 f" does not allow; if you trust it: gossipctl allow {shlex.join(names)}"
             )
-        if (
-            saved.run != board.own_run
-            and self._job_of(saved).brings_code
-            and board.code == "refuse"
-        ):
+        if saved.run != board.own_run and job.brings_code and board.code == "refuse":
             raise refused(
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'

@@ -20,6 +20,7 @@ from daemon.job.training.bootstrap import (
 from daemon.storage.sent import SentLog
 from learner.job.settings import Job, Robust, Training
 from learner.protocol.messages import Bootstrapped, Evaluate, Evaluated
+from overlay.identity.ids import short
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
 
@@ -56,6 +57,7 @@ class Local(LocalPeer):
         self.delays = {}  # seconds by peer
         self.silent = ()  # those from which nothing comes before the end
         self.refused, self.published, self.reported, self.bootstraps = [], [], [], []
+        self.name_of = short
         self.trust.refuse = lambda *told: self.refused.append(told[:2])
 
     async def fetch(self, peer, scope, stream, version, *, check, progress=lambda got, of: None):

@@ -1,0 +1,250 @@
+"""A study's year with real daemons and the drafted job. After each event, every site's status,
+report and export must say what the test knows: who has taken steps, and on how many rows."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from benchmarks.tables.variants import Style, ward, written
+from cli import gossipctl
+from cli.local.daemons import end_process, local_peer
+from tests.system.waiting import wait_until
+
+pytestmark = pytest.mark.long
+
+LIMIT_S = 60.0
+ROWS = {"North": 150, "South": 110, "Lake": 90, "East": 70, "West": 130}
+
+
+class Year:
+    """The sites that run, by name, and what the test has made them do."""
+
+    def __init__(self, folder, stack, capsys):
+        self.folder, self._stack, self._capsys = folder, stack, capsys
+        self.sites, self.rows, self.author = {}, {}, "North"
+        self.trained = {}  # by run and site: its rows, and the rounds in which it took steps
+        self.inherited = {}  # by run: the sites of the runs that it continues
+        self.interrupted = None  # a run and a site whose history lacks a round that it has begun
+        self.hashes = {}  # by run: of the first model that was exported
+
+    def table(self, site, rows):
+        first = 200 * [*ROWS].index(site)
+        path, self.rows[site] = self.folder / f"{site}.csv", rows
+        path.write_bytes(written(ward(1000)[first : first + rows], Style())[1])
+        return str(path)
+
+    def start(self, site, *flags):
+        peer = local_peer(f"pc-{len(self.rows)}", self.folder / site, flags)
+        self.sites[site] = self._stack.enter_context(peer)
+
+    def stop(self, site):
+        end_process(self.sites.pop(site).process, LIMIT_S)
+
+    def join(self, site):
+        ticket = self.ctl(self.author, "invite", "--site", site).strip()
+        self.start(site, "--data", self.table(site, ROWS[site]), "--join", ticket)
+
+    def ctl(self, site, *words):
+        self._capsys.readouterr()
+        code = gossipctl.main(["--data-dir", str(self.folder / site), *map(str, words)])
+        printed = self._capsys.readouterr()
+        assert code == 0, (site, words, printed.err)
+        return printed.out
+
+    @property
+    def run(self):
+        return self.sites[self.author].call("job.show")["run"]
+
+    def status(self, site):
+        return self.sites[site].call("train.status")
+
+    def headline(self, site):
+        return self.sites[site].call("node.status")["headline"]["sentence"]
+
+    def until(self, what, condition, sites=()):
+        try:
+            for site in sites or self.sites:
+                wait_until(lambda site=site: condition(site), LIMIT_S, f"{site}: {what}")
+        except TimeoutError as error:
+            error.add_note("\n".join(self.ctl(site, "status") for site in self.sites))
+            raise
+
+    def approve(self, site):
+        run = self.run
+        self.until("has the job", lambda at: self.sites[at].call("job.show")["run"] == run, [site])
+        self.sites[site].approve()
+
+    def all_wait_for(self, **reasons):
+        """Every site names these, and none has taken a step."""
+        wanted = reasons.items()
+
+        def missing(site):
+            roster = self.status(site)["roster"] or {"sites": []}
+            return {one["name"]: one["state"] for one in roster["sites"] if one["state"] != "ready"}
+
+        self.until(f"waits for {reasons}", lambda site: missing(site).items() == wanted)
+        for site in self.sites:
+            assert not self.rounds_with_steps(site)
+
+    def rounds_with_steps(self, site):
+        history = self.sites[site].call("metrics.get", limit=1000)["history"]
+        return len({row["round"] for row in history if row.get("loss") is not None})
+
+    def approve_in_turn(self):
+        """A new version waits for the last owner. Each is asked once."""
+        *others, last = (site for site in self.sites if site != self.author)
+        for site in others:
+            self.approve(site)
+        self.all_wait_for(**{last: "has not approved"})
+        self.approve(last)
+
+    def finish(self, *, inherits=()):
+        """All sites that run now have trained the current run."""
+        run = self.run
+        self.until("finishes", lambda site: self.status(site)["state"] == "finished")
+        self.trained[run] = {s: (self.rows[s], self.rounds_with_steps(s)) for s in self.sites}
+        assert all(rounds for _, rounds in self.trained[run].values())
+        self.inherited[run] = sorted(inherits)
+        self.check()
+        return run
+
+    def check(self):
+        """What every site says of the current run."""
+        run = self.run
+        in_model = {*self.trained[run], *self.inherited[run]}
+        for site in self.sites:
+            self.check_results(site, run)
+            shares = {one["name"] for one in self.status(site)["shares"].values()}
+            assert shares <= in_model, site
+            assert ("this site's records are not" in self.headline(site)) == (site not in in_model)
+
+    def check_results(self, site, run):
+        """A site's report and export of a run. Its daemon need not run."""
+        truth, file = self.trained[run], self.folder / "model.safetensors"
+        self.ctl(site, "model", "export", file, run)
+        found = json.loads(self.ctl(site, "--json", "verify", file))
+        assert [one["name"] for one in found["sites"]] == sorted(truth), site
+        for one in found["sites"]:
+            rows, rounds = truth[one["name"]]
+            assert one["records"] + one["held_out"] == rows, site
+            assert 0 <= one["rounds"] - rounds <= ((run, one["name"]) == self.interrupted), site
+        assert [one["name"] for one in found["inherited"]] == self.inherited[run], site
+        assert found["signed_by"] == sorted(truth), site
+        assert found["model_sha256"] == self.hashes.setdefault(run, found["model_sha256"]), site
+        report = self.ctl(site, "report", run, "--markdown", "--output", "-")
+        assert re.findall(r"(\d+) sites trained", report) == [str(len(truth))], site
+        for one in found["sites"]:
+            assert re.search(
+                rf"\| {one['name']} +\| +{one['records']} \| +{one['rounds']} \|", report
+            )
+        is_left_out = site not in {*truth, *self.inherited[run]}
+        assert ("records are not in the model" in report) == is_left_out, site
+
+
+@pytest.fixture
+def year(tmp_path_factory, capsys):
+    # A short path: a Unix socket's name holds 103 bytes.
+    with ExitStack() as stack:
+        yield Year(tmp_path_factory.mktemp("year"), stack, capsys)
+
+
+def sites_arrive(year, is_secure):
+    subprocess.run(
+        [sys.executable, "-m", "cli.gossipd", "init", "--data", year.table("North", ROWS["North"]),
+         "--predict", "outcome", "--sites", "North,South,Lake,East", year.folder,
+         *["--secure-aggregation"] * is_secure], check=True, capture_output=True,
+    )  # fmt: skip
+    config, job = (str(year.folder / name) for name in ("gossipd.toml", "job.toml"))
+    year.start("North", "--config", config, "--job", job)
+    year.all_wait_for(South="not invited", Lake="not invited", East="not invited")
+    year.join("South")
+    year.all_wait_for(South="has not approved", Lake="not invited", East="not invited")
+    year.join("Lake")
+    year.join("East")
+    year.until("knows all", lambda site: len(year.sites[site].call("overlay.members")) == 4)
+    year.approve_in_turn()
+
+
+def a_site_is_off_for_some_rounds(year, is_secure):
+    """With secure aggregation the draft needs all sites, so the others wait."""
+    year.until("trains", lambda site: year.status(site)["round"] >= 3, ["East"])
+    year.stop("East")
+    year.interrupted = year.run, "East"
+    at = year.status("North")["round"]
+    if is_secure:
+        year.until("waits", lambda site: year.status(site)["state"] == "waiting")
+    else:
+        year.until("goes on", lambda site: year.status(site)["round"] >= at + 5, ["North"])
+    year.ctl("North", "job", "pause")
+    year.start("East")  # it remembers its table
+    year.until("pauses", lambda site: year.status(site)["state"] == "paused")
+    year.ctl("North", "job", "resume")
+
+
+@pytest.mark.parametrize("is_secure", [False, True], ids=["plain", "secure"])
+def test_every_site_says_truly_who_made_each_model(year, is_secure):
+    sites_arrive(year, is_secure)
+    a_site_is_off_for_some_rounds(year, is_secure)
+    first = year.finish()
+
+    # A fifth site comes after the end.
+    year.join("West")
+    year.approve("West")
+    year.until("is told", lambda at: "not in the model" in year.headline(at), ["West", "North"])
+    assert "the records of West" in year.headline("North")
+    if not is_secure:  # no sum has its part, so it gets no model
+        year.until("has the model", lambda site: year.status(site)["state"] == "finished")
+        year.check()
+
+    # A column is corrected, and the fifth site is on the roster now.
+    job = year.folder / "job.toml"
+    text = job.read_text().replace('"East"]', '"East", "West"]')
+    text = text.replace("min_peers = 4", "min_peers = 5")
+    job.write_text(re.sub(r'"admitted" = .*', '"admitted" = {kind = "left out"}', text))
+    year.ctl("North", "job", "submit", job)
+    year.approve_in_turn()
+    corrected = year.finish()
+
+    # Next quarter's rows change no finished run.
+    year.stop("South")
+    year.table("South", 180)
+    year.check_results("South", corrected)
+    year.start("South")
+    year.until("is back", lambda site: year.status(site)["state"] == "finished")
+    year.check()
+
+    # A site withdraws. Its records stay in a model that is continued.
+    year.stop("Lake")
+    year.ctl("North", "revoke", "Lake")
+    year.ctl("North", "job", "repeat", "--continue")
+    year.approve_in_turn()
+    continued = year.finish(inherits=ROWS)
+
+    # A disk is lost: the new member is the same site.
+    year.sites.pop("East").kill()
+    shutil.rmtree(year.folder / "East")
+    year.join("East")
+    year.approve("East")
+    year.until("knows East", lambda site: "East" not in year.headline(site), ["North"])
+    for site in ("North", "South", "West"):
+        year.check_results(site, continued)
+
+    # The founder leaves, and its deputy repeats the study from fresh weights.
+    year.ctl("North", "deputy", "South")
+    year.until("is a deputy", lambda at: year.sites[at].events("deputy"), ["South"])
+    year.stop("North")
+    year.author = "South"
+    year.ctl("South", "takeover")
+    year.ctl("South", "revoke", "North")
+    year.ctl("South", "job", "repeat")
+    year.approve_in_turn()
+    year.finish()
+
+    for run in (first, corrected):
+        for site in ("North", "South", "Lake"):
+            year.check_results(site, run)
