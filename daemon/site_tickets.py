@@ -182,12 +182,13 @@ class SiteTickets:
                 await self._catalogue.news()
 
     def _founders_site(self) -> str:
-        """The first site of a roster, if this peer has founded the network, trains, has no site,
-        and no other member has been invited for that one."""
+        """The first site of a roster that this peer has submitted, if it has founded the network,
+        trains, has no site, and no other member has been invited for that one."""
         mine, sites = self._credentials, self._sites
         if not mine.is_founder or mine.deputy_key is not None or mine.certified.site:
             return ""
-        studies = [job.posted.job.study for job in self._catalogue.trained() if job.posted]
+        posted = filter(None, (job.posted for job in self._catalogue.trained()))
+        studies = [one.job.study for one in posted if one.brief()["author"] == mine.peer_id]
         site = next((study.sites[0] for study in studies if study.sites), "")
         is_taken = sites.members_of(site) or sites.is_excluded(site)
         return "" if is_taken or site in sites.invited or site in self._tickets else site

@@ -8,6 +8,11 @@ from typing import Any
 from cli.control.command import Arguments, Commands, present
 from gossipd.client import Target, call
 
+STILL_MEMBER = (
+    "{} is still a member, so it trains if its owner approves, and the next repeat adds it again;"
+    " to exclude it: gossipctl revoke {}"
+)
+
 
 def add_study_actions(group: Commands) -> None:
     """Declare the commands of this module in the group `job`."""
@@ -55,6 +60,7 @@ def repeated(answer: dict[str, Any]) -> str:
     start = "the last model" if answer["continues"] else "fresh weights"
     lines = [f"version {answer['version']} trains anew, from {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
+    lines += [STILL_MEMBER.format(site, shlex.quote(site)) for site in answer["still_members"]]
     if away := ",".join(answer["away"]):
         again = "gossipctl job repeat" + " --continue" * answer["continues"]
         lines.append(f"away: {away}; to drop them: {again} --without {shlex.quote(away)}")

@@ -8,7 +8,7 @@ from cli.report.document import Block, Paragraph, Table
 
 Contributions = dict[str, Any]
 
-NOT_IN_MODEL = "This site's records are not in the model: it took no step in its training."
+NOT_IN_MODEL = "This site's records are not in the model: none of its steps is part of it."
 OTHER_DATA = (
     "This site's data are no longer those that trained the model. The figures on held-out records"
     " are of today's data."
@@ -60,9 +60,10 @@ def took_part(found: Contributions, seen: list[dict[str, Any]]) -> list[Block]:
     gaps."""
     blocks: list[Block] = []
     sites, inherited = found.get("sites", []), found.get("inherited", [])
+    has_sites = any(part["is_certified"] for part in sites + inherited)
     for title, parts in (("site", sites), ("inherited from", inherited)):
         if parts:
-            rows = [(part["name"], records_of(part), rounds_of(part)) for part in parts]
+            rows = [(_name(part, has_sites), records_of(part), rounds_of(part)) for part in parts]
             blocks.append(Table((title, "training records", "rounds with steps"), rows))
     notes = [ROUGH * any(part["records"] and not part["is_exact"] for part in sites + inherited)]
     if found.get("model_sha256"):
@@ -80,6 +81,17 @@ def took_part(found: Contributions, seen: list[dict[str, Any]]) -> list[Block]:
     elif reasons := [(one["name"], one["left_out"]) for one in others if one["left_out"]]:
         blocks.append(Table(("member", WHY_NOT), reasons))
     return blocks
+
+
+def _name(part: dict[str, Any], has_sites: bool) -> str:
+    notes = ["named by itself"] * (has_sites and not part["is_certified"]) + one_source(part)
+    return str(part["name"]) + (f" ({'; '.join(notes)})" if notes else "")
+
+
+def one_source(part: dict[str, Any]) -> list[str]:
+    """A note on an inherited part that no second site confirms."""
+    told_by = part.get("told_by", ())
+    return [f"according to {told_by[0]} alone"] if len(told_by) == 1 else []
 
 
 def _about(records: int) -> str | None:

@@ -6,13 +6,17 @@ from pathlib import Path
 from typing import Any
 
 from cli.control.command import SHORT, Arguments, Commands, present
-from cli.report.contributions import records_of, rounds_of
+from cli.report.contributions import one_source, records_of, rounds_of
 from cli.tables import pairs, table
 from gossipd.client import REFUSED, ControlError, Target
 
 UNSIGNED = (
     "its network has no certificates (--insecure), so it has no signatures and anybody could have"
     " written it"
+)
+NO_SITE = (
+    "ATTENTION: the record names no site. The model is untrained, or was imported, or an earlier"
+    " version of gossipd has trained it."
 )
 COMPARE = "Anybody can found a network: compare its id with the one that its sites have given you."
 
@@ -80,7 +84,7 @@ def shown(answer: dict[str, Any]) -> str:
             " for them."
         )
     if not (answer["sites"] or answer["inherited"] or answer["gaps"]):
-        notes.append("ATTENTION: the record names no site that has trained this model.")
+        notes.append(NO_SITE)
     return "\n\n".join([*blocks, "\n".join([*notes, COMPARE])])
 
 
@@ -88,4 +92,4 @@ def _note(part: dict[str, Any]) -> str:
     notes = [] if part["has_ended"] else ["its last statement is missing"]
     if not part["is_certified"]:
         notes.append(f"named by itself, id {part['peer'][:SHORT]}")
-    return "; ".join(notes)
+    return "; ".join(notes + one_source(part))

@@ -22,8 +22,8 @@ REMEDIES = {
 BY_NAME = "Without certificates, a peer stands for a site by its name: gossipd start --name {word}."
 WITHOUT = "To begin without it: gossipctl job begin --without {word}."
 NO_SITE = (
-    "This peer is not one of the sites. If it should be, ask the founder for a ticket (gossipctl"
-    " invite --site NAME), then: gossipctl join TICKET."
+    "This peer is not one of the sites. If it should be, the founder makes it a ticket (gossipctl"
+    " invite --site NAME). Then, here: gossipctl join TICKET."
 )
 
 

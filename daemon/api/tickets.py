@@ -28,7 +28,8 @@ HERE_ONLY = (
 )
 # Members beside this one at which a ticket can be used: this peer's address may change.
 OTHERS = 3
-TTL_S, SITE_TTL_S = 3600.0, 14 * 86400.0  # institutions read their mail days apart
+TTL_S = 3600.0  # the default of `ttl_s` in all releases, so it cannot become None
+SITE_TTL_S = 14 * 86400.0  # institutions read their mail days apart
 PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
 
 

@@ -9,15 +9,16 @@ from __future__ import annotations
 from typing import Any
 
 from daemon.job.local_job import LocalJob
-from daemon.job.record.statements import GAPS, OLDER, Part, Record, site_of, unrecorded
+from daemon.job.record.statements import GAPS, OLDER, Part, Record, unrecorded
 from daemon.job.state.contribution import Tally, read_tally
+from overlay.identity.certificates import site_of
 from overlay.wire.records import State
 
 
 def is_in_model(job: LocalJob, record: Record) -> bool | None:
     """Whether this site's records are in the model of its record; None if that is not known."""
     tally = _tally(job, record.run)
-    if tally is not None and tally.rounds:
+    if tally is not None and tally.rounds and not tally.is_left_out:
         return True
     if _is_named(job, job.local.overlay.my_id, record.parts):
         return True
@@ -30,7 +31,7 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
     records are not in the current run's final model."""
     if record.run != job.run or not record.model_sha256 or unrecorded(record.gaps):
         return []
-    local, parts = job.local, record.parts
+    local, parts, me = job.local, record.parts, job.local.overlay.members.me
     others = {
         member.record.peer_id
         for member in local.overlay.members.members()
@@ -38,14 +39,14 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
     } - {local.overlay.my_id}
     members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
     roster = job.posted.job.study.sites if job.posted is not None else ()
-    own = local.sites.name_in(local.overlay.members.me)
-    return sorted(members | ({*roster} - {own, *(part.name for part in parts)}))
+    named = {part.name for part in parts if part.is_certified or not me.chain}
+    return sorted(members | ({*roster} - {local.sites.name_in(me), *named}))
 
 
 def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
     """A record for the control API, with what only this site knows under `own`."""
     found, tally = record.to_json(), _tally(job, record.run)
-    if tally is None and record.run != job.run:
+    if tally is None and (record.run != job.run or job.local.progress.round):
         found["gaps"] = [GAPS[OLDER]]
     own = tally or Tally()
     return found | {

@@ -9,12 +9,14 @@ import random
 from collections import defaultdict
 from pathlib import Path
 
+import msgspec
 import numpy
 import pytest
 import trio
 
 from daemon.advice.headline import headline
 from daemon.job.record.sealing import verify
+from daemon.job.record.statements import Part, Statement
 from daemon.job.state.contribution import kept_key, tally_key
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Partition, Privacy, Training
 from learner.protocol.messages import Configure, RunLocal
@@ -255,6 +257,69 @@ async def test_a_group_that_trained_apart_is_not_in_the_record(peers, tmp_path):
             ["a", "b"],
             ["c"],
         )
+
+
+async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, tmp_path):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, b, c, d = sites = await study.found(job_with(rounds=12), a=60, b=60, c=60, d=60)
+        for site in sites:
+            site.job.pause(True)
+        for site in sites:
+            await site.until_state("paused")
+        start.cut_off("c", "d")
+        await trio.sleep(200)
+        for site in sites:
+            site.job.pause(False)
+        await c.until(lambda: c.progress.round >= 3)
+        c.job.pause(True), d.job.pause(True)
+        await a.until_state("finished"), await b.until_state("finished")
+        before = (await a.call("job.record"))["contributions"]["sites"]
+        start.cut_off()
+        await a.until(lambda: len(a.overlay.links) == 3, 900)
+        c.job.pause(False), d.job.pause(False)
+        sites.append(await study.start("e", 60))
+        await study.finished()
+        await trio.sleep(20)
+        assert [one["name"] for one in before] == ["a", "b"]
+        for site in sites:
+            assert (await site.call("job.record"))["contributions"]["sites"] == before
+            assert ("this site's records are not" in sentence(site)) == (site not in (a, b))
+
+
+async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monkeypatch):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a, c = await study.start("a", 60), await study.start("c", 60)
+        a.work_s = c.work_s = 0.01
+        await a.until(lambda: a.overlay.links)
+        monkeypatch.setattr(c.job.record, "update", lambda **_: None)
+        monkeypatch.setattr(type(a.overlay), "version_of", lambda *_: 18)
+        await a.job.submit(JOB)
+        await study.finished()
+        assert not (await a.call("job.record"))["contributions"]["is_complete"]
+        assert "not in the model" not in sentence(a)
+
+
+@pytest.mark.parametrize("begins", ["fresh", "continue"])
+async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
+    peers, tmp_path, begins
+):
+    async with peers() as start:
+        study = Study(start, tmp_path)
+        a = await study.start("a", 40)
+        await a.job.submit(job_with(start=begins))
+        liar = await start("liar", learner={"approve": "always"})
+        await liar.until(lambda: liar.job.run)
+        parts = tuple(Part(name=f"{n:02}" + "\1" * 56, peer=f"{n:064}") for n in range(64))
+        text = msgspec.json.encode(Statement(name="liar", is_shared=True, inherited=parts))
+        liar.job.notices.post("statement", text.decode(), run=liar.job.run)
+        await study.start("b", 60)
+        await study.finished()
+        inherited = (await a.call("job.record"))["contributions"]["inherited"]
+        assert [one["told_by"] for one in inherited] == [["liar"]] * 64 * (begins == "continue")
+        await a.call("job.repeat", continues=True)
+        await study.finished()  # although all these parts do not fit into a notice
 
 
 async def year(study, seed):

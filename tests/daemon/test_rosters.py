@@ -224,6 +224,29 @@ async def test_a_ticket_for_a_wrong_site_is_refused(peers, job, parameters, said
         assert said in await refusal(a, "network.invite", **parameters)
 
 
+async def test_a_member_with_a_sites_name_does_not_put_that_site_into_the_record(peers, job):
+    job = dataclasses.replace(
+        changed(job, min_peers=3), study=Study(sites=SITES, without=SITES[2:])
+    )
+    async with peers(certified=True) as start:
+        a, b = await founded(start, job, "Budapest")
+        await finished([a, b, named := await start("Zurich")])
+        found = (await a.call("job.record"))["contributions"]
+        assert {one["name"] for one in found["sites"]} == {*SITES[:2], named.id[:8]}
+        assert "the records of Zurich are not in the model" in await headline(a)
+
+
+async def test_the_founder_takes_no_site_from_the_roster_of_another_author(peers, job):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        b = await start("b", ticket=(await a.call("network.invite", role="issuer"))["ticket"])
+        await b.until(lambda: b.overlay.links)
+        await b.job.submit(job)
+        await until_roster([a, b], Cleveland="not invited")
+        await trio.sleep(5)
+        assert not a.credentials.site
+
+
 async def test_a_site_has_one_valid_ticket(peers, job):
     async with peers(certified=True) as start:
         (a,) = await founded(start, job)

@@ -17,7 +17,7 @@ from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
-LIMIT_S = 60.0
+LIMIT_S = 15.0
 ROWS = {"North": 150, "South": 110, "Lake": 90, "East": 70, "West": 130}
 
 
@@ -76,7 +76,9 @@ class Year:
 
     def approve(self, site):
         run = self.run
-        self.until("has the job", lambda at: self.sites[at].call("job.show")["run"] == run, [site])
+        self.until(
+            "has the job", lambda at: self.sites[at].call("job.show").get("run") == run, [site]
+        )
         self.sites[site].approve()
 
     def all_wait_for(self, **reasons):
@@ -167,6 +169,7 @@ def sites_arrive(year, is_secure):
     year.join("Lake")
     year.join("East")
     year.until("knows all", lambda site: len(year.sites[site].call("overlay.members")) == 4)
+    year.approve("North")  # secure aggregation names the members
     year.approve_in_turn()
 
 

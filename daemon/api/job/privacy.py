@@ -75,7 +75,8 @@ async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str
     for entry in entries:
         record = members.get(entry.peer)
         stranger = entry.peer if entry.peer.startswith(TICKET) else ""
-        rows.append({**asdict(entry), "name": record.name if record is not None else stranger})
+        name = stranger if record is None else node.catalogue.first.local.sites.name_in(record)
+        rows.append({**asdict(entry), "name": name})
     return {"sent": rows}
 
 

@@ -64,8 +64,8 @@ async def repeat(
 
     It begins with fresh weights, or with the last model if it `continues`. Sites that have joined
     since are `added` to a roster. Those that have withdrawn, and those in `without`, are `dropped`.
-    The result is that of job.submit, with these two, `min_peers`, all `sites`, and those of them
-    that are `away`."""
+    The result is that of job.submit, with these two, `min_peers`, all `sites`, those of them that
+    are `away`, and the dropped ones that are `still_members`."""
     posted, local = _posted(job), job.local
     settings, study, roster = posted.job, posted.job.study, local.progress.roster
     if without and not study.sites:
@@ -87,6 +87,7 @@ async def repeat(
         "continues": continues,
         "added": [site for site in new if site in sites],
         "dropped": [site for site in study.sites if site in dropped],
+        "still_members": sorted(dropped & {*map(local.sites.of, learners)}),
         "away": [one.name for one in roster if one.name in sites and one.state is Standing.AWAY],
     }
 

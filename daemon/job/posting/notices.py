@@ -27,7 +27,6 @@ from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
 FIRST_VERSION = 13  # the first protocol version with notices
-PURPOSE = NOTICE
 STORED = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
@@ -89,7 +88,7 @@ class Notices:
         last = self.own(topic)
         at = max(int(time.time()), after + 1, last.proof.at + 1 if last is not None else 0)
         me = self._local.overlay.my_id
-        proof = Proof(at, *self._local.overlay.signer.word(PURPOSE, (me, topic, run, text, at)))
+        proof = Proof(at, *self._local.overlay.signer.word(NOTICE, (me, topic, run, text, at)))
         return Notice(me, topic, run, text, proof)
 
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
@@ -108,7 +107,7 @@ class Notices:
         words = (notice.peer, notice.topic, notice.run, notice.text, proof.at)
         try:
             author = self._local.overlay.signer.author(
-                PURPOSE, words, proof.chain, proof.signature, float(proof.at)
+                NOTICE, words, proof.chain, proof.signature, float(proof.at)
             )
         except Forged as error:
             raise WireError(str(error)) from None

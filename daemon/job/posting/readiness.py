@@ -161,7 +161,8 @@ class Readiness:
             return Standing.WITHDRAWN, "its member does not take part in this job"
         if local.trust.blocks(peer):
             return Standing.NOT_READY, "this peer's owner has blocked it"
-        if LACKS_MEMBERS in words:
+        # Its owner is asked once, when all sites have a member (`ApprovalKeeper.needed`).
+        if LACKS_MEMBERS in words and all(map(local.sites.members_of, posted.job.study.expected)):
             return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
         if IS_READY in words:
             # A round that begins before its links are up goes on without these partners.

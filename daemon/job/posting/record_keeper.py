@@ -9,6 +9,8 @@ Rules kept here:
   peer has received any. That includes blocked and revoked members, whose steps arrive by others;
 - after that the record is frozen. It only takes the last statement of a site that it has, and sites
   that end with the same model;
+- a peer that ends with a model that it has taken from others takes their record too. Steps that a
+  group took apart from them are not in it, although they were shared;
 - records are stored by run, and outlive the notices.
 """
 
@@ -28,16 +30,17 @@ from daemon.job.record.statements import (
     Record,
     Signed,
     Statement,
+    makers,
 )
 from daemon.job.state.contribution import Kept, Tally, kept_key, read_kept, tally_key
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import STATEMENTS_SINCE, Notice
-from daemon.job.state.neighbours import DONOR_STATES
+from daemon.job.state.messages import Notice
 from daemon.job.state.topics import STATEMENT
 from daemon.storage.rounds import WRITE_S
 from daemon.storage.store import StoreFailed
 from daemon.version import VERSION
 from learner.job import sizes
+from overlay.identity.ids import short
 
 LAST_STATEMENTS_S = 5.0  # how long a reader waits for sites that are about to end
 
@@ -50,6 +53,7 @@ class RecordKeeper:
         self._posted: PostedJob | None = None
         self._kept = Kept()
         self._stored: dict[str, str] = {}  # what the store has of this run
+        self._makers = frozenset[str]()  # see `_makers_of_taken`
         self._seen: object = None  # the state in which the notices were last looked at
 
     def on_posted(self) -> None:
@@ -113,9 +117,9 @@ class RecordKeeper:
         """The record as the other members tell it, for a peer that has no model of the run."""
         told = self._told()
         final = max((said.model_sha256 for _, said in told), default="")
-        return Record(
-            self._posted.run if self._posted else "", final, tuple(one for one, _ in told)
-        )
+        listed = makers((said for _, said in told), final)
+        signed = tuple(one for one, _ in told if not listed or short(one.peer) in listed)
+        return Record(self._posted.run if self._posted else "", final, signed)
 
     def update(self, *, at_once: bool = False) -> None:
         """Bring the record, the store and this peer's notice up to date. `at_once`: also with the
@@ -123,11 +127,14 @@ class RecordKeeper:
         local, posted, tally = self._local, self._posted, self._local.contribution.tally
         if posted is None or tally is None:
             return
-        self._note_gaps(tally, posted.run)
+        if len(self._kept.signed) >= MOST_SITES and local.others() >= MOST_SITES:
+            local.contribution.add_gaps(MANY)
         is_open = not tally.model_sha256 or tally.model_sha256 != self._kept.model_sha256
-        state = self._notices.version, tally.has_received, tally.model_sha256
+        state = self._notices.version, tally.has_received, tally.is_taken, tally.model_sha256
         if state != self._seen:
             self._seen, self._kept.model_sha256 = state, tally.model_sha256
+            self._makers = self._makers_of_taken(tally)
+            tally.is_left_out = bool(self._makers) and local.overlay.my_id not in self._makers
             self._take_others(takes_shared=is_open and tally.has_received, is_open=is_open)
         self._state_own(tally, posted, at_once=at_once or local.progress.state != "training")
         self._store({tally_key(posted.run): tally, kept_key(posted.run): self._kept})
@@ -140,30 +147,29 @@ class RecordKeeper:
                 self._local.store.put(changed)
                 self._stored |= changed
 
-    def _note_gaps(self, tally: Tally, run: str) -> None:
-        """Members that sign no statement, or for which the record has no room."""
-        local = self._local
-        if tally.has_received and any(
-            state.run == run
-            and state.state in DONOR_STATES
-            and peer in local.overlay.links
-            and local.overlay.version_of(peer) < STATEMENTS_SINCE
-            for peer, state in local.view.states().items()
-        ):
-            local.contribution.add_gaps(OLDER)
-        if len(self._kept.signed) >= MOST_SITES and local.others() >= MOST_SITES:
-            local.contribution.add_gaps(MANY)
-
     def _told(self) -> list[tuple[Signed, Statement]]:
         """The other members' statements about the current run, without those that are not valid."""
-        run, found = self._posted.run if self._posted else "", []
-        for notice in self._notices.of_all(STATEMENT, run):
-            try:
-                if notice.peer != self._local.overlay.my_id:
-                    found.append((signed := _signed(notice), signed.read()))
-            except msgspec.DecodeError:
-                continue
+        if (posted := self._posted) is None:
+            return []
+        is_fresh, found = posted.job.training.start == "fresh", []
+        for notice in self._notices.of_all(STATEMENT, posted.run):
+            with suppress(msgspec.DecodeError):
+                said = (signed := _signed(notice)).read()
+                if notice.peer != self._local.overlay.my_id and not (is_fresh and said.inherited):
+                    found.append((signed, said))
         return found
+
+    def _makers_of_taken(self, tally: Tally) -> frozenset[str]:
+        """The members in the final model, with their ids of then and now, if this peer has taken it
+        from others and one of them has told."""
+        if not (tally.is_taken and tally.model_sha256):
+            return frozenset()
+        me, revocations = self._local.overlay.my_id, self._local.overlay.members.revocations
+        others = [(one, one.read()) for one in self._kept.signed.values() if one.peer != me]
+        others += self._told()
+        listed = makers((said for _, said in others), tally.model_sha256)
+        found = {peer for peer in (me, *(one.peer for one, _ in others)) if short(peer) in listed}
+        return frozenset({*listed, *found, *map(revocations.successor, found)})
 
     def _take_others(self, *, takes_shared: bool, is_open: bool) -> None:
         kept, revocations = self._kept, self._local.overlay.members.revocations
@@ -173,20 +179,23 @@ class RecordKeeper:
             if known is not None:
                 is_taken = is_open or is_same or not known.read().model_sha256
             else:
-                belongs = is_same or (takes_shared and said.is_shared)
+                belongs = (
+                    is_same or (takes_shared and said.is_shared) or signed.peer in self._makers
+                )
                 is_taken = belongs and len(kept.signed) < MOST_SITES
             if is_taken and not said.is_empty:
                 kept.signed[signed.peer] = signed
         # A member with a new key goes on with its count, which is in the new statement.
         for peer in [*kept.signed]:
-            if (ended := revocations.get(peer)) is not None and ended.successor in kept.signed:
+            has_new_key = (ended := revocations.get(peer)) and ended.successor in kept.signed
+            if has_new_key or (self._makers and peer not in self._makers):
                 del kept.signed[peer]
 
     def _state_own(self, tally: Tally, posted: PostedJob, *, at_once: bool) -> None:
         """Sign this peer's statement if it has changed enough, and tell it if others need it."""
         local, kept = self._local, self._kept
         me, said = local.overlay.my_id, self._statement(tally, posted)
-        if said.is_empty:
+        if said.is_empty or tally.is_left_out:
             kept.signed.pop(me, None)
             return
         if (known := kept.signed.get(me)) is not None:
@@ -221,11 +230,14 @@ class RecordKeeper:
         # 1 stands for a training script that does not say.
         tells = tally.records > job.trains_script and not job.privacy.active
         is_exact = tells and sizes.are_recorded_exactly(job)
+        # Earlier releases never tell who is in their model.
+        is_known = not tally.is_taken or self._makers or OLDER in tally.gaps
+        final, me = tally.model_sha256 if is_known else "", self._local.overlay.members.me
         return Statement(
-            name=self._local.overlay.members.me.name,
+            name=self._local.sites.name_in(me),
             gossipd=VERSION,
             job_sha256=posted.sha256,
-            model_sha256=tally.model_sha256,
+            model_sha256=final,
             is_shared=tally.is_shared,
             records=(tally.records if is_exact else sizes.about(tally.records)) if tells else None,
             held_out=tally.held_out if is_exact and not job.trains_script else None,
@@ -238,6 +250,7 @@ class RecordKeeper:
             continues=tally.continues,
             inherited=tally.inherited,
             gaps=tally.gaps,
+            members=tuple(sorted(map(short, {*self._kept.signed, me.peer_id}))) if final else (),
         )
 
 

@@ -9,13 +9,14 @@ Rules kept here:
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
 import msgspec
 
-from overlay.identity.certificates import Chain, read_chain
+from overlay.identity.certificates import Chain, site_of
 from overlay.identity.ids import MAX_CHAIN, short
 
 # A statement is signed as a notice (`daemon.job.posting.notices`) on this topic.
@@ -58,7 +59,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     `job_sha256` is of the job's text, `model_sha256` of the member's final model ('' before the
     end). `is_shared`: another member has got its model with these steps or `inherited` parts.
     `seconds` is the sum of its rounds, between the Unix times `began_at` and `ended_at`.
-    `data_digest` is an HMAC of its records, whose key stays with it."""
+    `data_digest` is an HMAC of its records, whose key stays with it. `members` are the short ids of
+    those in its record at the end."""
 
     name: Word = ""
     gossipd: Word = ""
@@ -76,6 +78,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     continues: Word = ""
     inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MOST_SITES)] = ()
     gaps: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
+    members: Annotated[tuple[Word, ...], msgspec.Meta(max_length=MOST_SITES + 1)] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -111,9 +114,12 @@ class Signed(msgspec.Struct, frozen=True):
         )
 
 
-def site_of(chain: Chain) -> str:
-    """The site that a checked chain certifies, or ''."""
-    return read_chain(chain).site if chain else ""
+def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]:
+    """The short ids of the members in a finished model, according to those that ended with it. If
+    none did, it is an average of the others' final models. Empty until one has ended."""
+    ended = [one for one in statements if one.model_sha256]
+    same = [one for one in ended if one.model_sha256 == model_sha256]
+    return frozenset(peer for one in same or ended for peer in one.members)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +159,11 @@ class Record:
         said = {one.peer: one.read() for one in self.signed}
         trained = [one for one in said.values() if one.rounds]
         more = ("held_out", "data_digest", "gossipd", "model_sha256")
+        told_by = defaultdict(set)
+        for one in self.signed:
+            name = one.part.name
+            for part in said[one.peer].inherited:
+                told_by[part.key].add(name)
         return {
             "run": self.run,
             "job_sha256": min((one.job_sha256 for one in said.values()), default=""),
@@ -162,7 +173,10 @@ class Record:
                 for part in self.sites
             ],
             "continues": sorted({one.continues for one in said.values()} - {""}),
-            "inherited": [msgspec.structs.asdict(part) for part in self.inherited],
+            "inherited": [
+                msgspec.structs.asdict(part) | {"told_by": sorted(told_by[part.key])}
+                for part in self.inherited
+            ],
             "began_at": min((one.began_at for one in trained), default=None),
             "ended_at": max((one.ended_at for one in trained), default=None),
             "seconds": max((one.seconds for one in trained), default=0.0),

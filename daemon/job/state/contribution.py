@@ -15,6 +15,7 @@ import hashlib
 import hmac
 import secrets
 import time
+from collections.abc import Callable
 
 import msgspec
 
@@ -30,13 +31,17 @@ from daemon.job.record.statements import (
 from daemon.storage.job_store import JobStore
 
 FORMAT = 1
+# Of a statement's inherited parts: 64 take about 11,000, and the whole must fit into a notice.
+MAX_INHERITED_BYTES = 20_000
 DATA_KEY = "record key"  # in the store: the secret of this site's data digests
 
 
 class Tally(msgspec.Struct, kw_only=True):
     """As in `Statement`, with exact numbers. `last_round` is the last one with steps.
-    `has_received`: other members' models are in this peer's. `is_replaced`: the owner has imported
-    another model after the end. `loaded_digest` is of the data that a learner has loaded last."""
+    `has_received`: other members' models are in this peer's. `is_taken`: they have replaced it
+    since its last step, and if `is_left_out`, none of its steps has reached them. `is_replaced`:
+    the owner has imported another model after the end. `loaded_digest` is of the data that a
+    learner has loaded last."""
 
     format: int = FORMAT
     rounds: int = 0
@@ -53,6 +58,8 @@ class Tally(msgspec.Struct, kw_only=True):
     gaps: tuple[str, ...] = ()
     is_shared: bool = False
     has_received: bool = False
+    is_taken: bool = False
+    is_left_out: bool = False
     is_replaced: bool = False
     model_sha256: str = ""
 
@@ -103,8 +110,9 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
 class Contribution:
     """Follows the training of one job. `daemon.job.posting.record_keeper` stores and tells it."""
 
-    def __init__(self, store: JobStore) -> None:
-        self._store = store
+    def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
+        """`sees_older`: whether a neighbour trains the run with a release without statements."""
+        self._store, self._sees_older = store, sees_older
         self.run = ""
         self.tally: Tally | None = None  # None until a learner has loaded the run
         self._held_out = 0
@@ -124,10 +132,14 @@ class Contribution:
             return
         earlier = read_tally(self._store, continues)
         record = read_kept(self._store, continues).record(continues)
-        parts = record.parts
-        self.tally.continues, self.tally.inherited = continues, tuple(parts[:MOST_SITES])
-        more = [OLDER] if earlier is None else [IMPORTED] * earlier.is_replaced
-        self.add_gaps(*record.gaps, *more, *[MANY] * (len(parts) > MOST_SITES))
+        is_imported = earlier is not None and earlier.is_replaced
+        parts = [] if is_imported else record.parts
+        kept = parts[:MOST_SITES]
+        while len(msgspec.json.encode(kept)) > MAX_INHERITED_BYTES:
+            kept.pop()
+        self.tally.continues, self.tally.inherited = continues, tuple(kept)
+        more = [OLDER] * (earlier is None) + [IMPORTED] * is_imported + [MANY] * (kept != parts)
+        self.add_gaps(*record.gaps, *more)
 
     def add_gaps(self, *gaps: str) -> None:
         """The model has parts that no statement names."""
@@ -140,7 +152,8 @@ class Contribution:
             return
         tally.records, tally.held_out = records, self._held_out
         tally.data_digest = tally.loaded_digest
-        tally.model_sha256, tally.is_replaced = "", False
+        tally.model_sha256 = ""
+        tally.is_taken = tally.is_left_out = tally.is_replaced = False
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
         if number > tally.last_round:
@@ -150,7 +163,8 @@ class Contribution:
         """A round or the merge has ended."""
         if (tally := self.tally) is None:
             return
-        tally.has_received |= has_mixed
+        if has_mixed:
+            self._on_received(tally)
         if tally.rounds and not tally.model_sha256:
             tally.seconds, tally.ended_at = tally.seconds + seconds, time.time()
             tally.began_at = min(tally.began_at, tally.ended_at - tally.seconds)
@@ -165,7 +179,13 @@ class Contribution:
             tally = self.tally = Tally(
                 gaps=gaps, model_sha256=tally.model_sha256, loaded_digest=tally.loaded_digest
             )
-        tally.has_received, tally.is_replaced = True, False
+        tally.is_taken, tally.is_replaced = True, False
+        self._on_received(tally)
+
+    def _on_received(self, tally: Tally) -> None:
+        tally.has_received = True
+        if OLDER not in tally.gaps and self._sees_older():
+            self.add_gaps(OLDER)
 
     def on_imported(self) -> None:
         """The owner has replaced the model by that of a file."""

@@ -17,6 +17,7 @@ from daemon.job.state.gate import Gate
 from daemon.job.state.group import Group
 from daemon.job.state.messages import (
     NOTES,
+    STATEMENTS_SINCE,
     JobOffer,
     JobState,
     MergeStep,
@@ -25,7 +26,7 @@ from daemon.job.state.messages import (
     Shared,
     TrainState,
 )
-from daemon.job.state.neighbours import View
+from daemon.job.state.neighbours import DONOR_STATES, View
 from daemon.job.state.progress import Progress
 from daemon.job.state.site_sizes import SiteSizes
 from daemon.job.state.sites import Sites
@@ -75,7 +76,7 @@ class LocalPeer:
         self.view = View(self.trust.blocks, trio.current_time)
         self.progress = Progress()
         self.gate = Gate()
-        self.contribution = Contribution(store)
+        self.contribution = Contribution(store, self._sees_older_trainer)
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
         self.sent, self.planned_steps = sent, planned_steps
@@ -161,6 +162,15 @@ class LocalPeer:
         learners -= self.preparing
         others = sum(is_ready(peer) or self.trust.blocks(peer) for peer in learners)
         return 1 + self.ended_and_left + others
+
+    def _sees_older_trainer(self) -> bool:
+        overlay, run = self.overlay, self.progress.run
+        return any(
+            peer in overlay.links
+            and overlay.version_of(peer) < STATEMENTS_SINCE
+            and (state.run == run and state.state in DONOR_STATES)
+            for peer, state in self.view.states().items()
+        )
 
     def able_to_sum(self) -> frozenset[str]:
         """The live members with a learner for this job, including this peer, except those whose

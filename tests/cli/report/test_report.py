@@ -247,7 +247,7 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
 def part(name, records, rounds, final="f" * 64):
     return {
         "name": name, "records": records, "is_exact": True, "rounds": rounds,
-        "has_ended": bool(final), "model_sha256": final,
+        "has_ended": bool(final), "model_sha256": final, "is_certified": True,
     }  # fmt: skip
 
 
