@@ -195,6 +195,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             ("asks you", author if answer["author"] else None),
             ("changed", _changed(answer.get("changes"))),
             ("trains", f"{job['model']['name']}, {training['rounds']} rounds of {work}"),
+            ("starts from", _start(answer)),
             *_base(answer.get("base")),
             ("on", answer["private_data"] or job["data"]["source"]),
             *_columns(job["data"].get("columns") or {}),
@@ -205,6 +206,14 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             *_hidden(sums),
         ]
     )
+
+
+def _start(answer: dict[str, Any]) -> str | None:
+    if answer.get("version", 1) == 1:
+        return None
+    if answer["job"]["training"].get("start") == "fresh":
+        return "fresh weights"
+    return "the last version's model if it fits, with the records of all sites that trained it"
 
 
 def _hidden(sums: dict[str, Any] | None) -> list[tuple[str, str]]:

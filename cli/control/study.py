@@ -52,7 +52,8 @@ def _repeat(target: Target, arguments: Arguments) -> None:
 def begun(answer: dict[str, Any]) -> str:
     """`gossipctl job begin`."""
     first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
-    return "\n".join([first, *_next(answer)])
+    again = f"it goes on with only {answer['min_peers']} sites, so their owners approve it again"
+    return "\n".join([first, *[again] * answer["asks_again"], *_next(answer)])
 
 
 def repeated(answer: dict[str, Any]) -> str:
@@ -61,7 +62,8 @@ def repeated(answer: dict[str, Any]) -> str:
     lines = [f"version {answer['version']} trains anew, from {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
     lines += [STILL_MEMBER.format(site, shlex.quote(site)) for site in answer["still_members"]]
-    if away := ",".join(answer["away"]):
+    is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
+    if is_enough and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat" + " --continue" * answer["continues"]
         lines.append(f"away: {away}; to drop them: {again} --without {shlex.quote(away)}")
     return "\n".join([*lines, *_next(answer)])

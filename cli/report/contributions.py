@@ -101,11 +101,15 @@ def _about(records: int) -> str | None:
 def _about_the_end(found: Contributions) -> list[str]:
     mine, sites = found["model_sha256"], found["sites"]
     notes = [f"The final tensors have the SHA-256 {mine}."]
-    if missing := [part["name"] for part in sites if not part["has_ended"]]:
+    if missing := [_not_ended(part) for part in sites if not part["has_ended"]]:
         notes.append(f"The last statement is missing of {', '.join(missing)}.")
     if apart := [part["name"] for part in sites if part["model_sha256"] not in ("", mine)]:
         notes.append(f"Those of {', '.join(apart)} differ from them.")
     return notes
+
+
+def _not_ended(part: dict[str, Any]) -> str:
+    return "an earlier member of " * bool(part["model_sha256"]) + str(part["name"])
 
 
 def records_of(part: dict[str, Any]) -> str | None:

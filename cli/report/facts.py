@@ -44,6 +44,10 @@ class Facts:
     def contributions(self) -> dict[str, Any]:
         """Whose records are in the model; {} from a daemon of an earlier release."""
         found: dict[str, Any] = self.record.get("contributions", {})
+        if found and "has_same_data" in self.evaluation:  # of a checkpoint, on the files of today
+            return found | {
+                "own": found["own"] | {"has_same_data": self.evaluation["has_same_data"]}
+            }
         return found
 
     @property

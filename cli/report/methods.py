@@ -63,7 +63,7 @@ def summary(facts: Facts) -> str:
         f"Steps and batches were set for {passes} passes over all records." if passes else "",
         "" if is_script else _penalty(job),
         f"These layers stayed at each site: {personal}." if personal else "",
-        "At the end, all sites took the average of their models." if _has_merged(facts) else "",
+        _merge(facts),
         _private(job, facts.record),
         f"The job's seed is {job['seed']}.",
         _times(facts),
@@ -88,7 +88,12 @@ def _base(model: dict[str, Any]) -> str:
 
 def _rounds(facts: Facts) -> str:
     wanted, done = facts.job["job"]["training"]["rounds"], facts.last_round
-    return f"Training had {done} rounds{'' if done == wanted else f' of the {wanted} planned'}."
+    if facts.contributions.get("own", {}).get("has_model") is False:
+        return f"The job has {wanted} rounds. This site has no model of this run."
+    planned = "" if done == wanted else f" of the {wanted} planned"
+    earlier = facts.status.get("earlier_rounds")
+    after = f", after {earlier} earlier ones" if earlier else ""
+    return f"Training had {done} rounds{planned}{after}."
 
 
 def _versions(facts: Facts) -> str:
@@ -145,8 +150,12 @@ def _private(job: dict[str, Any], record: dict[str, Any]) -> str:
     return f"Training was differentially private for single records, with {limit}."
 
 
-def _has_merged(facts: Facts) -> bool:
-    return any(row.get("merged") is not None for row in facts.rounds)
+def _merge(facts: Facts) -> str:
+    if all(row.get("merged") is None for row in facts.rounds):
+        return ""
+    has_all = all(site["model_sha256"] for site in facts.contributions.get("sites", ()))
+    who = "all sites" if has_all else "the sites that were left"
+    return f"At the end, {who} took the average of their models."
 
 
 def _times(facts: Facts) -> str:

@@ -71,7 +71,7 @@ def shown(answer: dict[str, Any]) -> str:
         ("exported by", exporter["name"] or exporter["peer"][:SHORT]),
     ]
     blocks = [f"{answer['file']} is unchanged since its export.", pairs(facts)]
-    inherited = f"INHERITED FROM {', '.join(answer['continues'])}"
+    inherited = f"INHERITED, UP TO {', '.join(answer['continues'])}"
     for title, parts in (("SITE", answer["sites"]), (inherited, answer["inherited"])):
         if parts:
             rows = [(one["name"], records_of(one), rounds_of(one), _note(one)) for one in parts]
@@ -89,7 +89,8 @@ def shown(answer: dict[str, Any]) -> str:
 
 
 def _note(part: dict[str, Any]) -> str:
-    notes = [] if part["has_ended"] else ["its last statement is missing"]
+    whose = "an earlier member's" if part.get("model_sha256") else "its"
+    notes = [] if part["has_ended"] else [f"{whose} last statement is missing"]
     if not part["is_certified"]:
         notes.append(f"named by itself, id {part['peer'][:SHORT]}")
     return "; ".join(notes + one_source(part))

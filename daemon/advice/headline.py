@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -75,7 +76,8 @@ def _with_left_out(job: LocalJob, usual: Headline) -> Headline:
         return usual
     sentence, advice = found
     if usual.tone != "good":
-        advice = f"{usual.sentence} {usual.advice} {advice}".replace("  ", " ")
+        more = usual.sentence.replace("Training is finished, but", "Also,")
+        advice = f"{advice} {more} {usual.advice}".strip()
     return Headline("attention", sentence, advice)
 
 
@@ -99,6 +101,9 @@ def _problems(node: Node, job: LocalJob) -> Iterator[Headline]:
 def _training(job: LocalJob) -> Headline:
     progress = job.local.progress
     reason = _sentence(progress.reason)
+    if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
+        advice = f"To take part again: gossipctl job join {shlex.quote(job.name)}."
+        return Headline("quiet", "This site has withdrawn from the job.", advice)
     if (lack := unapproved_members(job)) is not None:
         return Headline("attention", _sentence(lack.found), _sentence(lack.remedy))
     if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):
@@ -138,12 +143,12 @@ def _training(job: LocalJob) -> Headline:
             return Headline("quiet", "Training is about to start.", reason)
         case "paused" if job.local.paused:
             return Headline("quiet", "Training is paused.", "Resume it when you like.")
+        case "stopped" if unapproved := job.board.unapproved:
+            advice = "Look at it and approve it: gossipctl job approve."
+            return Headline("attention", _sentence(unapproved), advice)
         case "paused" | "stopped" if job.local.paused_for_all or job.local.stopped_for_all:
             advice = "Whoever may submit jobs can go on: gossipctl job resume."
             return Headline("quiet", f"Training is {progress.state} {progress.reason}.", advice)
-        case "stopped" if reason := job.board.unapproved:
-            advice = "Look at it and approve it: gossipctl job approve."
-            return Headline("attention", _sentence(reason), advice)
         case "stopped":
             return Headline(
                 "quiet", "Training is stopped at this peer.", "To go on: gossipctl train start."

@@ -31,6 +31,6 @@ def left_out_of_model(job: LocalJob) -> tuple[str, str] | None:
         more = f" and {len(names) - NAMED} more" * (len(names) > NAMED)
         return (
             f"{ended}, but the records of {', '.join(names[:NAMED])}{more} are not in the model.",
-            f"When they are ready, train anew with all sites: {REPEAT}.{save}",
+            f"To train anew with all sites: {REPEAT}.{save}",
         )
     return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 from daemon.job.local_job import LocalJob
-from daemon.job.state.roster import Site, Standing, in_words, missing
+from daemon.job.state.roster import Site, Standing, fewest_sites, in_words, missing
 
 # For one site, whose name is {site}, or {word} in a command.
 REMEDIES = {
@@ -19,8 +19,9 @@ REMEDIES = {
     Standing.NOT_APPROVED: "The owner at {site} types: gossipctl job approve.",
     Standing.MISFIT: "The owner at {site} sees what to correct with: gossipctl status.",
 }
+MOMENTARY = (Standing.NOT_LINKED, Standing.NOT_READY)
 BY_NAME = "Without certificates, a peer stands for a site by its name: gossipd start --name {word}."
-WITHOUT = "To begin without it: gossipctl job begin --without {word}."
+WITHOUT = "To begin with the sites that are ready: gossipctl job begin."
 NO_SITE = (
     "This peer is not one of the sites. If it should be, the founder makes it a ticket (gossipctl"
     " invite --site NAME). Then, here: gossipctl join TICKET."
@@ -38,9 +39,17 @@ def awaited_sites(job: LocalJob) -> tuple[str, str] | None:
     advice = [_detail(site), _remedy(site, is_certified=bool(me.chain))]
     if is_outside:
         advice = [NO_SITE]
-    elif not progress.author and site.peer != me.peer_id:
-        advice.append(WITHOUT.format(word=shlex.quote(site.name)))
+    elif not progress.author and _could_begin(job, sites):
+        advice.append(WITHOUT)
     return f"The study waits for {in_words(sites)}.", " ".join(filter(None, advice))
+
+
+def _could_begin(job: LocalJob, without: list[Site]) -> bool:
+    """Whether enough sites would be left, and none of these is this one or only needs a moment."""
+    me, posted = job.local.overlay.my_id, job.posted
+    if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
+        return False
+    return len(posted.job.study.expected) - len(without) >= fewest_sites(posted.job)
 
 
 def _detail(site: Site) -> str:

@@ -46,27 +46,31 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
 def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
     """A record for the control API, with what only this site knows under `own`."""
     found, tally = record.to_json(), _tally(job, record.run)
-    if tally is None and (record.run != job.run or job.local.progress.round):
+    is_current, progress, own = record.run == job.run, job.local.progress, tally or Tally()
+    if is_older := tally is None and (not is_current or bool(progress.round)):
         found["gaps"] = [GAPS[OLDER]]
-    own = tally or Tally()
+    is_loaded = is_current and progress.is_ready and own.data_digest
+    is_known = tally is not None or (bool(record.signed) and not is_older)
     return found | {
-        "is_complete": tally is not None and not unrecorded(record.gaps),
+        "is_complete": is_known and not unrecorded(record.gaps),
         "not_in_model": not_in_model(job, record),
         "own": {
             "is_in_model": is_in_model(job, record),
+            "has_model": tally is not None or is_older,
             "rounds": own.rounds,
             "records": own.records,
             "held_out": own.held_out,
-            "has_same_data": own.loaded_digest == own.data_digest if own.data_digest else None,
+            "has_same_data": own.loaded_digest == own.data_digest if is_loaded else None,
             "is_replaced": own.is_replaced,
         },
     }
 
 
 async def record_for_export(job: LocalJob, run: str) -> Record:
-    """The record that goes with a run's model: an empty one if a file has replaced that."""
+    """The record that goes with a run's model: an empty one if a file has replaced that, or an
+    earlier release has trained it."""
     record, tally = await job.record.of_run(run), _tally(job, run)
-    return Record(run) if tally is not None and tally.is_replaced else record
+    return Record(run) if tally is None or tally.is_replaced else record
 
 
 def has_share(job: LocalJob, record: Record, peer: str) -> bool:

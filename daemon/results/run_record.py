@@ -130,7 +130,7 @@ def _note_members(record: dict[str, Any], job: LocalJob) -> None:
 def _note_event(record: dict[str, Any], event: Event, job: LocalJob) -> None:
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
-        data["name"] = data.get("name") or job.local.name_of(peer)
+        data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)
     mark = [event.kind, *(data.get(key) for key in TELLS_APART)]
     events = record["events"]
     for known in events:

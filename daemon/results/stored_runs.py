@@ -16,6 +16,7 @@ from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
+from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from learner.job.references import is_code_reference
@@ -87,7 +88,11 @@ class StoredRuns:
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
             )
-        return await self._ask(saved)
+        found, store = await self._ask(saved), self._job.local.store
+        fingerprint, tally = found.pop("fingerprint"), read_tally(store, saved.run)
+        if tally is not None and tally.data_digest:
+            found["has_same_data"] = data_digest(store, fingerprint) == tally.data_digest
+        return found
 
     def _job_of(self, saved: SavedRun) -> Job:
         """Checkpoints of the first release do not have their job. Raises RpcError."""

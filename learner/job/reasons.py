@@ -31,7 +31,7 @@ TEXTS = {
     PREPARATION: "its owner has to choose how its data are prepared",
     NO_COLUMN: "its table has no column {column}",
     EMPTY: "its column {column} is empty",
-    UNIT: "its column {column} has another unit",
+    UNIT: "its column {column} has another unit or a code for missing values",
     VALUES: "its column {column} has values that are not in the job",
     KIND: "its column {column} is of another kind",
     UNCLEAR: "its column {column} can be read in two ways",

@@ -83,6 +83,7 @@ def answer(question: SavedModel) -> dict[str, Any]:
         "scores": seen.scores and dataclasses.asdict(seen.scores),
         "last": figures_of(seen, found.facts.round, chosen_on, is_script=False),
         "not_chosen": why_not_chosen(seen, job.training.best_by),
+        "fingerprint": held_out.fingerprint,
     }  # fmt: skip
 
 

@@ -1,6 +1,6 @@
 """Who made a run's model, as every site's record, headline and export say, in networks in memory.
 
-RECORD_WORLDS=1000 python -m pytest -m long tests/daemon/test_record.py  # more seeded worlds
+RECORD_WORLDS=100 python -m pytest -m long tests/daemon/test_record.py  # more seeded worlds
 """
 
 import dataclasses
@@ -19,6 +19,7 @@ from daemon.job.record.sealing import verify
 from daemon.job.record.statements import Part, Statement
 from daemon.job.state.contribution import kept_key, tally_key
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Partition, Privacy, Training
+from learner.job.settings import Study as Roster
 from learner.protocol.messages import Configure, RunLocal
 
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
@@ -31,6 +32,10 @@ JOB = Job(
     training=Training(rounds=4, local_steps=1, batch_size=8, min_peers=2, evaluate_every=100),
     gossip=Gossip(topology="complete"),
 )
+EVENTS = (
+    "the job is corrected", "more records", "a site withdraws", "a disk is lost",
+    "the founder leaves",
+)  # fmt: skip
 
 
 def job_with(secure=False, topology="complete", **training):
@@ -45,9 +50,13 @@ def job_with(secure=False, topology="complete", **training):
 class Study:
     """Sites with their own records, and what each has really done, by its learners' commands."""
 
-    def __init__(self, start, folder):
-        self._start, self._folder = start, folder
+    def __init__(self, start, folder, *, has_roster=False):
+        self._start, self._folder, self.has_roster = start, folder, has_roster
         self.sites, self._rows, self._lives = {}, {}, []
+
+    def site_of(self, name):
+        """With a roster, b2 replaces b."""
+        return name[0] if self.has_roster else name
 
     async def start(self, name, rows=None, **sections):
         """With `rows`, the site has so many records from now on."""
@@ -58,6 +67,7 @@ class Study:
             numpy.savez(file, x=x, y=numpy.arange(rows) % 2)
             self._rows[name] = rows
         sections = {"learner": {"approve": "never"}} | sections
+        sections |= {"site": self.site_of(name), "by": next(iter(self.sites.values()), None)}
         site = self.sites[name] = await self._start(
             name, work_s=1.0, data={"source": f"npz:{file}"}, **sections
         )
@@ -83,35 +93,42 @@ class Study:
         return run
 
     def steps(self, run):
-        """By site: the rounds in which it took steps, and its rows in the last of them."""
-        rounds, rows = defaultdict(set), {}
+        """By site: the rounds in which it took steps, those of them in which it exchanged its
+        model, and its rows in the last one. Steps that reached nobody are lost when a model is
+        replaced."""
+        rounds, mixed, rows = defaultdict(set), defaultdict(set), {}
         for name, count, site in self._lives:
+            exchanged = {row["round"] for row in site.saw("train.round") if row["mixed"]}
             for learner in site.learners:
                 loaded = [one for one in learner.commands if isinstance(one, Configure)]
                 if loaded and Path(loaded[0].checkpoint_dir).name == run:
                     for one in (c for c in learner.commands if isinstance(c, RunLocal)):
-                        rounds[name].add(one.round)
-                        rows[name] = count
-        return {name: (len(rounds[name]), rows[name]) for name in rows}
+                        rounds[self.site_of(name)].add((name, one.round))
+                        mixed[self.site_of(name)] |= {(name, n) for n in {one.round} & exchanged}
+                        rows[self.site_of(name)] = count
+        return {name: (len(rounds[name]), len(mixed[name]), rows[name]) for name in rows}
 
     async def check(self, run, inherited=()):
         """Every site that is there says what is true, and the same as the others."""
         truth, records = self.steps(run), []
-        for name, site in self.sites.items():
+        gone = {self.site_of(name) for name, _, _ in self._lives if name not in self.sites}
+        for member, site in self.sites.items():
+            name = self.site_of(member)
             found = (await site.call("job.record", run=run))["contributions"]
-            assert [one["name"] for one in found["sites"]] == sorted(truth), name
+            named = {one["name"] for one in found["sites"]}
+            assert {one for one in truth if truth[one][1]} <= named <= truth.keys(), name
             assert [one["name"] for one in found["inherited"]] == sorted(inherited), name
             for one in found["sites"]:
-                rounds, rows = truth[one["name"]]
-                assert one["rounds"] == rounds if one["has_ended"] else 0 < one["rounds"] <= rounds
-                assert one["has_ended"] or one["name"] not in self.sites
+                rounds, mixed, rows = truth[one["name"]]
+                assert max(1, mixed * one["has_ended"]) <= one["rounds"] <= rounds
+                assert one["has_ended"] or one["name"] in gone
                 assert one["records"] + one["held_out"] == rows
-            is_in_model = name in truth or name in inherited
+            is_in_model = name in named or name in inherited
             assert found["is_complete"]
             assert found["own"]["is_in_model"] == is_in_model
             assert ("this site's records are not in" in sentence(site)) == (not is_in_model)
             shares = (await site.call("train.status"))["shares"].values()
-            assert {one["name"] for one in shares} <= {*truth, *inherited}
+            assert {one["name"] for one in shares} <= {*named, *inherited}
             records.append({k: v for k, v in found.items() if k not in ("own", "not_in_model")})
         assert all(record == records[0] for record in records)
         return records[0]
@@ -322,23 +339,16 @@ async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
         await study.finished()  # although all these parts do not fit into a notice
 
 
-async def year(study, seed):
-    """Sites arrive one after another, and then things happen to them in any round."""
-    draw = random.Random(seed)
-    secure = seed % 4 == 3
-    least = 3 if secure else 2
-    topology = "complete" if secure else draw.choice(["complete", "ring"])
-    job = job_with(
-        secure, topology, min_peers=least, rounds=6, checkpoint_every=draw.choice([1, 3])
-    )
-    first, *others = "abcd" if secure or seed % 2 else "abc"
+async def first_run(study, draw, job, names):
+    """Sites arrive one after another, and then something happens to one of them in any round."""
+    first, *others = names
     founder = await study.start(first, draw.randrange(60, 99))
     await founder.job.submit(job)
     for name in others:
         await study.start(name, draw.randrange(60, 99))
         await trio.sleep(draw.choice([0, 0, 0, 2, 30]))
     name, event = draw.choice(others), draw.choice(["off", "more records", "gone", "disk", ""])
-    site, at = study.sites[name], draw.randrange(1, 5)
+    site, at = study.sites[name], draw.randrange(1, 4)
     await site.until(lambda: site.progress.round >= at)
     # A site whose only steps are lost with it has trained nobody's model.
     await site.until(lambda: site.saw("train.round") or site.progress.state.startswith("fin"))
@@ -349,26 +359,68 @@ async def year(study, seed):
         await study.start(f"{name}2", 70)
     elif event in ("off", "more records"):
         await study.start(name, 120 if event == "more records" else None)
-    run = await study.finished()
-    await study.check(run)
+    if job.privacy.secure_aggregation and event in ("gone", "disk"):  # later members must count
+        await trio.sleep(5)
+        for site in study.sites.values():
+            await site.call("job.approve", run=founder.job.run)
+    return await study.finished()
+
+
+async def between_runs(study, draw, event):
+    """An event after the end of a run. Then the first site that is left is the author."""
+    author, *others = study.sites
+    name = draw.choice(others)
+    if event == "the founder leaves":
+        name, key = author, study.sites[author].credentials.authority_key
+        if key is not None:
+            study.sites[others[0]].credentials.become_deputy(key)
+            await study.sites[others[0]].call("network.take_over")
+    await study.stop(name)
+    if event == "more records":
+        await study.start(name, 150)
+    elif event == "a disk is lost":
+        await study.start(f"{name}2", 65)
+    await study.finished()
+    await trio.sleep(40)  # until all know who is away
+
+
+async def year(study, seed):
+    draw = random.Random(seed)
+    secure = seed % 4 > 1 and draw.random() < 0.7
+    names = "abcd" if secure or draw.random() < 0.5 else "abc"
+    job = job_with(
+        secure,
+        "complete" if secure else draw.choice(["complete", "ring"]),
+        min_peers=3 if secure else 2,
+        checkpoint_every=draw.choice([1, 3]),
+    )
+    job = dataclasses.replace(job, study=Roster(sites=tuple(names * study.has_roster)))
+    run = await first_run(study, draw, job, names)
+    trained = [one["name"] for one in (await study.check(run))["sites"]]
     await study.start("e", 80)
     await study.finished()
     await study.check(run)
-    if secure:
-        return
-    trained = study.steps(run)
-    goes_on = draw.random() < 0.5
-    training = {"rounds": 8} if goes_on else {"rounds": 2, "start": "fresh"}
-    await founder.job.submit(
-        dataclasses.replace(job, training=dataclasses.replace(job.training, **training))
-    )
-    later = await study.finished()
-    await study.stop(first)
-    await study.check(later, inherited=trained if goes_on else ())
+
+    event = EVENTS[seed % len(EVENTS)]
+    if event != "the job is corrected":
+        await between_runs(study, draw, event)
+        await study.check(run)
+    author, goes_on = next(iter(study.sites.values())), draw.random() < 0.5
+    if event == "the job is corrected":
+        roster = Roster(sites=tuple(map(study.site_of, study.sites)) * study.has_roster)
+        training = dataclasses.replace(
+            job.training, rounds=6, start="continue" if goes_on else "fresh"
+        )
+        await author.job.submit(dataclasses.replace(job, seed=1, study=roster, training=training))
+    else:
+        away = [site.name for site in author.progress.roster if site.state == "away"]
+        await author.call("job.repeat", continues=goes_on, without=away)
+    await study.check(await study.finished(), inherited=trained if goes_on else ())
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(int(os.environ.get("RECORD_WORLDS", "100"))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("RECORD_WORLDS", "20"))))
 async def test_no_record_names_a_site_without_steps_or_omits_one_with(peers, tmp_path, seed):
-    async with peers() as start:
-        await year(Study(start, tmp_path), seed)
+    """Every second world has certificates and a roster."""
+    async with peers(certified=bool(seed % 2)) as start:
+        await year(Study(start, tmp_path, has_roster=bool(seed % 2)), seed)

@@ -100,7 +100,7 @@ async def test_a_study_waits_for_each_site_and_says_why(peers, job):
         await until_roster([a, b], Cleveland="ready", Budapest="ready", Zurich="not invited")
         assert await headline(a) == (
             "The study waits for Zurich (not invited). The founder invites it: gossipctl invite"
-            " --site Zurich. To begin without it: gossipctl job begin --without Zurich."
+            " --site Zurich. To begin with the sites that are ready: gossipctl job begin."
         )
         assert "job begin" not in await headline(b)
         shown = status.status(printable_answer(await b.call("node.status")))
@@ -222,6 +222,34 @@ async def test_a_ticket_for_a_wrong_site_is_refused(peers, job, parameters, said
     async with peers(certified=True) as start:
         (a,) = await founded(start, job)
         assert said in await refusal(a, "network.invite", **parameters)
+
+
+async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it(peers, job):
+    async with peers(certified=True) as start:
+        a, b = await founded(start, changed(job, min_peers=3), "Budapest", **ASKS)
+        await approve(b)
+        await until_roster([a], Budapest="ready")
+        assert "approve it again" in study.begun(await a.call("job.begin"))
+        await trio.sleep(10)
+        assert not a.progress.has_begun
+        assert (await headline(a)).startswith("The study waits for Budapest (has not approved).")
+
+
+async def test_a_site_that_has_withdrawn_is_told_what_it_has_and_how_to_return(
+    peers, job, tmp_path
+):
+    async with peers(certified=True) as start:
+        a, b, c = await founded(start, job, "Budapest", "Zurich")
+        await finished([a, b, c])
+        await c.call("job.leave", name=(first := a.job.run))
+        await until_roster([a], Zurich="has withdrawn")
+        await finished([a, b], (await a.call("job.repeat"))["run"])
+        await trio.sleep(5)
+        found = (await c.call("job.record"))["contributions"]
+        assert found["sites"] == (await a.call("job.record"))["contributions"]["sites"]
+        assert (found["own"]["has_model"], found["own"]["is_in_model"]) == (False, False)
+        assert first in await refusal(c, "model.export", path=str(tmp_path / "model"))
+        assert "To take part again: gossipctl job join" in await headline(c)
 
 
 async def test_a_member_with_a_sites_name_does_not_put_that_site_into_the_record(peers, job):

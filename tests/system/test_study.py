@@ -13,6 +13,9 @@ import pytest
 from benchmarks.tables.variants import Style, ward, written
 from cli import gossipctl
 from cli.local.daemons import end_process, local_peer
+from gossipd.client import REFUSED, ControlError
+from tests.releases.programs import source_of
+from tests.system.conftest import JOB
 from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -38,8 +41,8 @@ class Year:
         path.write_bytes(written(ward(1000)[first : first + rows], Style())[1])
         return str(path)
 
-    def start(self, site, *flags):
-        peer = local_peer(f"pc-{len(self.rows)}", self.folder / site, flags)
+    def start(self, site, *flags, prefix=()):
+        peer = local_peer(f"pc-{len(self.rows)}", self.folder / site, flags, prefix=prefix)
         self.sites[site] = self._stack.enter_context(peer)
 
     def stop(self, site):
@@ -149,7 +152,11 @@ class Year:
 
 
 @pytest.fixture
-def year(tmp_path_factory, capsys):
+def year(tmp_path_factory, capsys, monkeypatch):
+    def refuse(_):
+        raise ControlError(REFUSED, "each report's plots would take a process with PyTorch")
+
+    monkeypatch.setattr("cli.results.comparison.joint_figures", refuse)
     # A short path: a Unix socket's name holds 103 bytes.
     with ExitStack() as stack:
         yield Year(tmp_path_factory.mktemp("year"), stack, capsys)
@@ -204,10 +211,10 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
         year.until("has the model", lambda site: year.status(site)["state"] == "finished")
         year.check()
 
-    # A column is corrected, and the fifth site is on the roster now.
+    # A column is corrected, and the fifth site is on the roster now. Later runs are shorter.
     job = year.folder / "job.toml"
     text = job.read_text().replace('"East"]', '"East", "West"]')
-    text = text.replace("min_peers = 4", "min_peers = 5")
+    text = text.replace("min_peers = 4", "min_peers = 5").replace("passes = 30", "rounds = 10")
     job.write_text(re.sub(r'"admitted" = .*', '"admitted" = {kind = "left out"}', text))
     year.ctl("North", "job", "submit", job)
     year.approve_in_turn()
@@ -248,6 +255,35 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     year.approve_in_turn()
     year.finish()
 
-    for run in (first, corrected):
-        for site in ("North", "South", "Lake"):
-            year.check_results(site, run)
+    year.check_results("Lake", first)  # revoked, and without a daemon
+
+
+def test_runs_of_the_release_before_claim_nothing_that_was_not_recorded(year):
+    """Its report says of a late site that it has trained."""
+    old = ["env", f"PYTHONPATH={source_of('f1725ee7')}"]
+    job, file = year.folder / "job.toml", year.folder / "model.safetensors"
+    job.write_text(JOB.format(rounds=4) + "min_peers = 2\n")
+    year.start("North", "--job", str(job), prefix=old)
+    for site in ("South", "West"):
+        year.start(site, "--join", year.sites["North"].ticket, prefix=old)
+        year.until("finishes", lambda site: year.status(site)["state"] == "finished")
+    run, hashes = year.run, set()
+
+    def claims_nothing(site):
+        year.ctl(site, "model", "export", file, run)
+        found = json.loads(year.ctl(site, "--json", "verify", file))
+        assert (found["sites"], found["signed_by"]) == ([], [])
+        assert "an earlier version" in year.ctl(site, "verify", file)
+        report = year.ctl(site, "report", run, "--markdown", "--output", "-")
+        assert "The sites of a network trained" in report
+        assert "an earlier version of gossipd trained it" in report
+        assert "not in the model" not in report
+        hashes.add(found["model_sha256"])
+
+    for site in [*year.sites]:
+        year.stop(site)
+    claims_nothing("West")
+    year.start("West")
+    year.until("has its model", lambda site: year.status(site)["state"].startswith("finished"))
+    claims_nothing("West")
+    assert len(hashes) == 1

@@ -44,6 +44,11 @@ from learner.sandbox.confinement import not_prevented
 from overlay.identity.ids import short
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
+WITHOUT_LEARNER = ("stopped", "failed", "off")
+NO_MODEL = (
+    "this site has no model of the current run {run}. Name one of its runs ({others}): gossipctl"
+    " model export FILE RUN"
+)
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
 
 
@@ -51,7 +56,8 @@ NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
 async def evaluate(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     """Evaluate the current model, or that of a run, on this peer's held-out data.
 
-    `run` is one from model.list. While no learner runs, the newest checkpoint is evaluated."""
+    `run` is one from model.list. While no learner runs, the newest checkpoint is evaluated. Then
+    `has_same_data` says whether the run was trained on today's data, if that was recorded."""
     if (saved := await _without_learner(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
@@ -115,6 +121,10 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> dict[str, Any]:
     if (saved := await _without_learner(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
+    if job.local.contribution.tally is None and job.local.progress.state in WITHOUT_LEARNER:
+        others = [one.run for one in await StoredRuns(job).all() if one.newest is not None]
+        if others:
+            raise RpcError(Code.NOT_TRAINING, NO_MODEL.format(run=run, others=", ".join(others)))
     with _learner_errors(), _file_errors():
         written = await (await _run(job)).export_model(target)
     return {"path": written.path, "size_bytes": written.size_bytes}

@@ -70,12 +70,12 @@ async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str
     since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
-    members = node.overlay.members
+    members, sites = node.overlay.members, node.catalogue.first.local.sites
     rows = []
     for entry in entries:
         record = members.get(entry.peer)
         stranger = entry.peer if entry.peer.startswith(TICKET) else ""
-        name = stranger if record is None else node.catalogue.first.local.sites.name_in(record)
+        name = sites.ever_of(entry.peer) or (stranger if record is None else sites.name_in(record))
         rows.append({**asdict(entry), "name": name})
     return {"sent": rows}
 

@@ -21,7 +21,7 @@ from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
-from daemon.job.state.roster import Standing, missing
+from daemon.job.state.roster import Standing, fewest_sites, missing
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
 from learner.job.settings import Job
@@ -40,8 +40,8 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
     """Let a study begin `without` some sites of its roster; by default those that are missing now.
 
     That is a new version of the job. Owners who have approved the last one are asked again only if
-    `min_peers` had to be lowered. The result is that of job.submit, with `min_peers`, the `sites`
-    for which the version waits, and those that it begins `without`."""
+    `min_peers` had to be lowered (`asks_again`). The result is that of job.submit, with
+    `min_peers`, the `sites` for which the version waits, and those that it begins `without`."""
     settings, progress = _posted(job).job, job.local.progress
     study = settings.study
     if not study.sites:
@@ -53,7 +53,8 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
         raise refused("the study does not wait for these sites; see: gossipctl status")
     left_out = tuple(site for site in study.sites if site in (*names, *study.without))
     changed = _for_sites(settings, replace(study, without=left_out))
-    return await _post(job, changed) | {"without": list(left_out)}
+    asks_again = changed.training != settings.training
+    return await _post(job, changed) | {"without": list(left_out), "asks_again": asks_again}
 
 
 @method("job.repeat")
@@ -70,7 +71,8 @@ async def repeat(
     settings, study, roster = posted.job, posted.job.study, local.progress.roster
     if without and not study.sites:
         raise job_invalid(NO_ROSTER)
-    if continues and roster and not local.progress.has_begun and settings.training.start == "fresh":
+    is_fresh = settings.training.start == "fresh" or posted.version == 1
+    if continues and roster and not local.progress.has_begun and is_fresh:
         raise refused(NO_MODEL)
     learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
     new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
@@ -112,15 +114,10 @@ def _on_roster(typed: list[str], study: Study) -> list[str]:
     return names
 
 
-def _least(job: Job) -> int:
-    """The fewest peers to which a job for several can be left."""
-    return max(2, replace(job, training=replace(job.training, min_peers=1)).peers_needed)
-
-
 def _for_sites(job: Job, study: Study) -> Job:
     """The job with another roster. Raises RpcError if that is too short, or too long."""
     count, before = len(study.expected), len(job.study.expected)
-    if count < (least := _least(job) if before > 1 else 1):
+    if count < (least := fewest_sites(job) if before > 1 else 1):
         raise refused(
             f"the job needs at least {least} sites, and {count} would be left. Invite another one"
             " (gossipctl invite --site NAME), or change the job and submit it again"
@@ -135,12 +132,15 @@ def _for_sites(job: Job, study: Study) -> Job:
 
 def _for_peers(job: Job, count: int) -> Job:
     """The same for a job without a roster, which `count` peers can train now."""
-    peers = min(job.training.min_peers, max(count, _least(job)))
+    peers = min(job.training.min_peers, max(count, fewest_sites(job)))
     if job.privacy.secure_aggregation and whole_rounds(job, count):
         peers = max(peers, min(count, MOST_MEMBERS))
     return replace(job, training=replace(job.training, min_peers=peers))
 
 
 async def _post(job: LocalJob, settings: Job) -> dict[str, Any]:
-    said = {"sites": list(settings.study.expected), "min_peers": settings.peers_needed}
-    return await post(job, settings) | said
+    return await post(job, settings) | {
+        "sites": list(settings.study.expected),
+        "min_peers": settings.peers_needed,
+        "fewest_sites": fewest_sites(settings),
+    }

@@ -69,7 +69,7 @@ class Readiness:
         local, progress, job = self._local, self._local.progress, posted.job
         local.sites.listed.update(site.casefold() for site in job.study.sites)
         told = {one.peer: one.text.split() for one in self._notices.about(READY, posted.run)}
-        told[local.overlay.my_id] = own = self._own(job)
+        told[local.overlay.my_id] = own = self._own(job, posted.run)
         why = {one.peer: one.text for one in self._notices.about(REASON, posted.run)}
         roster = tuple(self._site(name, posted, told, why) for name in job.study.sites)
         if roster and self._begun_run != posted.run and self._has_begun(job, roster, told):
@@ -85,9 +85,11 @@ class Readiness:
 
     # This peer.
 
-    def _own(self, job: Job) -> list[str]:
+    def _own(self, job: Job, run: str) -> list[str]:
         local = self._local
-        if local.progress.state not in READY_STATES:
+        # Right after a new version has arrived, the state is still that of the last one.
+        is_current = local.progress.run == run and local.progress.is_ready
+        if not is_current or local.progress.state not in READY_STATES or self._board.unapproved:
             return []
         named = local.approvals.named if job.privacy.secure_aggregation else None
         if named is not None and local.sites.members_of_all(job.study.expected) - named:
@@ -172,6 +174,8 @@ class Readiness:
             return Standing.READY, ""
         if reason == reasons.APPROVAL:
             return Standing.NOT_APPROVED, ""
+        if not reason and (local.paused_for_all or local.stopped_for_all):
+            return Standing.NOT_READY, "the job is paused or stopped at all sites"
         if not reason:
             return Standing.NOT_READY, "it is loading the job and its data"
         is_misfit = any(one.partition(":")[0] in MISFITS for one in reason.split("|"))

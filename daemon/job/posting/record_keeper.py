@@ -99,6 +99,8 @@ class RecordKeeper:
     async def of_run(self, run: str) -> Record:
         """The record of any run. Right after the end, it waits a moment for the last statements of
         the other sites."""
+        if self._local.contribution.tally is None and (told := self.of_others()).run == run:
+            return told
         with trio.move_on_after(LAST_STATEMENTS_S):
             while (record := self.current()).run == run and self._awaits_statements(record):
                 await self._local.news()

@@ -46,8 +46,8 @@ SEAL_AT, SEAL_BYTES = PREFIX_BYTES + len(BEFORE_SEAL), 2 * (32 + SIGNATURE_BYTES
 PIECE_BYTES = 1 << 20
 
 NO_RECORD = (
-    "it has no record: it is damaged, of gossipd before 0.3, or no model of a run. Its site can"
-    " export it again: gossipctl model export FILE RUN"
+    "it has no record: it is damaged, of gossipd before 0.3, or no model of a run. A site can"
+    " export a run's model again: gossipctl model export FILE RUN"
 )
 CHANGED = "it was changed after its export, or damaged. Ask its site for the file again"
 

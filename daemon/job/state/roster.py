@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+from learner.job.settings import Job
 
 NAMED = 6  # sites in a sentence
 
@@ -41,6 +43,11 @@ class Site:
 def missing(roster: Iterable[Site]) -> list[Site]:
     """The sites that keep a study from beginning."""
     return [site for site in roster if site.expected and site.state is not Standing.READY]
+
+
+def fewest_sites(job: Job) -> int:
+    """The fewest peers to which a job for several can be left."""
+    return max(2, replace(job, training=replace(job.training, min_peers=1)).peers_needed)
 
 
 def in_words(sites: list[Site]) -> str:

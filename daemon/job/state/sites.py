@@ -20,6 +20,7 @@ from overlay.identity.ids import short
 from overlay.wire.records import Record
 
 STORED = "sites"  # in the store: the ids of each site's members
+FORMER = "former_sites"  # in the store: the site of each member that was revoked or has a new key
 MAX_KNOWN = 1024  # overflow rule: the sites that were seen first are forgotten
 
 
@@ -33,6 +34,7 @@ class Sites:
         # A site without members has had one, which was revoked.
         self._members: dict[str, list[str]] = {}
         self._sites: dict[str, str] = {}  # the same by member
+        self._former: dict[str, str] = {}
         self._names, self._known_at = Counter[str](), -1  # of the live members
         self.listed: set[str] = set()  # the names on all rosters so far, in lower case
         # What issuers tell: until when a site's ticket is valid (Unix time), and who has used one.
@@ -44,6 +46,10 @@ class Sites:
         self.follow()
         record = self._overlay.members.get(peer)
         return self._sites.get(peer) or (site_of(record.chain) if record is not None else "")
+
+    def ever_of(self, peer: str) -> str:
+        """The same, also for a former member that the member table has forgotten."""
+        return self.of(peer) or self._former.get(peer, "")
 
     def held(self) -> list[str]:
         """The sites for which a member is certified."""
@@ -95,7 +101,7 @@ class Sites:
             return
         if self._known_at < 0:
             self._members = json.loads(self._store.get(STORED, "{}"))
-            self._sites = self._by_member()
+            self._sites, self._former = self._by_member(), json.loads(self._store.get(FORMER, "{}"))
         self._known_at, self._names = table.version, Counter(r.name for r in table.live())
         records = (row.record for row in table.members())
         certified = {r.peer_id: site for r in records if (site := site_of(r.chain))}
@@ -113,7 +119,9 @@ class Sites:
         if found != self._members:
             self._members = found
             self._sites = self._by_member()
-            self._remember({STORED: json.dumps(found)})
+            gone = {peer: site for peer, site in claims.items() if peer not in self._sites}
+            self._former = dict([*(self._former | gone).items()][-MAX_KNOWN:])
+            self._remember({STORED: json.dumps(found), FORMER: json.dumps(self._former)})
 
     def _by_member(self) -> dict[str, str]:
         return {peer: site for site, members in self._members.items() for peer in members}

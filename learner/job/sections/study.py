@@ -60,6 +60,8 @@ def why_no_sites(names: Sequence[str]) -> str:
                 f"{name!r:.80} is no name of a site: take 1 to {MAX_SITE_NAME} printable characters"
                 " without a comma"
             )
+        if name.startswith("-"):
+            return f"{name!r} would be read as an option of a command: begin it with a letter"
         if name != site_name(name):
             return f"{name!r} has spare spaces or separate accents: write {site_name(name)!r}"
         if name.casefold() in seen:
