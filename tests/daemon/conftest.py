@@ -92,6 +92,7 @@ async def run_inline(call, *args, **_):
 def clock(monkeypatch):
     """Virtual time. Work for threads runs inline, because hours would pass beside a real thread."""
     monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
+    monkeypatch.setattr("trio._path.run_sync", run_inline)  # trio.Path has its own reference
     return trio.testing.MockClock(autojump_threshold=0)
 
 

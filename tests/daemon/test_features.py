@@ -13,7 +13,7 @@ from learner.job.bases import feature_folders
 from learner.protocol.messages import Configure, Working
 from tests import tiny_bases
 from tests.counted_bases import counted, job_on, save_pictures
-from tests.daemon.conftest import InlineLearner, run_inline
+from tests.daemon.conftest import InlineLearner
 
 pytestmark = pytest.mark.long
 
@@ -34,8 +34,6 @@ def base(tmp_path, monkeypatch, seldom_heartbeats):
         return await call(self, command, answer, payload, between)
 
     monkeypatch.setattr(InlineLearner, "call", slowly)
-    # trio.Path has its own reference to the threads, beside which virtual time would jump.
-    monkeypatch.setattr("trio._path.run_sync", run_inline)
     monkeypatch.setattr(libraries, "is_installed", lambda library: True)
     monkeypatch.setenv(storage.FOLDERS_VARIABLE, str(tmp_path / "base"))
     with counted():

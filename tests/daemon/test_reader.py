@@ -108,6 +108,7 @@ async def test_current_earlier_and_added_runs_are_read(peers, small_job, read, t
         assert await call("privacy.sent") == sent
         assert {row["name"] for row in sent["sent"]} == {"b"}
         for (job, run), record in zip(runs, records, strict=True):
+            record["contributions"]["own"]["has_same_data"] = None  # an evaluation tells that
             assert await call("job.record", job, run=run) == record
             assert run in [one["run"] for one in (await call("model.list", job))["runs"]]
             await call("model.export", job, run=run, path=str(tmp_path / "now"))

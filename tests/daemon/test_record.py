@@ -98,7 +98,7 @@ class Study:
         replaced."""
         rounds, mixed, rows = defaultdict(set), defaultdict(set), {}
         for name, count, site in self._lives:
-            exchanged = {row["round"] for row in site.saw("train.round") if row["mixed"]}
+            exchanged = {row["round"] for row in site.saw("train.round") if row.get("mixed")}
             for learner in site.learners:
                 loaded = [one for one in learner.commands if isinstance(one, Configure)]
                 if loaded and Path(loaded[0].checkpoint_dir).name == run:

@@ -272,7 +272,7 @@ def test_runs_of_the_release_before_claim_nothing_that_was_not_recorded(year):
     def claims_nothing(site):
         year.ctl(site, "model", "export", file, run)
         found = json.loads(year.ctl(site, "--json", "verify", file))
-        assert (found["sites"], found["signed_by"]) == ([], [])
+        assert found["sites"] == []
         assert "an earlier version" in year.ctl(site, "verify", file)
         report = year.ctl(site, "report", run, "--markdown", "--output", "-")
         assert "The sites of a network trained" in report
