@@ -183,11 +183,9 @@ class Reader:
 
     def _earlier_run(self) -> str:
         """A run that is over, whose model is kept."""
-        self.ask("job.submit", toml="training.rounds = 2")
-        wait_until(lambda: is_finished(self.ask("train.status")), START_S, "a short run")
-        self.ask("job.submit", toml="training.rounds = 100000")
-        wait_until(lambda: self.ask("train.status")["state"] == "training", START_S, "a new run")
-        over = [run["run"] for run in self.ask("model.list")["runs"] if not run["in_force"]]
+        while not (over := [r["run"] for r in self.ask("model.list")["runs"] if not r["in_force"]]):
+            self.ask("job.submit", toml="training.rounds = 2", fresh=True)
+            wait_until(lambda: is_finished(self.ask("train.status")), START_S, "a short run")
         return str(over[0])
 
     def assert_sound(self) -> None:

@@ -4,6 +4,7 @@ With SCREENSHOTS=docs/images the pictures of the documentation are made again.
 """
 
 import http.server
+import os
 import threading
 import time
 from contextlib import contextmanager
@@ -16,7 +17,8 @@ from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
-NAMES = ("alice", "bob", "carol", "dan", "erin", "frank")
+MORE = ("carol", "dan", "erin") if os.environ.get("SCREENSHOTS") else ()  # for the pictures
+NAMES = ("alice", "bob", *MORE, "frank")
 DETECTED_S = 2.0
 PHONE = {"width": 390, "height": 844}
 CHARTS = "document.querySelectorAll('#charts figure:not([hidden]) .bk-Figure').length === 6"

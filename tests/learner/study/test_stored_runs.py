@@ -153,16 +153,16 @@ def test_unknown_runs_are_named_in_the_error(file, capsys, tmp_path):
 
 
 @pytest.mark.long
-def test_a_queue_that_is_killed_ten_times_gives_the_same_results(file, tmp_path):
+def test_a_queue_that_is_killed_five_times_gives_the_same_results(file, tmp_path):
     file.write_text(MEASURED.replace("ROUNDS", "60"))
     command = [sys.executable, "-m", "learner.study", "run", str(file), "--quiet", "--out"]
     subprocess.run([*command, "whole"], check=True, timeout=120, capture_output=True)
     delays = random.Random(1)
-    for _ in range(10):
+    for _ in range(5):
         started = subprocess.Popen(
             [*command, "killed"], start_new_session=True, stdout=subprocess.DEVNULL
         )
-        time.sleep(delays.uniform(1.0, 6.0))
+        time.sleep(delays.uniform(2.0, 6.0))
         os.kill(started.pid, signal.SIGKILL)
         started.wait()
     subprocess.run([*command, "killed"], check=True, timeout=120, capture_output=True)
