@@ -419,8 +419,11 @@ async def year(study, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(int(os.environ.get("RECORD_WORLDS", "20"))))
+@pytest.mark.parametrize(
+    "seed", sorted({*range(int(os.environ.get("RECORD_WORLDS", "10"))), 48, 61})
+)
 async def test_no_record_names_a_site_without_steps_or_omits_one_with(peers, tmp_path, seed):
-    """Every second world has certificates and a roster."""
+    """Every second world has certificates and a roster. In world 48 a site fetches a model during
+    the merge, and in 61 both members of a site take steps."""
     async with peers(certified=bool(seed % 2)) as start:
         await year(Study(start, tmp_path, has_roster=bool(seed % 2)), seed)

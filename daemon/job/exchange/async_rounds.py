@@ -118,7 +118,9 @@ class AsyncExchange:
             return self._edges.provide(peer, want.stream)
         if want.stream == MODEL_TO_AVERAGE:
             return self._older_pairs.provide()
-        return await self._outbox.find(peer, want, completed=self._local.progress.round)
+        progress = self._local.progress
+        has_ended = progress.state.startswith("finished")
+        return await self._outbox.find(peer, want, completed=progress.round, has_ended=has_ended)
 
     # The steps of a round.
 

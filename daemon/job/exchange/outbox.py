@@ -86,7 +86,7 @@ class Outbox:
         self._rounds: dict[int, Blob] = {}
         self._lies: dict[int, dict[str, Blob]] = {}
         self._model: Blob | None = None
-        self._model_of = 0, 0  # the round in which `_model` was taken, and which part it is
+        self._model_of = (0, False), 0  # when `_model` was taken, and which part it is
         self._is_outdated = False
 
     def put(self, number: int, outgoing: Outgoing) -> None:
@@ -98,13 +98,14 @@ class Outbox:
         for old in sorted(self._rounds)[: -self._kept()]:
             del self._rounds[old], self._lies[old]
 
-    async def find(self, peer: str, want: Want, *, completed: int) -> Blob:
-        """The blob that a neighbour requests, after `completed` rounds here. Raises FetchFailed."""
+    async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool = False) -> Blob:
+        """The blob that a neighbour requests, after `completed` rounds here. If the run
+        `has_ended`, the merge has changed the model since the last round. Raises FetchFailed."""
         if want.stream == STREAM:
             return self._round(peer, want.version)
         name, _, fragment = want.stream.partition(" ")
         if name == MODEL and (not fragment or fragment.isdecimal()):
-            return await self._newest_model(peer, completed, int(fragment or 0))
+            return await self._newest_model(peer, (completed, has_ended), int(fragment or 0))
         raise FetchFailed(f"there is no stream {want.stream[:20]!r}")
 
     def newest(self, peer: str) -> Blob | None:
@@ -114,7 +115,7 @@ class Outbox:
 
     def on_model_replaced(self) -> None:
         """The last message no longer belongs to this peer's model."""
-        self._is_outdated = True
+        self._is_outdated, self._model = True, None
 
     def _round(self, peer: str, version: int) -> Blob:
         wanted = max(self._rounds, default=NEWEST) if version == NEWEST else version
@@ -122,14 +123,14 @@ class Outbox:
             raise FetchFailed(f"round {version} is not served")
         return self._lies[wanted].get(peer, self._rounds[wanted])
 
-    async def _newest_model(self, peer: str, completed: int, fragment: int) -> Blob:
+    async def _newest_model(self, peer: str, moment: tuple[int, bool], fragment: int) -> Blob:
         if any(self._lies.values()):
             return self._round(peer, NEWEST)
         model = self._model
-        if model is None or self._model_of != (completed, fragment):
+        if model is None or self._model_of != (moment, fragment):
             number, vector = await self._take_model(fragment)
             model = self._model = self._blob(vector, number)
-            self._model_of = completed, fragment
+            self._model_of = moment, fragment
         return model
 
     def _blob(self, data: Buffer, version: int) -> Blob:

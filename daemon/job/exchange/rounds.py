@@ -182,7 +182,9 @@ class RoundExchange:
             await self._receivers.wait_for(peer, want.version)
         if want.stream.startswith(CHANGES) and self._copies is not None:
             return await self._copies.find(peer, want)
-        return await self._outbox.find(peer, want, completed=self._local.progress.round)
+        progress = self._local.progress
+        has_ended = progress.state.startswith("finished")
+        return await self._outbox.find(peer, want, completed=progress.round, has_ended=has_ended)
 
     # The steps of a round.
 

@@ -134,7 +134,7 @@ class Record:
     @property
     def sites(self) -> list[Part]:
         """Those that took steps in this run, by name."""
-        in_turn = sorted(self.signed, key=lambda one: one.read().began_at)
+        in_turn = sorted(self.signed, key=lambda one: (one.part.has_ended, one.read().ended_at))
         return added(part for one in in_turn if (part := one.part).rounds)
 
     @property
