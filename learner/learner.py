@@ -38,6 +38,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.AwaitScript: Session.await_script,
     messages.TellScript: Session.tell_script,
     messages.PlanPrivacy: Session.plan_privacy,
+    messages.CountPrivacy: Session.count_privacy,
     messages.Finish: Session.finish,
     messages.OfferMerge: Session.offer_merge,
     messages.Merge: Session.merge,

@@ -72,7 +72,11 @@ def approve(target: Target, arguments: Arguments) -> None:
     ask |= {"later": True} if later else {}
     names = [printable(one["name"]) for one in (answer.get("sums") or {}).get("members", ())]
     done = f"approved; these members count: {', '.join(names)}" if names else "approved"
-    present(lambda: call(target, "job.approve", ask), lambda _: done, arguments)
+    present(
+        lambda: call(target, "job.approve", ask),
+        lambda found: done + (f"\nATTENTION: {found['warning']}" if "warning" in found else ""),
+        arguments,
+    )
 
 
 def waits_for_owner(answer: dict[str, Any]) -> bool:

@@ -80,7 +80,8 @@ def joined(answer: dict[str, Any]) -> str:
 
 def left(answer: dict[str, Any]) -> str:
     """`gossipctl job leave`."""
-    return f"this peer does not train {answer['name']} any more"
+    warning = f"\nATTENTION: {answer['warning']}" if "warning" in answer else ""
+    return f"this peer does not train {answer['name']} any more{warning}"
 
 
 def removed(answer: dict[str, Any]) -> str:

@@ -192,7 +192,7 @@ def sent(answer: dict[str, Any]) -> str:
         (
             time.strftime("%Y-%m-%d %H:00", time.localtime(row["hour"] * HOUR_S)),
             row["name"] or row["peer"][:SHORT],
-            row["run"].partition("-")[0],
+            f"{row.get('job', '')} v{row['run'].partition('-')[0]}".strip() if row["run"] else "",
             row["what"],
             f"{row['first_round']}-{row['last_round']}",
             row["messages"],

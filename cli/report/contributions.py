@@ -20,8 +20,8 @@ REPLACED = (
 ROUGH = "In this job, sites tell their number of records rounded to a power of two."
 WHY_NOT = "did not train, because"
 SEEN = (
-    "These other members were seen during the run. Whether they took steps was not recorded. They"
-    " told their number of records as a power of two."
+    "These other members were seen during the run. Whether they took steps was not recorded. Their"
+    " numbers of records are rounded to a power of two here."
 )
 
 

@@ -57,6 +57,11 @@ class Facts:
         return False not in (own.get("is_in_model"), own.get("has_same_data"))
 
     @property
+    def continues(self) -> bool:
+        """Whether the model has the training of earlier runs."""
+        return bool(self.contributions.get("continues") or self.record.get("taken_before"))
+
+    @property
     def is_script(self) -> bool:
         """Whether the sites trained with their own scripts."""
         return bool(self.job["job"]["model"]["name"] == "script")
@@ -157,13 +162,14 @@ def _known(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any
 
 
 def _spent(privacy: dict[str, Any], record: dict[str, Any]) -> float | None:
-    """The ε that this peer's records have spent in the run; None if nothing was counted, or if the
-    library that computes it is missing."""
-    steps = [(one["noise"], one["rate"], one["steps"]) for one in record.get("taken", ())]
+    """The ε that this peer's records have spent in the run and in those that it continues; None if
+    nothing was counted, or if the library that computes it is missing."""
+    taken = [*record.get("taken_before", ()), *record.get("taken", ())]
+    steps = [(one["noise"], one["rate"], one["steps"]) for one in taken]
     if not steps:
         return None
     try:
         (spent,) = epsilons((steps, privacy["delta"]))
     except ControlError:
         return None
-    return spent + float(record.get("declared", 0.0))
+    return spent + float(record.get("declared", 0.0) + record.get("declared_before", 0.0))

@@ -28,7 +28,7 @@ def summary(facts: Facts) -> str:
         trained = "a model with their own training scripts"
     if said := facts.record.get("model") or facts.status.get("model"):
         trained += f" ({said})"
-    passes = 0 if is_script or _private(job, facts.record) else training.get("passes", 0)
+    passes = 0 if is_script or _private(facts) else training.get("passes", 0)
     least = "at least " if passes else ""
     work = f"{least}{training['local_steps']} optimizer steps"
     if training.get("local_epochs"):
@@ -64,7 +64,7 @@ def summary(facts: Facts) -> str:
         "" if is_script else _penalty(job),
         f"These layers stayed at each site: {personal}." if personal else "",
         _merge(facts),
-        _private(job, facts.record),
+        _private(facts),
         f"The job's seed is {job['seed']}.",
         _times(facts),
     ]
@@ -140,14 +140,23 @@ def _penalty(job: dict[str, Any]) -> str:
     return f"The L2 penalty was {penalty:g} divided by the training records of all sites{scaled}."
 
 
-def _private(job: dict[str, Any], record: dict[str, Any]) -> str:
-    privacy = job.get("privacy", {})
+def _private(facts: Facts) -> str:
+    privacy, record = facts.job["job"].get("privacy", {}), facts.record
     if privacy.get("mechanism", "none") == "none":
         return ""
     limit = f"a limit of ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}"
     if causes := not_counted(record):
         return f"The job asked for differential privacy with {limit}; here it excludes {causes}."
-    return f"Training was differentially private for single records, with {limit}."
+    text = f"Training was differentially private for single records, with {limit}"
+    if not facts.continues:
+        return f"{text}."
+    if (epsilon := facts.contributions.get("epsilon")) is not None:
+        whole = f"ε ≤ {epsilon:g} at every site"
+    elif facts.spent is not None:
+        whole = f"ε = {facts.spent:.2f} at this site; that of the others was not recorded"
+    else:
+        whole = "a higher ε, which was not recorded"
+    return f"{text} for this run. With the runs that it continues, the model has {whole}."
 
 
 def _merge(facts: Facts) -> str:

@@ -53,7 +53,7 @@ def privacy(facts: Facts) -> list[Block]:
         noises = dict.fromkeys(f"{one['noise']:.3g}" for one in facts.record.get("taken", ()))
         rows = [
             ("limit for each record", f"ε = {chosen['epsilon']:g}, δ = {chosen['delta']:g}"),
-            ("spent on this site's records", spent),
+            (f"spent on this site's records{', with earlier runs' * facts.continues}", spent),
             ("clipping norm of a record's gradient", f"{chosen['clip']:g}"),
             ("noise, relative to this norm", ", ".join(noises) or None),
         ]

@@ -68,6 +68,7 @@ def shown(answer: dict[str, Any]) -> str:
         ("run", answer["run"]),
         ("model SHA-256", answer["model_sha256"]),
         ("signed as final by", signers),
+        ("privacy", _privacy(answer)),
         ("exported by", exporter["name"] or exporter["peer"][:SHORT]),
     ]
     blocks = [f"{answer['file']} is unchanged since its export.", pairs(facts)]
@@ -86,6 +87,14 @@ def shown(answer: dict[str, Any]) -> str:
     if not (answer["sites"] or answer["inherited"] or answer["gaps"]):
         notes.append(NO_SITE)
     return "\n\n".join([*blocks, "\n".join([*notes, COMPARE])])
+
+
+def _privacy(answer: dict[str, Any]) -> str | None:
+    if answer["delta"] is None:
+        return None
+    if answer["epsilon"] is None:
+        return "the job is private, but the ε of the whole model is not known"
+    return f"ε ≤ {answer['epsilon']:g} at δ = {answer['delta']:g}, with all runs that it continues"
 
 
 def _note(part: dict[str, Any]) -> str:

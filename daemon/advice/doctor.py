@@ -13,6 +13,7 @@ from importlib import metadata
 from typing import Literal
 
 from daemon.advice import secure_sums
+from daemon.advice.budgets import unlimited
 from daemon.advice.clock_watch import look_at_clock
 from daemon.advice.identity_watch import other_daemon
 from daemon.advice.older_members import perhaps_too_old, too_old
@@ -64,6 +65,8 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
         yield found
     yield training(job)
     yield from _sums(job)
+    if (budget := unlimited(job)) is not None:
+        yield Finding("privacy", "note", *budget)
     yield from _base(job)
     yield from no_better(job)
     yield from _other_jobs(node, job)

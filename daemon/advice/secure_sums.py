@@ -11,7 +11,7 @@ from typing import Any
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.approved_members import APPROVED
-from learner.job.secure_sums import MOST_MEMBERS
+from learner.job.secure_sums import MOST_MEMBERS, MOST_RECORDS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
@@ -19,6 +19,10 @@ from overlay.identity.ids import short
 HIDE_WELL = 5  # members; of fewer, a sum shows much of each update (docs/measurements.md)
 OPEN = "open"  # the origin of an approval that is not closed yet
 APPROVE = "if you know who runs them: gossipctl job approve"
+GO_ON = (
+    "the author can train anew from fresh weights: gossipctl job repeat; to go on all the same:"
+    " gossipctl job approve"
+)
 REVEALS = (
     "The sum can still reveal records, most when a member is away, and values that only you change,"
     " such as a rare word's embedding."
@@ -39,6 +43,20 @@ REPEATS = (
     " update, also when it is added later or in a new job. Noise prevents this, or fewer records in"
     " a round."
 )
+HALTS = "So one absent member halts the job, and a member that joins or leaves needs your approval."
+MAY_REPEAT = (
+    "If you have at most {records:,} training records, each round covers about all of them, and"
+    " sums with and without a member can reveal its update."
+)
+DEPARTED = (
+    "Rounds cover about all records here, so the next sums can reveal the update of {}. Approve"
+    " only if that owner agrees; gossipctl job repeat begins from fresh weights instead."
+)
+LEAVING = (
+    "each round covered about all your records, so further sums without you can reveal your update."
+    " The others go on only if each of them approves that; ask the author to use gossipctl job"
+    " repeat instead"
+)
 NEED_ALL = "Otherwise set training.min_peers = {members} in the job, and keep the same members."
 NEWCOMERS = (
     "Rounds cover about all records here, so the sums before and after this change can reveal a new"
@@ -52,25 +70,42 @@ UNASKED = "You were not asked, so the members count that were there at the first
 
 
 def promises(
-    job: Job, records: Mapping[str, int], me: str, *, repeats_among: int = 0, trains: bool = True
+    job: Job,
+    records: Mapping[str, int],
+    me: str,
+    *,
+    repeats_among: int | None = 0,
+    trains: bool = True,
 ) -> list[str]:
     """What a job with secure aggregation hides, and what it does not. `records`: those of the
     members that count, by name, as far as they are known; `me` is this peer's name.
-    `repeats_among`: the number of these members if this peer's update repeats, else 0.
-    `trains`: this peer has a learner."""
+    `repeats_among`: the number of these members if this peer's update repeats, 0 if it does not,
+    and None before its first round. `trains`: this peer has a learner."""
     smallest, seen = job.peers_needed, "yours" if trains else "another member's update"
+    expected, repeats_among = _may_repeat(job) if repeats_among is None else [], repeats_among or 0
     return [
         f"Others see only the sum of at least {smallest} members' updates.",
         f"{smallest - 1} members together could see {seen}.",
         *[FEW] * (smallest < HIDE_WELL),
         REVEALS,
         *(_heaviest(records, me, smallest) if weighs_records(job) else ()),
-        *[REPEATS] * (repeats_among > 0),
+        *([REPEATS, HALTS] if repeats_among else expected),
         *[NEED_ALL.format(members=repeats_among)] * (smallest < repeats_among <= MOST_MEMBERS),
         *[FIRST_WEIGHTS] * job.trains_script,
         *[BATCHES] * (job.trains_script and not job.privacy.active and not repeats_among),
         UNFILTERED,
     ]
+
+
+def _may_repeat(job: Job) -> list[str]:
+    """What can be said before the owner's records are read."""
+    training = job.training
+    if job.privacy.active or job.trains_script or training.round_s:
+        return []
+    if training.local_epochs or training.passes >= MOST_RECORDS * training.rounds:
+        return [REPEATS, HALTS]
+    records = int(training.local_steps * training.batch_size / MOST_RECORDS)
+    return [MAY_REPEAT.format(records=records), HALTS.replace("So", "Then", 1)]
 
 
 def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
@@ -98,7 +133,9 @@ def described(job: LocalJob) -> dict[str, Any] | None:
     waits = bool(job.board.unapproved or posted.refused) or not job.is_trained
     counting = frozenset() if waits else approvals.current.members
     sizes = {local.name_of(peer): n for peer, n in local.sizes.claims.items() if peer in counting}
-    repeats_among = len(counting) if facts is not None and facts.repeats else 0
+    repeats_among: int | None = len(counting) if facts is not None and facts.repeats else 0
+    if not repeats_among and (facts is None or not facts.group):
+        repeats_among = None if job.config.learner.enabled else 0
     me = local.name_of(local.overlay.my_id)
     trains = job.config.learner.enabled
     sentences = promises(posted.job, sizes, me, repeats_among=repeats_among, trains=trains)
@@ -107,11 +144,12 @@ def described(job: LocalJob) -> dict[str, Any] | None:
     if uncounted := job.approval_keeper.uncounted():
         whom += f" Later members do not count: {_names(job, uncounted)}; {APPROVE}."
     new = shown - (approvals.named or counting) if not waits else shown
+    is_asked = new or job.approval_keeper.departed()
     return {
         **_of_run(job, posted.job, shown, counting, origin),
         "sentences": sentences,
         "whom": whom,
-        "question": _question(job, shown, new, posted.job.peers_needed) if new else "",
+        "question": _question(job, shown, new, posted.job.peers_needed) if is_asked else "",
         "last_group": sorted(map(local.name_of, facts.group)) if facts else [],
         "counting": facts.counting if facts else 0,
         "slow": sorted(map(local.name_of, facts.slow)) if facts else [],
@@ -152,15 +190,17 @@ def _of_run(
 
 def _question(job: LocalJob, shown: frozenset[str], new: frozenset[str], smallest: int) -> str:
     """Whom an approval would let count. Ids are shown too, because anybody can take any name."""
+    departed = job.approval_keeper.departed()
+    shown, new = shown - departed, new - departed
     text = f"These members will count: {_names(job, shown, with_ids=True)}."
-    if new != shown:
+    if new and new != shown:
         text += f" New are: {_names(job, new, with_ids=True)}."
     text += " Approve only if you know that different owners run them."
     if len(shown) < smallest:
         text += f" They are fewer than {smallest}: approve again when more have joined."
-    if (facts := job.local.progress.sums) is not None and facts.repeats and facts.group:
+    if (summed := job.local.approvals.summed) and shown - summed:
         text += f" {NEWCOMERS}"
-    return text
+    return f"{text} {DEPARTED.format(_names(job, departed))}" if departed else text
 
 
 def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> str:
@@ -176,6 +216,9 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, str, str]]:
     posted, local = job.posted, job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
+    if departed := job.approval_keeper.departed():
+        found = f"training waits, because sums without {_names(job, departed)} can reveal an update"
+        yield True, found, GO_ON
     if needed := job.approval_keeper.needed():
         found = f"training waits for members that you have not approved: {_names(job, needed)}"
         yield True, found, APPROVE

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from daemon.advice.secure_sums import LEAVING
 from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
 from daemon.catalogue import Terms, has_revoked_author
 from daemon.control.declaring import method
@@ -64,8 +65,12 @@ async def join(
 
 @method("job.leave")
 async def leave(node: Node, /, name: str) -> dict[str, Any]:
-    """Train a job of job.list no longer. Its model stays, and the others go on."""
-    return await _take_part(node, name, Terms())
+    """Train a job of job.list no longer. Its model stays, and the others go on.
+
+    A `warning` says if their sums could reveal this peer's update."""
+    local = named(node, name).local
+    is_exposed = local.approvals.summed and not local.progress.state.startswith("finished")
+    return await _take_part(node, name, Terms()) | ({"warning": LEAVING} if is_exposed else {})
 
 
 @method("job.remove")

@@ -24,6 +24,10 @@ JOBLESS = (
     "new members do not take the network's job, because its author was revoked, and this peer"
     " cannot submit it again: {error}; let somebody who may submit jobs do it"
 )
+NEW_BUDGET = (
+    "this member has submitted the network's job, so new members do not get it. It is not submitted"
+    " again, because that would spend another ε; if you want that: gossipctl job repeat"
+)
 KEPT = (
     "this member added {names}. Members that have such a job keep it and its models, and go on"
     " training it. New members get it only after: gossipctl --job NAME job submit FILE. To end it:"
@@ -83,6 +87,8 @@ async def _submit_again(node: Node, revoked: str) -> dict[str, str]:
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:
         return {"submitted": ""}
+    if first.posted.job.privacy.active:
+        return {"submitted": "", "warning": NEW_BUDGET}
     try:
         return {"submitted": (await first.spreader.submit(first.posted.job)).run}
     except (NotAnAuthor, JobRejected, StoreFailed) as error:

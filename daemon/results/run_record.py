@@ -23,6 +23,7 @@ import trio
 
 from daemon.events import Event
 from daemon.job.local_job import LocalJob
+from daemon.job.state.contribution import events_key
 from daemon.results.sites import all_together, table
 from daemon.storage.job_store import JobStore
 from daemon.version import VERSION
@@ -68,17 +69,13 @@ async def keep_record(job: LocalJob) -> None:
                 _note_event(record, event, job)
             # A write that fails reports a full disk again, so the next other event writes this one.
             if (text := json.dumps(record)) != before and event.kind != "disk.full":
-                job.local.remember({_key(run): text})
+                job.local.remember({events_key(run): text})
 
 
 def read_record(store: JobStore, run: str) -> dict[str, Any]:
     """The record of a run; without entries for one that an earlier version trained."""
-    found: dict[str, Any] = json.loads(store.get(_key(run), "{}"))
+    found: dict[str, Any] = json.loads(store.get(events_key(run), "{}"))
     return {"versions": [], "members": {}, "events": [], "sites": [], **found}
-
-
-def _key(run: str) -> str:
-    return f"record {run}"
 
 
 def _note_myself(record: dict[str, Any], job: LocalJob) -> None:

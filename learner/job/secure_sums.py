@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 LEAST_MEMBERS = 3
 # Every member needs a link to every other one. Sixteen behind one relay take 210 of its 256.
 MOST_MEMBERS = 16
+# A round that draws this share of a site's records repeats. Sampling without replacement leaves
+# (1 − share) of the variance of independent draws. The exact value is a guess.
+MOST_RECORDS = 0.8
 # Their message is one model, and they need only the mean of all messages.
 ALGORITHMS = ("dpsgd", "qg-dsgdm", "gossip-nesterov")
 WIRES = ("fp32", "bf16", "auto")

@@ -429,6 +429,20 @@ class PrivacyPlanned:
 
 
 @dataclass(frozen=True, slots=True)
+class CountPrivacy:
+    """The ε of `steps` (noise, rate, number) at the job's δ. Answered by PrivacyCounted."""
+
+    steps: tuple[tuple[float, float, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PrivacyCounted:
+    """See CountPrivacy."""
+
+    epsilon: float
+
+
+@dataclass(frozen=True, slots=True)
 class Attack:
     """Try to tell this peer's training records from others by the message of the current round:
     once when it is there, and again (`is_mixed`) after the mixing. Answered by Attacked."""
@@ -571,13 +585,13 @@ class Failed:
 Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
-    | RunAhead | Finish | HashModel | SumCommand
+    | RunAhead | Finish | HashModel | CountPrivacy | SumCommand
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
-    | SumReply
+    | PrivacyCounted | SumReply
 )  # fmt: skip
 Message = Command | Reply
 

@@ -31,6 +31,7 @@ from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from learner.model import checkpoint
 from learner.model.vector import Layout
+from learner.privacy import budget
 from learner.protocol import messages, tensors
 from learner.protocol.channel import Received
 from learner.protocol.shared_memory import Pool
@@ -313,6 +314,10 @@ class Session:
 
     def plan_privacy(self, command: messages.PlanPrivacy, payload: Received) -> Answer:
         return choose_noise(self._trainer, self._job, command), NO_PAYLOAD
+
+    def count_privacy(self, command: messages.CountPrivacy, payload: Received) -> Answer:
+        steps = [budget.Steps(*one) for one in command.steps]
+        return messages.PrivacyCounted(budget.epsilon(steps, self._job.privacy.delta)), NO_PAYLOAD
 
     def attack(self, command: messages.Attack, payload: Received) -> Answer:
         if self._leaks is None:

@@ -19,14 +19,12 @@ from pathlib import Path
 
 import msgspec
 
+from learner.job.secure_sums import MOST_RECORDS
 from learner.job.settings import Job
 from learner.sums.masked_sum import SumFailed
 
 logger = logging.getLogger("learner")
 
-# Of the records. Sampling without replacement leaves (1 − share) of the variance that independent
-# draws have, so from here on the batches hardly matter. The exact value is a guess.
-MOST_RECORDS = 0.8
 # Relative distances below which two updates count as one. With 8 members whose updates all differ
 # by 0.1, the difference of two sums has a cosine of 0.97 with the missing update. Rounds that are
 # known to draw a part of the records can only repeat with the same batches, up to rounding errors.

@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from daemon.advice import secure_sums
+from daemon.advice.budgets import unlimited
 from daemon.config.settings import Config
 from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
@@ -165,7 +166,8 @@ async def approve(
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
     await job.spreader.approve(posted, later=later, members=named)
-    return {"run": run, "approved": True}
+    warning = "; ".join(unlimited(job) or ())
+    return {"run": run, "approved": True} | ({"warning": warning} if warning else {})
 
 
 def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:

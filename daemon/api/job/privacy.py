@@ -15,6 +15,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
 from daemon.node import Node
+from daemon.results.stored_runs import StoredRuns
 from daemon.storage.backup import RESTORED
 from daemon.storage.sent import HOUR_S, TICKET
 
@@ -64,19 +65,23 @@ async def show(job: LocalJob, /) -> dict[str, Any]:
 
 @method("privacy.sent", read_only=True)
 async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str, Any]:
-    """What other peers were given in the last `days`, by hour, oldest first."""
+    """What other peers were given in the last `days`, by hour, oldest first.
+
+    Each entry has the receiver's `name`, and that of the `job` unless its run was deleted."""
     store, bounded = node.store, max(0, min(limit, MAX_ENTRIES))
     now = time.time()
     since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
     members, sites = node.overlay.members, node.catalogue.first.local.sites
-    rows = []
+    rows, jobs = [], {job.run: job.name for job in node.catalogue.jobs() if job.posted}
+    for job in node.catalogue.jobs():
+        jobs |= {saved.run: saved.job.name for saved in await StoredRuns(job).all() if saved.job}
     for entry in entries:
         record = members.get(entry.peer)
         stranger = entry.peer if entry.peer.startswith(TICKET) else ""
         name = sites.ever_of(entry.peer) or (stranger if record is None else sites.name_in(record))
-        rows.append({**asdict(entry), "name": name})
+        rows.append({**asdict(entry), "name": name, "job": jobs.get(entry.run, "")})
     return {"sent": rows}
 
 

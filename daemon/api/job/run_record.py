@@ -9,6 +9,7 @@ from typing import Any
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
+from daemon.job.privacy.ancestors import ancestors
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import declared, uncounted
 from daemon.results.comparisons import whole_result
@@ -32,7 +33,8 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `events`: equal ones once, with their `count`, the first (`at`) and the last time
     - `best`: the round and the figures of the best model on this peer's held-out data
     - `sent`: what other peers were given, by peer and kind
-    - `meter`, `taken`, `declared` and `uncounted`: as in privacy.show, of this run
+    - `meter`, `taken`, `declared` and `uncounted`: as in privacy.show, of this run;
+      `taken_before`, `declared_before`: of the runs that its model continues, as is `uncounted`
 
     What an earlier version of gossipd did not record is missing."""
     store = job.local.store
@@ -44,7 +46,7 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     await job.local.sent.write()
 
     def read() -> dict[str, Any]:
-        meter = json.loads(store.get(RESULT, "{}"))
+        meter, earlier = json.loads(store.get(RESULT, "{}")), ancestors(store, run)
         return {
             **read_record(store, run),
             "run": run,
@@ -53,7 +55,11 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
             "meter": meter if meter.get("run") == run else None,
             "taken": [asdict(steps) for steps in store.private_steps() if steps.run == run],
             "declared": declared(store).get(run, 0.0),
-            "uncounted": uncounted(store, run),
+            "uncounted": sorted(
+                {cause for one in (run, *earlier) for cause in uncounted(store, one)}
+            ),
+            "taken_before": [asdict(one) for one in store.private_steps() if one.run in earlier],
+            "declared_before": sum(declared(store).get(one, 0.0) for one in earlier),
         }
 
     answer = await store.in_thread(read)

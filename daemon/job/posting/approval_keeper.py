@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_group
-from daemon.job.state.approved_members import APPROVED, record_of
+from daemon.job.state.approved_members import APPROVED, group_of, record_of
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.secure_sums import LEAST_MEMBERS, check_members, for_members
 from learner.job.settings import Job
@@ -80,7 +80,11 @@ class ApprovalKeeper:
         if not posted.job.privacy.secure_aggregation:
             return {}
         named = None if members is None else {*members, self._local.overlay.my_id}
-        return record_of(posted.run, named, APPROVED) | record_of(LAST, named, APPROVED)
+        # It consents to this group only: one that leaves before the first sum needs another.
+        is_kept = named is not None and self._local.approvals.summed
+        group = frozenset(named or ()) if is_kept else frozenset()
+        values = record_of(posted.run, named, APPROVED) | record_of(LAST, named, APPROVED)
+        return values | group_of(group - self._gone(posted.job, group))
 
     def shown(self) -> frozenset[str]:
         """The members that an approval would name now."""
@@ -126,18 +130,38 @@ class ApprovalKeeper:
             local.remember({SMALLEST: str(smallest)})
         if not smallest:
             return
+        successor = local.overlay.members.revocations.successor
+        if (summed := frozenset(successor(p) or p for p in approvals.summed)) != approvals.summed:
+            approvals.summed = summed
+            local.remember(group_of(summed))
         if (named := approvals.named) is None:
             approvals.aside = self._outsiders(posted.job, local.able_to_sum())
             return
-        now = frozenset(filter(None, map(local.overlay.members.revocations.successor, named)))
-        records = filter(None, map(local.overlay.members.get, now))
-        aside = frozenset({record.peer_id for record in records if not record.learner})
-        aside |= (now & self.older()) | self._outsiders(posted.job, now)
+        now = frozenset(filter(None, map(successor, named)))
+        aside = self._gone(posted.job, now)
         if now != named:  # revocations end, so the new ids are stored
             local.remember(record_of(posted.run, now, approvals.origin))
         if (now, aside) != (named, approvals.aside):
             approvals.named, approvals.aside = now, aside
             local.touch()
+
+    def _gone(self, job: Job, members: frozenset[str]) -> frozenset[str]:
+        """Those `members` that cannot return to a sum by themselves."""
+        table = self._local.overlay.members
+        left = {r.peer_id for r in filter(None, map(table.get, members)) if not r.learner}
+        revoked = {peer for peer in members if not table.revocations.successor(peer)}
+        return members & (left | revoked | self.older()) | self._outsiders(job, members)
+
+    def departed(self) -> frozenset[str]:
+        """The members of this peer's last sum that are gone, if training waits for its owner
+        because of them."""
+        posted, local = self._board.posted, self._local
+        if posted is None or not smallest_group(posted.job) or not local.overlay.members.me.learner:
+            return frozenset()
+        is_fresh = posted.job.training.start == "fresh" and not local.progress.round
+        if is_fresh or local.progress.state.startswith("finished"):
+            return frozenset()
+        return self._gone(posted.job, local.approvals.summed)
 
     def _outsiders(self, job: Job, members: frozenset[str]) -> frozenset[str]:
         """Those other `members` that do not stand for an expected site of a study."""

@@ -12,6 +12,7 @@ Rules kept here:
   but is sent on, because other owners may allow it;
 - another member's job that would train on this owner's private data waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a pretrained model;
+- the same job again needs no second approval, unless it is private and has spent some of its ε;
 - a job that hides this owner's updates among fewer members than the one before waits, too, also for
   a training script and after an approval of later versions.
 """
@@ -124,11 +125,13 @@ def is_run_name(word: str) -> bool:
 @dataclass(frozen=True, slots=True)
 class Approval:
     """The owner's last approval: its `run` and the job's `text`. `kind` is set (see `kind_of`) if
-    later jobs of the same kind need no approval, otherwise ''."""
+    later jobs of the same kind need no approval, otherwise ''. The approval of a private job has
+    one budget: if that was not touched, it has `moved_to` the run of the same job again."""
 
     run: str = ""
     text: str = ""
     kind: str = ""
+    moved_to: str = ""
 
 
 def kind_of(job: Job) -> str:
@@ -173,7 +176,7 @@ class JobBoard:
         `file`: where the owner's settings are. `max_base_gb`: the setting bases.max_gb."""
         self._allowed = frozenset(allowed)
         self._source = source
-        self.approve, self._only_private, self._file = approve, only_private, file
+        self.approve, self._only_private, self.file = approve, only_private, file
         self.code, self.max_base_gb, self.only_masked = code, max_base_gb, only_masked
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
         self.approval = Approval()
@@ -231,17 +234,23 @@ class JobBoard:
         return LARGE_BASE if self.posted is not None and self._too_large(self.posted.job) else CODE
 
     def is_approved(self, posted: PostedJob) -> bool:
-        """Whether this peer's owner has submitted or approved this job, or all jobs of its kind.
-        It may wait for fewer sites: `training.min_peers` says with how few it trains."""
-        is_same = posted.text == self.approval.text or posted.run == self.approval.run
-        if not is_same and posted.job.study.without and (last := self.approved_job) is not None:
-            is_same = (
-                replace(last, study=replace(last.study, without=posted.job.study.without))
-                == posted.job
-            )
+        """Whether this peer's owner has submitted or approved this job, or all jobs of its kind."""
+        is_same = posted.run in (self.approval.run, self.approval.moved_to) or (
+            not posted.job.privacy.active and self.is_approved_job(posted)
+        )
         # Compute the kind again: the stored digest is outdated once a release adds a setting.
         last = self.approved_job if self.approval.kind and not is_same else None
         return is_same or (last is not None and kind_of(last) == kind_of(posted.job))
+
+    def is_approved_job(self, posted: PostedJob) -> bool:
+        """Whether a run has the job that was approved last. It may wait for fewer sites:
+        `training.min_peers` says with how few it trains."""
+        if posted.text == self.approval.text:
+            return True
+        last = self.approved_job if (without := posted.job.study.without) else None
+        return bool(
+            last and replace(last, study=replace(last.study, without=without)) == posted.job
+        )
 
     @property
     def approved_job(self) -> Job | None:
@@ -270,9 +279,12 @@ class JobBoard:
         posted = self.posted
         if posted is None or posted.run == self.approval.run:
             return ""
-        return self._weaker(posted.job) or (
-            "" if self.is_approved(posted) else self.asks(posted.job)
-        )
+        if weaker := self._weaker(posted.job):
+            return weaker
+        if self.is_approved(posted) or not (reason := self.asks(posted.job)):
+            return ""
+        is_again = posted.job.privacy.active and (last := self.approved_job) and last.privacy.active
+        return reason + f", and spend another ε = {posted.job.privacy.epsilon:g}" * bool(is_again)
 
     def asks(self, job: Job) -> str:
         """Why another member's job waits until this peer's owner has approved it, or ''."""
@@ -317,16 +329,16 @@ class JobBoard:
 
     def _too_open(self, job: Job) -> str:
         if self._is_unmasked(job):
-            return NOT_MASKED.format(file=self._file)
+            return NOT_MASKED.format(file=self.file)
         is_too_open = self._only_private and not job.privacy.active
-        return NOT_PRIVATE.format(file=self._file) if is_too_open else ""
+        return NOT_PRIVATE.format(file=self.file) if is_too_open else ""
 
     def _too_large(self, job: Job) -> str:
         base, limit = job.base, self.max_base_gb
         if base is None or base.size <= 1e9 * limit:
             return ""
         size = megabytes(base.size)
-        return TOO_LARGE.format(name=base.name, size=size, limit=limit, file=self._file)
+        return TOO_LARGE.format(name=base.name, size=size, limit=limit, file=self.file)
 
     def refusal(self, job: Job) -> str:
         """Why this peer does not run a job that came from the network, or ''.
@@ -336,7 +348,7 @@ class JobBoard:
         if reason := self._too_open(job) or self._too_large(job):
             return reason
         if job.brings_code and self.code == "refuse":
-            return BRINGS_CODE.format(name=job.model.name.partition(":")[0], file=self._file)
+            return BRINGS_CODE.format(name=job.model.name.partition(":")[0], file=self.file)
         if not (not_allowed := self.not_allowed(job.local_names(own_data=bool(self._source)))):
             return ""
         return (

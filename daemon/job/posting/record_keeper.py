@@ -249,6 +249,8 @@ class RecordKeeper:
             seconds=round(tally.seconds, 3),
             began_at=round(max(0.0, tally.began_at), 3),
             ended_at=round(tally.ended_at, 3),
+            epsilon=tally.epsilon,
+            delta=job.privacy.delta if job.privacy.active else 0.0,
             continues=tally.continues,
             inherited=tally.inherited,
             gaps=tally.gaps,

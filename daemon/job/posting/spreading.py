@@ -11,13 +11,14 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import replace
+from dataclasses import astuple, replace
 
 from daemon.job.posting.approval_keeper import ApprovalKeeper
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors, NotAnAuthor
 from daemon.job.posting.board import Approval, JobBoard, JobRejected, PostedJob, kind_of
 from daemon.job.posting.older_peers import offer_to, unknown_to
+from daemon.job.privacy.ledger import has_spent
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
 from daemon.storage.store import StoreFailed
@@ -26,7 +27,7 @@ from learner.job.wires import Choice, chosen, with_wire
 from overlay.identity.ids import short
 
 # Keys in the store: the owner's last approval, and what jobs may use besides learner.allow.
-APPROVED = ("job_approved", "job_approved_text", "job_approved_kind")
+APPROVED = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
 PERMITTED = "permitted"
 
 
@@ -275,9 +276,20 @@ class JobSpreader:
             return
         data = {"from": short(peer), "run": posted.run, "refused": posted.refused}
         self._local.report("job.received", data)
-        self._local.remember(_stored(posted, own=False))
+        self._local.remember(_stored(posted, own=False) | self._move_approval(posted))
         self._on_posted()
         self._send_on(posted, but=peer)
+
+    def _move_approval(self, posted: PostedJob) -> dict[str, str]:
+        """Let the approval of a private job that has spent nothing hold for the same job again.
+        Returns what is to be stored."""
+        board, last = self.board, self.board.approval
+        if not (posted.job.privacy.active and board.is_approved_job(posted)):
+            return {}
+        if has_spent(self._store, (last.run, last.moved_to or last.run)):
+            return {}
+        board.approval = replace(last, moved_to=posted.run)
+        return _approved(board.approval)
 
     def _send_on(self, posted: PostedJob, *, but: str) -> None:
         for peer in self._local.overlay.links:
@@ -295,7 +307,7 @@ def _stored(posted: PostedJob, *, own: bool) -> dict[str, str]:
 
 
 def _approved(approval: Approval) -> dict[str, str]:
-    return dict(zip(APPROVED, (approval.run, approval.text, approval.kind), strict=True))
+    return dict(zip(APPROVED, astuple(approval), strict=True))
 
 
 def _encoded(offer: JobOffer) -> str:

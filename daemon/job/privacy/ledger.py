@@ -17,16 +17,19 @@ Rules kept here:
 from __future__ import annotations
 
 import json
+import math
+from collections.abc import Collection
 from contextlib import suppress
 
 from daemon.config.settings import PrivacySettings
+from daemon.job.privacy.ancestors import ancestors
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from daemon.storage.backup import RESTORED
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import PrivateSteps, StoreFailed
 from learner.job.settings import Job
-from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
+from learner.protocol.messages import CountPrivacy, PlanPrivacy, PrivacyCounted, PrivacyPlanned
 
 # A key in the store: the budget that the owner has declared as spent, in addition to the counted
 # steps. JSON with the ε by run.
@@ -78,6 +81,7 @@ class Ledger:
         """Record that something not covered by ε enters the run's model. If the write fails, the
         store reports the error and the next round tries again."""
         self._unwritten.add(cause)
+        self._local.contribution.on_planned(None)
         await self._write_uncounted()
 
     async def _write_uncounted(self) -> None:
@@ -169,7 +173,26 @@ class Ledger:
         by_run = await store.in_thread(declared, store)
         limit = max(1e-6, owner.epsilon - sum(by_run.values())) if owner.epsilon else 0.0
         command = PlanPrivacy(number, steps, limit, owner.delta, by_run.get(self._run, 0.0))
-        return (await self._learner.call(command, PrivacyPlanned))[0]
+        plan, _ = await self._learner.call(command, PrivacyPlanned)
+        self._local.contribution.on_planned(await self._of_model(plan) if plan.rate else None)
+        return plan
+
+    async def _of_model(self, plan: PrivacyPlanned) -> float | None:
+        """The ε that the model will have at most on this peer's records, with the runs that it
+        continues; None if something was not counted."""
+        store = self._store
+        runs = {self._run, *await store.in_thread(ancestors, store, self._run)}
+        if await store.in_thread(lambda: any(uncounted(store, run) for run in runs)):
+            return None
+        taken = [one for one in await store.in_thread(store.private_steps) if one.run in runs]
+        by_run = await store.in_thread(declared, store)
+        if not any(run != self._run and run in runs for run in (*by_run, *(t.run for t in taken))):
+            return self._job.privacy.epsilon
+        steps = [(one.noise, one.rate, one.steps) for one in taken]
+        steps += [(plan.noise, plan.rate, plan.steps * plan.rounds)] * bool(plan.rounds)
+        counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
+        # Further digits would tell about the number of records.
+        return math.ceil(100 * (counted.epsilon + sum(by_run.get(run, 0) for run in runs))) / 100
 
     def _why_spent(self) -> str:
         text = "the privacy budget is spent: this peer trains no more, and goes on to mix"
@@ -181,6 +204,12 @@ class Ledger:
 def uncounted(store: JobStore, run: str) -> list[str]:
     """The causes (SCRIPT, IMPORT) why a run has revealed more than its counted steps."""
     return store.get(UNCOUNTED + run).split()
+
+
+def has_spent(store: JobStore, runs: Collection[str]) -> bool:
+    """Whether one of these runs has spent any ε here, or may have since a backup."""
+    spent = {one.run for one in store.private_steps()} | declared(store).keys()
+    return bool(store.get(RESTORED)) or not spent.isdisjoint(runs)
 
 
 def declared(store: JobStore) -> dict[str, float]:

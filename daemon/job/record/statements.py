@@ -31,13 +31,15 @@ GAPS = {
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, lt=2**36)]
+Epsilon = Annotated[float, msgspec.Meta(ge=0, lt=2**36)]
 Word = Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
     """A site's part in a model. `is_certified`: an issuer has signed its `name`. `records` are
     those that it trained on: None if it does not tell, and a power of two unless `is_exact`. It
-    took steps in `rounds` rounds, or in more unless it `has_ended`."""
+    took steps in `rounds` rounds, or in more unless it `has_ended`. `epsilon` as in
+    `Statement`."""
 
     name: Word
     peer: Word
@@ -46,6 +48,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     is_exact: bool = False
     rounds: Count = 0
     has_ended: bool = False
+    epsilon: Epsilon | None = None
 
     @property
     def key(self) -> str:
@@ -60,7 +63,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     end). `is_shared`: another member has got its model with these steps or `inherited` parts.
     `seconds` is the sum of its rounds, between the Unix times `began_at` and `ended_at`.
     `data_digest` is an HMAC of its records, whose key stays with it. `members` are the short ids of
-    those in its record at the end."""
+    those in its record at the end. `epsilon` bounds what this run and the runs that it continues
+    have spent on its records, at `delta`; None unless all their steps are private."""
 
     name: Word = ""
     gossipd: Word = ""
@@ -75,6 +79,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     seconds: Seconds = 0.0
     began_at: Seconds = 0.0
     ended_at: Seconds = 0.0
+    epsilon: Epsilon | None = None
+    delta: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     continues: Word = ""
     inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MOST_SITES)] = ()
     gaps: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
@@ -111,6 +117,7 @@ class Signed(msgspec.Struct, frozen=True):
             is_exact=said.is_exact,
             rounds=said.rounds,
             has_ended=bool(said.model_sha256),
+            epsilon=said.epsilon,
         )
 
 
@@ -154,6 +161,12 @@ class Record:
         """All sites in the model, with their rounds of all runs."""
         return added([*self.inherited, *self.sites])
 
+    @property
+    def epsilon(self) -> float | None:
+        """The highest ε of any site in the model; None if that of one is not known."""
+        known = [part.epsilon for part in self.parts if part.epsilon is not None]
+        return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
+
     def to_json(self) -> dict[str, Any]:
         """For the control API and `gossipctl verify`; docs/studies.md explains the keys."""
         said = {one.peer: one.read() for one in self.signed}
@@ -177,6 +190,8 @@ class Record:
                 msgspec.structs.asdict(part) | {"told_by": sorted(told_by[part.key])}
                 for part in self.inherited
             ],
+            "epsilon": self.epsilon,
+            "delta": max((one.delta for one in said.values()), default=0.0) or None,
             "began_at": min((one.began_at for one in trained), default=None),
             "ended_at": max((one.ended_at for one in trained), default=None),
             "seconds": max((one.seconds for one in trained), default=0.0),
@@ -192,8 +207,21 @@ def added(parts: Iterable[Part]) -> list[Part]:
         before = sites.get(part.key, Part(name="", peer="", has_ended=True))
         rounds = min(before.rounds + part.rounds, 2**53 - 1)
         has_ended = before.has_ended and part.has_ended
-        sites[part.key] = msgspec.structs.replace(part, rounds=rounds, has_ended=has_ended)
+        sites[part.key] = msgspec.structs.replace(
+            part, rounds=rounds, has_ended=has_ended, epsilon=_epsilon(before, part)
+        )
     return _by_name(sites.values())
+
+
+def _epsilon(before: Part, part: Part) -> float | None:
+    """A member's ε includes its earlier runs, but not those of another member of its site."""
+    if not before.rounds or part.epsilon is None:
+        return part.epsilon
+    if before.epsilon is None:
+        return None
+    if before.peer == part.peer:
+        return max(before.epsilon, part.epsilon)
+    return min(before.epsilon + part.epsilon, 2**35)
 
 
 def _by_name(parts: Iterable[Part]) -> list[Part]:

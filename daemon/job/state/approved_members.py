@@ -9,7 +9,10 @@ Rules kept here:
 - an approval names its members. Only another approval changes them;
 - where the owner is not asked, the approval is *open* until this peer masks its first update: it
   has the members that train the job at that moment;
-- an approval is stored for its run, before an update is masked for it.
+- an approval is stored for its run, before an update is masked for it;
+- if this peer's update repeats, two sums of other members would differ by a member's update. So the
+  members of its last sum stay the only ones that count, also those that have left and in a run that
+  continues the model, until the owner approves others.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from daemon.storage.job_store import JobStore
 SUMS_SINCE = 18  # the protocol version that added secure aggregation
 # How an approval came about: the owner approved or submitted the job, or was not asked.
 APPROVED, UNASKED = "approved", "unasked"
+SUMMED = "summed_with"  # in the store: `MemberApprovals.summed`, separated by spaces
 Stored = tuple[frozenset[str], str]  # the members of an approval, and how it came about
 
 
@@ -60,13 +64,14 @@ class MemberApprovals:
         self.named: frozenset[str] | None = None  # None while the approval is open
         self.aside = frozenset[str]()  # members that do not train the job, or are not its sites
         self.origin = UNASKED
+        self.summed = frozenset[str]()  # the group of this peer's last update, if that repeats
 
     @property
     def current(self) -> ApprovedMembers:
         """The approved members now. Read them for each group: the owner may have approved more
         members."""
         members = self._present() if self.named is None else self.named
-        return ApprovedMembers(members - self.aside, self._smallest)
+        return ApprovedMembers(self.summed or members - self.aside, self._smallest)
 
     @property
     def is_open(self) -> bool:
@@ -78,6 +83,7 @@ class MemberApprovals:
         one."""
         self._run, self._smallest, self.aside = run, smallest, frozenset()
         self.named, self.origin = self.stored(run) or otherwise or (None, UNASKED)
+        self.summed = frozenset(self._store.get(SUMMED).split())
 
     def stored(self, run: str) -> Stored | None:
         """The members of a run's approval and its origin; None if it has none yet."""
@@ -94,6 +100,17 @@ class MemberApprovals:
             self._store.put(record_of(self._run, members, UNASKED))
             self.named = members
         return self.current
+
+    def keep_group(self, group: Iterable[str]) -> None:
+        """Set `summed`, before an update is masked. Raises StoreFailed."""
+        if (members := frozenset(group)) != self.summed:
+            self._store.put(group_of(members))
+            self.summed = members
+
+
+def group_of(members: Iterable[str]) -> dict[str, str]:
+    """What the store holds of `MemberApprovals.summed`."""
+    return {SUMMED: " ".join(sorted(members))}
 
 
 def record_of(run: str, members: Iterable[str] | None, origin: str) -> dict[str, str]:

@@ -53,6 +53,7 @@ class Tally(msgspec.Struct, kw_only=True):
     held_out: int = 0
     data_digest: str = ""
     loaded_digest: str = ""
+    epsilon: float | None = None
     continues: str = ""
     inherited: tuple[Part, ...] = ()
     gaps: tuple[str, ...] = ()
@@ -84,6 +85,11 @@ def tally_key(run: str) -> str:
 def kept_key(run: str) -> str:
     """Where the store has a run's Kept."""
     return f"record statements {run}"
+
+
+def events_key(run: str) -> str:
+    """Where the store has what `daemon.results.run_record` notes of a run."""
+    return f"record {run}"
 
 
 def read_tally(store: JobStore, run: str) -> Tally | None:
@@ -146,6 +152,11 @@ class Contribution:
         if self.tally is not None and not self.tally.model_sha256:
             self.tally.gaps = tuple(sorted({*self.tally.gaps, *gaps}))[:8]
 
+    def on_planned(self, epsilon: float | None) -> None:
+        """See `Statement.epsilon`."""
+        if self.tally is not None and not self.tally.model_sha256:
+            self.tally.epsilon = epsilon
+
     def on_steps(self, number: int, records: int) -> None:
         """This peer has taken steps in round `number`, on so many records."""
         if (tally := self.tally) is None:
@@ -177,7 +188,10 @@ class Contribution:
             # Steps under an earlier release may have been shared.
             gaps = (OLDER,) if OLDER in tally.gaps else ()
             tally = self.tally = Tally(
-                gaps=gaps, model_sha256=tally.model_sha256, loaded_digest=tally.loaded_digest
+                gaps=gaps,
+                model_sha256=tally.model_sha256,
+                loaded_digest=tally.loaded_digest,
+                epsilon=tally.epsilon,
             )
         tally.is_taken, tally.is_replaced = True, False
         self._on_received(tally)

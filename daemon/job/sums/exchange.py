@@ -17,6 +17,7 @@ Rules kept here:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import ClassVar, TypeVar
 
 import trio
@@ -71,6 +72,9 @@ class SumExchange:
         self._last: Mask | None = None  # the last complete sum
         self._delay_s = self._state_at = 0.0
         self.epoch = 0  # a digest of the last group
+        if not setup.ready.trained:  # sums from new weights tell nothing about the earlier ones
+            with suppress(StoreFailed):  # then the owner is asked
+                setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
 
     # The joint model.
@@ -232,13 +236,16 @@ class SumExchange:
     def _close_approval(self, mask: Mask, *, repeats: bool) -> str:
         """Store an open approval before the first mask. Returns why this peer may not mask, or
         ''"""
+        approvals = self._local.approvals
+        counting = [peer for peer, ready in mask.members.items() if ready.counts]
         try:
-            approved = self._local.approvals.close()
+            approved = approvals.close()
+            if counting and not approved.admits(mask.members, counting, repeats=repeats):
+                return "the approved members have changed meanwhile"
+            if counting:
+                approvals.keep_group(mask.members if repeats else ())
         except StoreFailed as error:
             return f"the approved members cannot be stored: {error}"
-        counting = [peer for peer, ready in mask.members.items() if ready.counts]
-        if counting and not approved.admits(mask.members, counting, repeats=repeats):
-            return "the approved members have changed meanwhile"
         return ""
 
     async def _complete(
