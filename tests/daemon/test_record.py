@@ -173,6 +173,7 @@ async def test_a_site_that_has_not_approved_by_the_end_is_told_so(peers, tmp_pat
         assert "records of c are not" in sentence(a)
 
 
+@pytest.mark.long
 async def test_an_author_without_a_learner_is_told_who_is_left_out(peers, tmp_path):
     async with peers() as start:
         author = await start("author", learner={"enabled": False})
@@ -184,6 +185,7 @@ async def test_an_author_without_a_learner_is_told_who_is_left_out(peers, tmp_pa
         await author.until(lambda: "records of c are not" in sentence(author))
 
 
+@pytest.mark.long
 async def test_the_same_job_again_inherits_its_sites_and_claims_no_step(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -233,6 +235,7 @@ async def test_a_run_of_an_earlier_release_claims_nothing(peers, tmp_path):
     assert "an earlier version" in file.record.to_json()["gaps"][0]
 
 
+@pytest.mark.long
 async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -257,6 +260,7 @@ async def test_exact_numbers_leave_only_if_the_job_tells_them_anyway(peers, tmp_
     assert told == [(32, None, False), (64, None, False)]
 
 
+@pytest.mark.long
 async def test_a_group_that_trained_apart_is_not_in_the_record(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -276,6 +280,7 @@ async def test_a_group_that_trained_apart_is_not_in_the_record(peers, tmp_path):
         )
 
 
+@pytest.mark.long
 async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -304,6 +309,7 @@ async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, 
             assert ("this site's records are not" in sentence(site)) == (site not in (a, b))
 
 
+@pytest.mark.long
 async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monkeypatch):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -319,6 +325,7 @@ async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monk
 
 
 @pytest.mark.parametrize("begins", ["fresh", "continue"])
+@pytest.mark.long
 async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
     peers, tmp_path, begins
 ):

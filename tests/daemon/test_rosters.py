@@ -224,6 +224,7 @@ async def test_a_ticket_for_a_wrong_site_is_refused(peers, job, parameters, said
         assert said in await refusal(a, "network.invite", **parameters)
 
 
+@pytest.mark.long
 async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it(peers, job):
     async with peers(certified=True) as start:
         a, b = await founded(start, changed(job, min_peers=3), "Budapest", **ASKS)
@@ -235,6 +236,7 @@ async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it
         assert (await headline(a)).startswith("The study waits for Budapest (has not approved).")
 
 
+@pytest.mark.long
 async def test_a_site_that_has_withdrawn_is_told_what_it_has_and_how_to_return(
     peers, job, tmp_path
 ):
@@ -252,6 +254,7 @@ async def test_a_site_that_has_withdrawn_is_told_what_it_has_and_how_to_return(
         assert "To take part again: gossipctl job join" in await headline(c)
 
 
+@pytest.mark.long
 async def test_a_member_with_a_sites_name_does_not_put_that_site_into_the_record(peers, job):
     job = dataclasses.replace(
         changed(job, min_peers=3), study=Study(sites=SITES, without=SITES[2:])

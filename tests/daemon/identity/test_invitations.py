@@ -178,7 +178,7 @@ async def test_an_invitation_is_a_ticket_of_the_network(founder):
     assert (await founder.invite()).secret != ticket.secret
     kind, data = founder.reports[0]
     assert kind == "invitation.made"
-    assert data == {"role": "member", "uses": 1, "expires_at": ticket.expires_at}
+    assert data == {"role": "member", "uses": 1, "expires_at": ticket.expires_at, "site": ""}
 
 
 @pytest.mark.parametrize(

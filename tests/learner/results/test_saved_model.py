@@ -65,6 +65,7 @@ def test_an_evaluation_gives_what_the_learner_found(trained, small_job):
     learner, question = trained(small_job)
     reply, _ = learner.answer(messages.Evaluate(), b"")
     found = answer(question)
+    del found["fingerprint"]  # for the daemon alone
     assert found.keys() == dataclasses.asdict(reply).keys() - {"counted"}  # as `model.evaluate`
     assert (found["round"], found["samples"]) == (1, reply.samples)
     assert found["accuracy"] == reply.accuracy

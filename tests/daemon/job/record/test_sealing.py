@@ -62,7 +62,7 @@ def test_verify_names_the_network_the_sites_and_the_inherited_ones(file, record,
     assert ([one["name"] for one in found["inherited"]], found["signed_by"]) == (["c"], ["a"])
     assert main(["verify", str(file)]) == 0
     text = capsys.readouterr().out
-    assert all(word in text for word in ("about 64", "at least 1", "INHERITED FROM 0-0"))
+    assert all(word in text for word in ("about 64", "at least 1", "INHERITED, UP TO 0-0"))
     assert "\x1b" not in text
 
 
