@@ -1,7 +1,8 @@
 """Random changes of training images (`data.augment`), so that a model learns more from few images.
 
 Rules kept here:
-- the changes depend only on the seed, the epoch and the sample;
+- the changes depend only on the seed, the epoch and the sample; in a private job, only on the
+  sample's secret (`sample_seeds`);
 - held-out images are never changed.
 """
 
@@ -14,8 +15,7 @@ import numpy
 import torch
 from torch import Tensor
 
-from learner import seeds
-from learner.data.disk.readers import Inputs
+from learner.data.disk.readers import Epoch, Inputs, sample_seeds
 
 Image = numpy.ndarray[tuple[int, ...], numpy.dtype[numpy.float32]]
 
@@ -68,20 +68,17 @@ class Augmented:
         self.shape: tuple[int, ...] = tuple(images.shape)
         self.thread_safe = isinstance(images, Tensor) or images.thread_safe
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         images = self._images
         x = images[chosen] if isinstance(images, Tensor) else images.read(chosen, epoch)
         if not epoch:
             return x
-        changed = [
-            self._changed(image, epoch, index)
-            for image, index in zip(x.numpy(), chosen.tolist(), strict=True)
-        ]
+        seeds = sample_seeds(self._seed, "augmentation of", chosen, epoch)
+        changed = [self._changed(*pair) for pair in zip(x.numpy(), seeds, strict=True)]
         return torch.from_numpy(numpy.stack(changed))
 
-    def _changed(self, image: Image, epoch: int, index: int) -> Image:
-        purpose = f"augmentation of {index} in epoch {epoch}"
-        random = numpy.random.default_rng(seeds.integer(self._seed, seeds.SHARED, purpose))
+    def _changed(self, image: Image, seed: int) -> Image:
+        random = numpy.random.default_rng(seed)
         for kind in self._augment:
             image = KINDS[kind](image, random)
         return image

@@ -176,7 +176,14 @@ def load_job_for_run(
     """As `load_for_run`, with the job's base."""
     encoding = encoding_of(settings, source_override, setting)
     made, history = load_for_run(
-        settings.data, source_override, data_dir, settings.seed, own, past, encoding
+        settings.data,
+        source_override,
+        data_dir,
+        settings.seed,
+        own,
+        past,
+        encoding,
+        is_private=settings.privacy.active,
     )
     if encoding is not None:
         notes = (*made.notes, *encoding.notes)
@@ -197,6 +204,8 @@ def load_for_run(
     own: OwnTable | None,
     past: Past | None,
     encoding: Encoding | None = None,
+    *,
+    is_private: bool = False,
 ) -> tuple[Dataset, History | None]:
     """As `load`, for a model with this `past`, or None outside a run. Also returns what the run has
     to remember: nothing of data that never change."""
@@ -215,6 +224,8 @@ def load_for_run(
     past = None if source in BUILT_IN else past
     identify = by_record or past is not None
     raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
+    if is_private and preparation >= AS_SEEN:
+        arrays.refuse_deciding_image(raw.x, source)
     # Also for the test samples, which may all be dark.
     have_pixels = arrays.have_pixels(raw.x, source)
     prepared = partial(

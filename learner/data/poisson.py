@@ -3,7 +3,8 @@ of all others (Poisson sampling), as the computation of ε assumes.
 
 Rules kept here:
 - the order is never stored: a resumed learner draws other batches;
-- a batch may be empty.
+- a batch may be empty;
+- at a peer in the network, each record of each batch has a new secret for its random changes.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from collections.abc import Callable
 
 import torch
 from torch import Tensor
+
+from learner.data.disk.readers import Epoch
 
 
 class PoissonBatches:
@@ -22,32 +25,38 @@ class PoissonBatches:
         samples: int | Tensor,
         batch_size: int,
         uniform: Callable[[int], Tensor],
-        drawn: dict[int, Tensor] | None = None,
+        drawn: dict[int, tuple[Tensor, Epoch]] | None = None,
+        *,
+        has_secrets: bool = False,
     ) -> None:
         """`samples`: indices int64 [n], or their number n for 0 … n−1. `uniform(n)` gives random
-        numbers in [0, 1). `drawn` is for `copy`."""
+        numbers in [0, 1). `drawn` is for `copy`. `has_secrets`: see `epoch`."""
         self._indices = torch.arange(samples) if isinstance(samples, int) else samples
         self.rate = min(1.0, batch_size / len(self._indices))
-        self._batch_size, self._uniform = batch_size, uniform
+        self._batch_size, self._uniform, self._has_secrets = batch_size, uniform, has_secrets
         self._position = 0
         # By number; shared with copies, which read the next batches from the disk before this one.
-        self._drawn: dict[int, Tensor] = {} if drawn is None else drawn
+        self._drawn = {} if drawn is None else drawn
         self._is_copy = drawn is not None
 
     def __next__(self) -> Tensor:
         """Indices int64 of the next batch."""
         self._position += 1
         if self._position not in self._drawn:
-            draws = self._uniform(len(self._indices))
-            self._drawn[self._position] = self._indices[draws < self.rate]
+            batch = self._indices[self._uniform(len(self._indices)) < self.rate]
+            epoch: Epoch = (self._position - 1) // self.per_epoch + 1
+            if self._has_secrets:
+                epoch = (self._uniform(len(batch)) * 2**53).long().tolist() if len(batch) else []
+            self._drawn[self._position] = batch, epoch
         if not self._is_copy:
             self._drawn.pop(self._position - 1, None)
-        return self._drawn[self._position]
+        return self._drawn[self._position][0]
 
     @property
-    def epoch(self) -> int:
-        """Of the newest batch, from 1: after each `per_epoch` batches another one begins."""
-        return (self._position - 1) // self.per_epoch + 1
+    def epoch(self) -> Epoch:
+        """Of the newest batch, from 1: after each `per_epoch` batches another one begins. If it
+        `has_secrets`, a secret for each of its samples instead."""
+        return self._drawn[self._position][1] if self._position else 0
 
     @property
     def per_epoch(self) -> int:
@@ -56,7 +65,13 @@ class PoissonBatches:
 
     def copy(self) -> PoissonBatches:
         """The same batches from here on."""
-        twin = PoissonBatches(self._indices, self._batch_size, self._uniform, self._drawn)
+        twin = PoissonBatches(
+            self._indices,
+            self._batch_size,
+            self._uniform,
+            self._drawn,
+            has_secrets=self._has_secrets,
+        )
         twin._position = self._position
         return twin
 

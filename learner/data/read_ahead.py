@@ -19,7 +19,7 @@ import torch
 from torch import Tensor
 
 from learner.data.batches import Batches
-from learner.data.disk.readers import Inputs, Reader
+from learner.data.disk.readers import Epoch, Inputs, Reader
 from learner.data.poisson import PoissonBatches
 
 # Decoding an image releases Python's global lock, so threads are as fast as processes here. They
@@ -65,14 +65,14 @@ def portion_size(x: Inputs, most: int) -> int:
 
 
 def read_ahead(
-    reader: Reader, wanted: Iterable[tuple[Tensor, int]]
-) -> Iterator[tuple[Tensor, int, Tensor]]:
+    reader: Reader, wanted: Iterable[tuple[Tensor, Epoch]]
+) -> Iterator[tuple[Tensor, Epoch, Tensor]]:
     """(indices, epoch, samples) for each of the `wanted` (indices, epoch), in their order."""
     if not reader.thread_safe:
         for chosen, epoch in wanted:
             yield chosen, epoch, reader.read(chosen, epoch)
         return
-    waiting: deque[tuple[Tensor, int, Future[Tensor]]] = deque()
+    waiting: deque[tuple[Tensor, Epoch, Future[Tensor]]] = deque()
     for chosen, epoch in wanted:
         waiting.append((chosen, epoch, _threads().submit(reader.read, chosen, epoch)))
         if len(waiting) > AHEAD:
@@ -81,13 +81,13 @@ def read_ahead(
         yield _result(*waiting.popleft())
 
 
-def _result(chosen: Tensor, epoch: int, samples: Future[Tensor]) -> tuple[Tensor, int, Tensor]:
+def _result(chosen: Tensor, epoch: Epoch, samples: Future[Tensor]) -> tuple[Tensor, Epoch, Tensor]:
     return chosen, epoch, samples.result()
 
 
 def _following(
-    first: tuple[Tensor, int], batches: Batches | PoissonBatches
-) -> Iterator[tuple[Tensor, int]]:
+    first: tuple[Tensor, Epoch], batches: Batches | PoissonBatches
+) -> Iterator[tuple[Tensor, Epoch]]:
     yield first
     while True:
         if len(batch := next(batches)):

@@ -95,10 +95,8 @@ def one_peer_on(
         raise LearnerError("job", message)
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
-    if job.privacy.active and random is not None:  # masks must not depend on a record's place
-        dropout = torch.Generator().manual_seed(int(2**32 * float(random.uniform(1)))).get_state()
     compute: Computation = OneModule(
-        model, layout, inputs, samples.y_train, dropout, Objective.of(job)
+        model, layout, inputs, samples.y_train, dropout, Objective.of(job), secret=random
     )
     if job.privacy.active:
         check_layers(model)
@@ -276,7 +274,7 @@ def _batches(
 ) -> Batches | PoissonBatches:
     training = job.training
     if job.privacy.active:
-        return PoissonBatches(samples, training.batch_size, random.uniform)
+        return PoissonBatches(samples, training.batch_size, random.uniform, has_secrets=is_live)
     if job.privacy.secure_aggregation and is_live:  # the job's seed would repeat an update
         return SecretBatches(samples, training.batch_size, random.uniform)
     generator = seeds.generator(job.seed, part, "batches")

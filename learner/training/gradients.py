@@ -22,11 +22,12 @@ from learner.data.read_ahead import UpcomingBatches
 from learner.errors import LearnerError
 from learner.model.trained_part import still_layers
 from learner.model.vector import Layout
+from learner.privacy.randomness import Randomness
 from learner.training import per_record
 from learner.training.device import CPU, RandomStates
 from learner.training.evaluation import Evaluation, KeptOutputs, evaluate
 from learner.training.objective import Objective
-from learner.training.torch_internals import has_hooks
+from learner.training.torch_internals import WORDS_OF_STATE, has_hooks, random_state
 
 # Cheap layers that depend only on weights and input: computing many peers at once is faster.
 PLAIN = (
@@ -86,9 +87,13 @@ class OneModule:
         y: Tensor,
         random: Tensor,
         objective: Objective = Objective(),  # noqa: B008 (frozen)
+        *,
+        secret: Randomness | None = None,
     ) -> None:
         """Samples x float32 [m, …] with targets y (`Objective`), on the CPU; the model's device
-        computes. `random` is a random state of the CPU."""
+        computes. `random` is a random state of the CPU. With `secret`, each private step has a new
+        one: dropout goes by a record's place in the batch, so no mask may be known or repeated."""
+        self._secret = secret
         self._model, self._layout = model, layout
         self._x, self._y = x, y
         self._objective = objective
@@ -121,6 +126,8 @@ class OneModule:
             return torch.zeros_like(x), torch.zeros(1, device=x.device)
         self._prepare(x)
         samples = self._x[batch].to(self._device), self._y[batch].to(self._device)
+        if self._secret is not None:
+            self._random.restore({"random": random_state(self._secret.uniform(WORDS_OF_STATE))})
         with self._random.in_use():
             sums, losses = self._sum_up(self._model, self._objective, *samples, clip)
         return self._flat(sums)[None], losses.mean()[None]

@@ -169,12 +169,14 @@ def of_module(
 def one_by_one(
     model: nn.Module, objective: Objective, x: Tensor, y: Tensor, clip: float
 ) -> tuple[dict[str, Tensor], Tensor]:
-    """As `of_module`, with a pass for each record."""
+    """As `of_module`, with a pass for each record. Each pass has its own copy of the buffers, in
+    which a layer could keep statistics for the next record."""
     trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
     sums, losses = {name: torch.zeros_like(weight) for name, weight in trained.items()}, []
     for record, target in zip(x, y, strict=True):
+        buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
         with objective.computing(x.device):
-            outputs = model(record[None])
+            outputs = functional_call(model, buffers, (record[None],))
         loss = objective.losses(outputs, target[None])[0]
         parts = torch.autograd.grad(loss, [*trained.values()], materialize_grads=True)
         factor = _factors(torch.stack([part.square().sum() for part in parts]).sum(), clip)

@@ -10,17 +10,28 @@ import inspect
 from typing import TypeVar, cast
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 Kind = TypeVar("Kind", bound=torch.optim.Optimizer)
 
 WRAPPED = ("zero_grad", "add_param_group", "state_dict", "load_state_dict")
+# The CPU's generator is a Mersenne Twister. Its state has 8 bytes for each word, after a header.
+WORDS_OF_STATE, HEADER_BYTES = 624, 24
 
 
 def has_hooks(layer: nn.Module) -> bool:
     """Whether calling the layer does more than its `forward`. Hooks can be registered and removed
     by the public interface, but not looked for."""
     return bool(layer._forward_pre_hooks or layer._forward_hooks)  # noqa: SLF001
+
+
+def random_state(uniform: Tensor) -> Tensor:
+    """A state of the CPU's generator from WORDS_OF_STATE numbers in [0, 1). `manual_seed` uses only
+    32 bits, so an attacker could try all seeds."""
+    words = (uniform * 2**32).long()
+    state = torch.Generator().manual_seed(int(words[0])).get_state()
+    state[HEADER_BYTES : HEADER_BYTES + 8 * WORDS_OF_STATE] = words.view(torch.uint8)
+    return state
 
 
 def plain(optimizer: type[Kind]) -> type[Kind]:

@@ -38,6 +38,28 @@ def have_pixels(values: Any, source: str) -> bool:
     return is_whole and MOST_PIECES < float(x.max()) <= 255 and float(x.min()) >= 0
 
 
+def refuse_deciding_image(values: Any, source: str) -> None:
+    """Raises LearnerError (data) if `have_pixels` would be different without one of the images.
+    That image would change the inputs of all others, which a private job cannot allow."""
+    if hasattr(values, "read"):
+        return
+    x = _tensor(values, source, "x")
+    if x.ndim < 3 or x.dtype in (torch.uint8, torch.bool) or x.is_complex() or not x.numel():
+        return
+    x = x.flatten(1)
+    highest = x.amax(1).double()
+    is_other = (x.amin(1) < 0) | (highest > 255)
+    if x.is_floating_point():
+        is_other |= (x != x.round()).any(1)
+    others, bright = is_other.nonzero(), (~is_other & (highest > MOST_PIECES)).nonzero()
+    if len(bright) and len(deciding := others if len(others) else bright) == 1:
+        raise LearnerError(
+            "data",
+            f"{source}: image {int(deciding)} alone decides whether all images are pixels from 0 to"
+            " 255, so a private job cannot protect it; store the pixels as uint8, or remove it",
+        )
+
+
 def has_channels_last(values: Any) -> bool:
     """Whether images are stored as [n, height, width, channels]."""
     if hasattr(values, "read"):

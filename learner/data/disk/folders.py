@@ -30,7 +30,7 @@ from learner.errors import LearnerError
 if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds for torch
     from torch import Tensor
 
-    from learner.data.disk.readers import Inputs
+    from learner.data.disk.readers import Epoch, Inputs
 
 TRAINING, HELD_OUT = ("train", "training"), ("test", "val", "valid", "validation")
 MAX_NAMED = 20  # damaged files in a message
@@ -127,7 +127,7 @@ class ImageFiles:
         channels = 1 if look.colours == "grey" else 3
         self.shape: tuple[int, ...] = (len(files), channels, look.size, look.size)
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         import torch
 
         # With numpy, because torch would start threads for each thread that reads.

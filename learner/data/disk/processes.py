@@ -27,7 +27,7 @@ from torch import Tensor
 from torch.utils.data import DataLoader
 
 from gossipd.inputs.preparation import UNNAMED
-from learner.data.disk.readers import FromDataset
+from learner.data.disk.readers import Epoch, FromDataset
 from learner.errors import LearnerError
 from learner.job import references
 
@@ -58,7 +58,7 @@ class InProcesses:
         for _ in range(workers):
             self._idle.put(None)
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         pipe = self._idle.get()
         try:
             pipe = pipe or self._start()

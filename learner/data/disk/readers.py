@@ -3,7 +3,7 @@
 Rules kept here:
 - data sets of up to IN_MEMORY_BYTES are tensors, which is faster; larger ones have a `Reader`;
 - what a reader returns depends only on the samples and the epoch, so that training is deterministic
-  and can continue from a checkpoint.
+  and can continue from a checkpoint. In a private job, secrets replace the epoch (`Epoch`).
 
 `read_ahead` reads the next batches in the background.
 """
@@ -28,6 +28,10 @@ from learner.errors import LearnerError
 IN_MEMORY_BYTES = 1 << 30  # as float32
 SAMPLED = 100
 
+Epoch = int | Sequence[int]
+"""What decides the random changes of samples: the epoch's number, from 1 (0 is for evaluation), or
+a secret number for each sample that is read."""
+
 
 class Reader(Protocol):
     """Samples x, float32 [n, …], that are not in memory."""
@@ -37,12 +41,23 @@ class Reader(Protocol):
     thread_safe: bool
     """Whether several threads may read at the same time."""
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
-        """Samples float32 [b, …] for their indices, int64 [b]. The epoch (from 1) determines random
-        changes of the samples; 0 is for evaluation. Raises LearnerError (data)."""
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        """Samples float32 [b, …] for their indices, int64 [b]. Random changes follow from
+        `sample_seeds`. Raises LearnerError (data)."""
 
 
 Inputs = Tensor | Reader
+
+
+def sample_seeds(seed: int, purpose: str, chosen: Tensor, epoch: Epoch) -> list[int]:
+    """The seed for the random changes of each chosen sample.
+
+    A sample's secret decides alone. With the job's seed and the sample's index, one record more
+    would change all records after it in a way that others can compute, and ε would not hold."""
+    if not isinstance(epoch, int):
+        return [seeds.integer(secret, seeds.SHARED, purpose) for secret in epoch]
+    purposes = (f"{purpose} {index} in epoch {epoch}" for index in chosen.tolist())
+    return [seeds.integer(seed, seeds.SHARED, one) for one in purposes]
 
 
 def select(x: Inputs, chosen: Tensor) -> Inputs:
@@ -63,7 +78,7 @@ class Selected:
         self.shape: tuple[int, ...] = (len(chosen), *reader.shape[1:])
         self.thread_safe = reader.thread_safe
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         return self._reader.read(self._chosen[chosen], epoch)
 
 
@@ -91,7 +106,7 @@ class Mapped:
         """The samples as stored, float32."""
         return torch.from_numpy(numpy.asarray(self._array[chosen.numpy()], numpy.float32))
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         return arrays.inputs(
             self._array[chosen.numpy()],
             self._source,
@@ -112,38 +127,42 @@ class FromDataset:
     def __init__(self, dataset: Any, source: str, seed: int, preparation: int = UNNAMED) -> None:
         self._dataset, self._source, self._seed = dataset, source, seed
         self._preparation = preparation
-        stored = self._x(0, 0)[None]
+        stored = self._stored(torch.tensor([0]), 0)
         self.has_channels_last = arrays.has_channels_last(stored)
         first = arrays.inputs(stored, source, preparation=preparation)
         self.shape: tuple[int, ...] = (len(dataset), *first.shape[1:])
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
-        stored = torch.stack([self._x(i, epoch) for i in chosen.tolist()])
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        stored = self._stored(chosen, epoch)
         return arrays.inputs(stored, self._source, preparation=self._preparation)
 
     def read_unchanged(self, chosen: Tensor) -> Tensor:
         """The samples as stored, with the same random numbers for each: so a sample is the same
         wherever it stands, and in every job."""
-        return torch.stack([self._x(index, None) for index in chosen.tolist()]).float()
+        return torch.stack([self._x(index, 0) for index in chosen.tolist()]).float()
 
     def targets(self) -> Any:
         """The y of all samples: the data set's attribute `targets`, else every sample is read."""
         if (known := getattr(self._dataset, "targets", None)) is not None:
             return known
-        return numpy.array([numpy.asarray(self._sample(i, 0)[1]) for i in range(self.shape[0])])
+        each = enumerate(sample_seeds(self._seed, "sample", torch.arange(self.shape[0]), 0))
+        return numpy.array([numpy.asarray(self._sample(index, seed)[1]) for index, seed in each])
 
-    def _x(self, index: int, epoch: int | None) -> Tensor:
+    def _stored(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        each = zip(chosen.tolist(), sample_seeds(self._seed, "sample", chosen, epoch), strict=True)
+        return torch.stack([self._x(index, seed) for index, seed in each])
+
+    def _x(self, index: int, seed: int) -> Tensor:
         try:
-            return torch.as_tensor(self._sample(index, epoch)[0])
+            return torch.as_tensor(self._sample(index, seed)[0])
         except (TypeError, ValueError, RuntimeError) as error:
             raise LearnerError(
                 "data", f"{self._source}: x of sample {index} is not a tensor or array ({error});"
                 " add a transform such as torchvision's ToTensor",
             ) from error  # fmt: skip
 
-    def _sample(self, index: int, epoch: int | None) -> Any:
-        purpose = f"sample {index} in epoch {epoch}"
-        with _seeded(0 if epoch is None else seeds.integer(self._seed, seeds.SHARED, purpose)):
+    def _sample(self, index: int, seed: int) -> Any:
+        with _seeded(seed):
             try:
                 sample = self._dataset[index]
             except Exception as error:

@@ -61,7 +61,8 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding | None:
 
     path = os.path.abspath(os.path.expanduser(source.partition(":")[2]))
     records = json.dumps([path, job.data.image_white, text_columns(job.data.columns)])
-    return Frozen(base, load, folder, records, setting.report)
+    singly = job.privacy.active and base.kind != PICTURES
+    return Frozen(base, load, folder, records, setting.report, singly=singly)
 
 
 def check_kind(base: Base, job: Job, source: str) -> None:

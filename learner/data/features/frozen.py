@@ -63,11 +63,24 @@ class Frozen:
     """An `Encoding` for one reading of a data source. `notes` are for its owner."""
 
     def __init__(
-        self, base: Base, load: Callable[[], Encoder], folder: Path, source: str, report: Report
+        self,
+        base: Base,
+        load: Callable[[], Encoder],
+        folder: Path,
+        source: str,
+        report: Report,
+        *,
+        singly: bool = False,
     ) -> None:
-        """`folder` keeps the features. `source` is the same whenever the same records are read."""
+        """`folder` keeps the features. `source` is the same whenever the same records are read.
+        `singly`: each text is encoded without the others. In a batch, the longest text decides the
+        padding of all, and that changes the features of some bases, such as ConvBERT."""
+        self._singly = singly
+        # Such features are stored apart from those of batches. No text in UTF-8 has this byte.
+        self._apart = b"\xff" * singly
         self._base, self._load, self._folder = base, load, folder
-        self._source, self._report = _digest(source.encode(errors="replace"))[:8], report
+        self._source = _digest(self._apart + source.encode(errors="replace"))[:8]
+        self._report = report
         self.width, self.notes = base.width, list[str]()
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
@@ -102,7 +115,7 @@ class Frozen:
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         def key(index: int) -> bytes:
-            return _digest(texts[index].encode(errors="surrogatepass"))
+            return _digest(self._apart + texts[index].encode(errors="surrogatepass"))
 
         def batches(indices: list[int]) -> Iterator[list[int]]:
             ends = itertools.accumulate(len(texts[index]) + 16 for index in indices)
@@ -111,7 +124,9 @@ class Frozen:
                 yield [index for index, _ in batch]
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
-            rows = self._checked(encoder.features(texts[index] for index in batch))
+            parts = [[index] for index in batch] if self._singly else [batch]
+            features = [encoder.features(texts[index] for index in part) for part in parts]
+            rows = self._checked(torch.cat(features))
             return {i: row + bytes(MARK_BYTES) for i, row in zip(batch, rows, strict=True)}
 
         # A longer text takes longer.

@@ -19,7 +19,7 @@ from gossipd.bases import tuned
 from gossipd.bases.encoder import Encoder
 from gossipd.inputs.pictures import PictureDamaged, seen
 from learner.data.disk.folders import Look, not_readable
-from learner.data.disk.readers import Inputs
+from learner.data.disk.readers import Epoch, Inputs
 from learner.data.features.frozen import PICTURES_AT_ONCE, Report, mark_of
 
 TEXTS_AT_ONCE = 1024
@@ -62,7 +62,7 @@ class PreparedPictures:
         self._encoder, self._files, self._white = encoder, files, white
         self.shape: tuple[int, ...] = (len(files), *self._prepared(0).shape[1:])
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         none = torch.empty(0, *self.shape[1:])
         return torch.cat([none, *map(self._prepared, chosen.tolist())])
 

@@ -12,6 +12,7 @@ import numpy
 import torch
 from torch import Tensor
 
+from learner.data.disk.readers import Epoch
 from learner.errors import LearnerError
 
 # 16,000 pictures with ResNet-18: small beside the learner itself, also while the split copies them.
@@ -63,7 +64,7 @@ class Rows:
         found = os.pread(self._file.fileno(), self._row_bytes, index * self._row_bytes)
         return numpy.frombuffer(found, numpy.float32)
 
-    def read(self, chosen: Tensor, epoch: int) -> Tensor:
+    def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
         found = numpy.array([self.row(index) for index in chosen.tolist()], numpy.float32)
         return torch.from_numpy(found.reshape(len(chosen), self.shape[1]))
 
