@@ -144,6 +144,9 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
     lines: list[tuple[str, Any]] = []
     if answer["restored"]:
         lines.append(("ATTENTION", "restored from a backup: gossipctl privacy confirm --help"))
+    if failed := answer.get("failed_epsilon"):
+        wrapped = textwrap.wrap(f"{failed}; see gossipctl doctor", WIDTH, break_on_hyphens=False)
+        lines += [("" if place else "ATTENTION", line) for place, line in enumerate(wrapped)]
     if job is None or job["mechanism"] == "none":
         what = "the sums tell" if answer.get("sums") else "neighbours can learn"
         lines.append(("job", f"no private training: nothing limits what {what}"))

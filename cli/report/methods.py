@@ -145,6 +145,8 @@ def _private(job: dict[str, Any], record: dict[str, Any]) -> str:
     if privacy.get("mechanism", "none") == "none":
         return ""
     limit = f"a limit of ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}"
+    if record.get("failed_epsilon"):
+        return f"The job asked for differential privacy with {limit}, but this limit did not hold."
     if causes := not_counted(record):
         return f"The job asked for differential privacy with {limit}; here it excludes {causes}."
     return f"Training was differentially private for single records, with {limit}."

@@ -37,6 +37,8 @@ def privacy(facts: Facts) -> list[Block]:
     """ε and δ, and how well an attack recognised this site's records."""
     chosen, meter = facts.job["job"].get("privacy", {}), facts.record.get("meter")
     blocks: list[Block] = []
+    if failed := facts.record.get("failed_epsilon"):
+        blocks.append(Paragraph(f"{failed}. The figures below are no guarantee."))
     if sums := facts.job.get("sums"):
         said = " ".join([*sums["sentences"], sums["whom"]]).strip()
         blocks.append(Paragraph(f"Secure aggregation, as this site's owner is told: {said}"))

@@ -13,12 +13,13 @@ import trio
 
 from daemon.advice import secure_sums
 from daemon.advice.clock_watch import look_at_clock
-from daemon.advice.doctor import examine, reach
+from daemon.advice.doctor import Finding, examine, reach
 from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
+from daemon.job.privacy import failed_epsilon
 from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
 from daemon.version import VERSION
@@ -105,7 +106,11 @@ async def doctor(node: Node, job: LocalJob, /) -> dict[str, Any]:
 
     `findings`: each with its `subject`, `state` (ok, note or problem), what was `found`, and a
     `remedy`. Problems of other jobs that this peer trains have the subject `other jobs`."""
-    return {"findings": [asdict(finding) for finding in examine(node, job)]}
+    failed = await node.store.in_thread(failed_epsilon.failed_runs, node.store, job.config.data_dir)
+    findings = [*examine(node, job)]
+    if found := failed_epsilon.notice(failed):
+        findings.append(Finding("privacy", "problem", found, failed_epsilon.REMEDY))
+    return {"findings": [asdict(finding) for finding in findings]}
 
 
 @method("node.stop")

@@ -12,6 +12,7 @@ from daemon.advice import secure_sums
 from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.local_job import LocalJob
+from daemon.job.privacy.failed_epsilon import failed_runs, notice
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
 from daemon.node import Node
@@ -35,6 +36,7 @@ async def show(job: LocalJob, /) -> dict[str, Any]:
     - `declared_by_script`: whether only the owner's training script knows of the limit
     - `uncounted`: what else has got into the job's model without a count: `script` (its
       steps), `import` (a file's weights)
+    - `failed_epsilon`: a sentence on the stored runs whose ε did not hold, or ''
     - `samples`, `batch_size`, `steps`, `rounds` of the job
     """
     posted = job.posted
@@ -55,6 +57,7 @@ async def show(job: LocalJob, /) -> dict[str, Any]:
         "restored": bool(restored),
         "declared_by_script": job.is_declared_by_script or SCRIPT in causes,
         "uncounted": causes,
+        "failed_epsilon": notice(await store.in_thread(failed_runs, store, job.config.data_dir)),
         "samples": job.local.progress.samples,
         "batch_size": None if settings is None else settings.training.batch_size,
         "steps": None if settings is None else settings.training.local_steps,

@@ -9,6 +9,7 @@ from typing import Any
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
+from daemon.job.privacy.failed_epsilon import failed_runs, notice
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import declared, uncounted
 from daemon.results.comparisons import whole_result
@@ -32,7 +33,8 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `events`: equal ones once, with their `count`, the first (`at`) and the last time
     - `best`: the round and the figures of the best model on this peer's held-out data
     - `sent`: what other peers were given, by peer and kind
-    - `meter`, `taken`, `declared` and `uncounted`: as in privacy.show, of this run
+    - `meter`, `taken`, `declared`, `uncounted` and `failed_epsilon`: as in privacy.show, of this
+      run
 
     What an earlier version of gossipd did not record is missing."""
     store = job.local.store
@@ -48,6 +50,7 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         return {
             **read_record(store, run),
             "run": run,
+            "failed_epsilon": notice([run] * (run in failed_runs(store, job.config.data_dir))),
             "comparison": whole_result(store, run),
             "sent": [asdict(entry) for entry in store.sent_in_run(run)],
             "meter": meter if meter.get("run") == run else None,

@@ -27,6 +27,7 @@ from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.posting.notices import Notices
+from daemon.job.privacy.failed_epsilon import mark_if_new
 from daemon.job.privacy.ledger import IMPORT, Ledger
 from daemon.job.processes.learner_process import (
     Learner,
@@ -133,6 +134,7 @@ class Run:
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
         try:
+            await mark_if_new(self._local.store, self.run, self._job)
             await self._loop.train()
         finally:
             self.ledger.release()
