@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import importlib
+import os
 import re
 import warnings
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import torch
 from torch import Tensor, nn
@@ -20,6 +22,9 @@ from gossipd.printable import printable
 # and no figure of anybody's records is needed to scale them.
 LENGTH = 5.0
 LOCAL = {"local_files_only": True, "trust_remote_code": False}
+# Kernels are native code on the hub, which no job pins. Only transformers has them; timm has none.
+KERNELS_VARIABLE = "USE_HUB_KERNELS"
+FETCH_KERNELS = ("transformers.integrations.hub_kernels", "kernels")  # by their `get_kernel`
 
 
 class Body(nn.Module):
@@ -41,15 +46,16 @@ class Body(nn.Module):
 def network_in(folder: Path, maker: Any, config: Any) -> Any:
     """A network of transformers with all its weights, without a head. Raises BaseError."""
     precision = "torch_dtype" if imported("transformers").__version__ < "4.56" else "dtype"
-    network, report = maker.from_pretrained(
-        folder,
-        config=config,
-        use_safetensors=True,
-        output_loading_info=True,
-        ignore_mismatched_sizes=True,  # they are refused below, by name
-        **{precision: torch.float32},
-        **LOCAL,
-    )
+    with _without_kernels():
+        network, report = maker.from_pretrained(
+            folder,
+            config=config,
+            use_safetensors=True,
+            output_loading_info=True,
+            ignore_mismatched_sizes=True,  # they are refused below, by name
+            **{precision: torch.float32},
+            **LOCAL,
+        )
     unfit = [one if isinstance(one, str) else one[0] for one in report["mismatched_keys"]]
     unloaded = [*report["missing_keys"], *unfit]
     # BERT's and ViT's pooler is the head of a task in pretraining, and many checkpoints lack it.
@@ -60,6 +66,29 @@ def network_in(folder: Path, maker: Any, config: Any) -> Any:
     refuse_unloaded(unloaded)
     refuse_spare([name for name in report["unexpected_keys"] if _is_further_layer(network, name)])
     return network
+
+
+@contextmanager
+def _without_kernels() -> Iterator[None]:
+    """A network that is loaded in this block never asks the hub for kernels, also not later on a
+    GPU. The variable alone is not enough: YOSO, MRA and the substitute for flash attention ignore
+    it. Afterwards all is as before, because `gossipd.load` runs in other people's programs."""
+
+    def refuse(*_: object, **__: object) -> NoReturn:
+        raise FileNotFoundError("gossipd loads no kernels from the hub")
+
+    with ExitStack() as stack:
+        for name in FETCH_KERNELS:
+            with suppress(ImportError, KeyError):  # older versions lack them
+                names = vars(importlib.import_module(name))
+                stack.callback(names.update, get_kernel=names["get_kernel"])
+                names["get_kernel"] = refuse
+        if KERNELS_VARIABLE in os.environ:
+            stack.callback(os.environ.update, {KERNELS_VARIABLE: os.environ[KERNELS_VARIABLE]})
+        else:
+            stack.callback(os.environ.pop, KERNELS_VARIABLE, None)
+        os.environ[KERNELS_VARIABLE] = "NO"
+        yield
 
 
 def _is_further_layer(network: Any, name: str) -> bool:
