@@ -208,12 +208,25 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[str, int]:
     """As `_of_table`."""
     from learner.data.disk import folders
     from learner.data.disk.picture_groups import proposal
+    from learner.drafts import class_folders
 
     found = folders.contents(path)
     filled = [(name, files) for _, name, files in found if files]
     if not filled:
         raise found.refusal(f"{path}: there is no folder with images of a class")
+    confirmed = _all_classes([], wishes.classes)
+    if why := class_folders.of_patients(found, confirmed):
+        raise LearnerError(
+            "data",
+            f"{path}: the folders seem to be patients, not classes ({why}), and all members would"
+            f" read their names in the job. {class_folders.REMEDY}",
+        )
     classes = _all_classes([name for name, _ in filled], wishes.classes)
+    if (count := len(classes) - len(confirmed)) > class_folders.MANY:
+        wishes.say(
+            f"warning: the names of {count} folders are in the job as classes, and all members"
+            " read it; if they name people, do not submit it"
+        )
     if len(classes) < 2:
         raise found.refusal(
             f"{path}: all images are of one class; name those of the other owners with --classes"

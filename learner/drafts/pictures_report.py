@@ -11,6 +11,7 @@ from gossipd.inputs.picture_files.formats import has_deep_colour
 from gossipd.inputs.pictures import WHITE, PictureDamaged, opened, pixels
 from learner.data.disk import folders
 from learner.data.disk.picture_groups import proposal
+from learner.drafts.class_folders import REMEDY, of_patients
 
 SHOWN = 20  # forms, and damaged files
 DEEP_COLOUR = "16-bit colour"
@@ -40,6 +41,8 @@ def describe(path: Path) -> tuple[bool, list[str]]:
         )
     shown = "; ".join(f"{count} of {form}" for form, count in forms.most_common(SHOWN))
     lines = ["classes: " + ", ".join(f"{name} {count}" for name, count in classes.items())]
+    if why := of_patients(found):
+        lines.append(f"the folders seem to be patients, not classes ({why}). {REMEDY}")
     groups = folders.groups_in(found.files, ())
     if groups.named_by:
         count = len(set(groups.ids) - {""})
