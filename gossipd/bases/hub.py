@@ -32,6 +32,7 @@ class Listing:
     revision: str
     files: tuple[str, ...]
     licence: str
+    gated: bool = False
 
 
 def address() -> str:
@@ -61,7 +62,8 @@ def listing(name: str, revision: str | None = None) -> Listing:
     card = info.card_data or {}
     licence = card.get("license_name") or card.get("license") or ""
     licence = ", ".join(map(str, licence)) if isinstance(licence, list) else str(licence)
-    return Listing(str(info.sha), tuple(one.rfilename for one in info.siblings or ()), licence)
+    files = tuple(one.rfilename for one in info.siblings or ())
+    return Listing(str(info.sha), files, licence, bool(info.gated))
 
 
 def size(name: str, revision: str, file: str) -> int:

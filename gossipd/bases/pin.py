@@ -51,7 +51,8 @@ class File:
 @dataclass(frozen=True, slots=True)
 class Base:
     """A pinned base. `name` is its name on the Hugging Face Hub if it has a `revision` there, and
-    else that of the author's folder. It gives `width` features, and `prefix` precedes each text."""
+    else that of the author's folder. It gives `width` features, and `prefix` precedes each text.
+    `gated`: each owner has to accept its terms, so no peer gives it to another."""
 
     name: str
     kind: str
@@ -61,6 +62,7 @@ class Base:
     licence: str = ""
     revision: str = ""
     prefix: str = ""
+    gated: bool = False
 
     @property
     def digest(self) -> str:
@@ -80,9 +82,16 @@ class Base:
             return "a folder of the job's author"
         return f"huggingface.co/{self.name}, revision {self.revision[:12]}"
 
+    @property
+    def way_through_gate(self) -> str:
+        """What each owner does to get a gated base."""
+        if not self.revision:
+            return "get your own copy from its publisher"
+        return f"accept its terms at huggingface.co/{self.name}, and run `hf auth login`"
+
     def __str__(self) -> str:
         licence = f"licence {self.licence}" if self.licence else "no licence named"
-        return f"{self.name} ({megabytes(self.size)}, {licence})"
+        return f"{self.name} ({megabytes(self.size)}, {licence}{', gated' * self.gated})"
 
     def as_table(self) -> dict[str, Any]:
         """The pin as a job and a model file have it."""
@@ -93,6 +102,8 @@ class Base:
             "library": self.library,
             "width": self.width,
             **{key: value for key, value in optional.items() if value},
+            # 0.2.0 would pass such a base on; it refuses a pin with this key.
+            **({"gated": True} if self.gated else {}),
             "files": {one.name: {"size": one.size, "sha256": one.sha256} for one in self.files},
         }
 
@@ -102,7 +113,7 @@ class Base:
         texts = ("name", "kind", "library", "licence", "revision", "prefix")
         if not isinstance(table, dict):
             raise BaseError("the pin must be a table")
-        if unknown := table.keys() - {*texts, "width", "files"}:
+        if unknown := table.keys() - {*texts, "width", "files", "gated"}:
             raise BaseError(f"the pin has the unknown key {min(unknown)!r:.80}")
         said = {key: table.get(key, "") for key in texts}
         for key, text in said.items():
@@ -118,7 +129,9 @@ class Base:
         width = table.get("width")
         if type(width) is not int or not 0 < width <= MAX_WIDTH:
             raise BaseError(f"the pin's width must be a whole number from 1 to {MAX_WIDTH}")
-        return cls(**said, width=width, files=_files(table.get("files")))
+        if not isinstance(gated := table.get("gated", False), bool):
+            raise BaseError("the pin's gated must be true or false")
+        return cls(**said, width=width, files=_files(table.get("files")), gated=gated)
 
 
 def _files(table: object) -> tuple[File, ...]:

@@ -42,10 +42,12 @@ def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) 
 
     try:
         if is_folder(written):
-            folder, licence = Path(os.path.expanduser(written)), ""
+            folder, listed = Path(os.path.expanduser(written)), None
         else:
-            folder, licence = _from_hub(written, say)
-        base = described(folder, width=1, licence=licence)
+            folder, listed = _from_hub(written, say)
+        base = described(folder, width=1, licence=listed.licence if listed else "")
+        if listed is not None:
+            base = replace(base, gated=listed.gated)
         base = replace(base, width=Encoder.of(folder, prefix=base.prefix).width)
     except BaseError as error:
         raise type(error)(f"the base {printable(written)} cannot be used: {error}") from error
@@ -64,8 +66,10 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     card_text = card.read_text("utf-8", "replace") if card.is_file() else ""
     prefix = _prefix(folder, name, card_text) if contents.kind == TEXTS else ""
     licence = licence or _licence(card_text)
+    # Without the hub, only the questions of the gate in the model card show that there is one.
+    gated = bool(re.search("^extra_gated_", _head(card_text), re.MULTILINE))
     if (earlier := pin_in(folder)) and not wrong_files(folder, earlier):
-        licence, prefix = earlier.licence, earlier.prefix
+        licence, prefix, gated = earlier.licence, earlier.prefix, earlier.gated
     base = Base(
         name=name,
         kind=contents.kind,
@@ -78,12 +82,13 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
         licence=printable(licence)[:MAX_TEXT],
         revision=cached[2] if cached and name != cached[2] else "",
         prefix=prefix,
+        gated=gated,
     )
     return Base.read(base.as_table())  # as other peers will
 
 
-def _from_hub(name: str, say: Say | None) -> tuple[Path, str]:
-    """The folder of a model in Hugging Face's cache, and its licence if the hub tells it."""
+def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
+    """The folder of a model in Hugging Face's cache, and what the hub says of it, if it answers."""
     if not is_hub_name(name):
         raise BaseError("write a name on the hub as OWNER/MODEL, and a folder as ./NAME")
     try:
@@ -91,7 +96,7 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, str]:
     except hub.Unreachable as error:
         for folder in hub.snapshots(name):
             if any(one.endswith(".safetensors") for one in names_in(folder)):
-                return folder, ""
+                return folder, None
         raise hub.Unreachable(
             f"{error}. On another machine, run `hf download {name} --local-dir FOLDER`; copy the"
             " folder here, and name ./FOLDER as the base"
@@ -110,12 +115,17 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, str]:
         say(f"downloading the base {name} ({size}) from {hub.address()}")
     for one in (*contents.files, *{"README.md"}.intersection(listed.files)):
         hub.download(name, listed.revision, one)
-    return folder, listed.licence
+    return folder, listed
+
+
+def _head(card: str) -> str:
+    """The YAML lines with which a model card begins."""
+    return card.split("\n---", 1)[0] if card.startswith("---") else ""
 
 
 def _licence(card: str) -> str:
     """As the head of a model card names it."""
-    head = card.split("\n---", 1)[0] if card.startswith("---") else ""
+    head = _head(card)
     for key in ("license_name", "license"):
         if found := re.search(rf"^{key}:\s*(?:- )?['\"]?([\w .+-]+)", head, re.MULTILINE):
             return found[1].strip()

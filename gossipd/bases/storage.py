@@ -167,9 +167,14 @@ def _downloaded(
         for one in lacking
         if os.path.exists(source / one.name)
     ]
+    advice = (
+        f"Each user needs their own access: {base.way_through_gate}"
+        if base.gated
+        else f"Each peer of the job has it in its data directory, as {BASES}/{base.digest}: copy"
+        " that folder here"
+    )
     raise NotFound(
-        f"the base {base} is not on this machine, and {reason}. {''.join(others[:1])}Each peer"
-        f" of the job has it in its data directory, as {BASES}/{base.digest}: copy that folder here"
+        f"the base {base} is not on this machine, and {reason}. {''.join(others[:1])}{advice}"
     ) from cause
 
 

@@ -93,6 +93,8 @@ def _named(wish: str, kind: str, say: Say) -> Base:
             "model", f"{base.name} reads {base.kind}, but the data have {kind}; leave out --base"
         )
     say(f"the base is {base}")
+    if base.gated:
+        say(f"no peer passes a gated base on. Tell each owner: {base.way_through_gate}")
     return base
 
 
@@ -105,6 +107,8 @@ def as_toml(base: Base, wish: str) -> tuple[str, str]:
         'trained = "head"  # the base stays frozen; "adapters" and "all" fine-tune it\n'
         '# "all" sends the whole base: wire = "int8" in [gossip] saves three quarters of that\n'
     )
+    if base.gated:
+        named = f'{named.splitlines()[0]}\ntrained = "head"  # frozen; "adapters" fine-tunes it\n'
     lines = [
         "\n# The files of the base. For another base, delete these two sections.",
         "[model.pinned]",

@@ -3,7 +3,8 @@
 Theory of operation. An attempt first looks on this machine: in the peer's own directory of bases,
 the owner's folders and Hugging Face's cache. Then it asks the neighbours. The hub comes last, after
 the neighbours have given nothing for NEIGHBOURS_S, because a lost link or a neighbour that still
-fetches the base itself is usually back by then.
+fetches the base itself is usually back by then. For a gated base no neighbour is asked or waited
+for.
 """
 
 from __future__ import annotations
@@ -113,6 +114,8 @@ class Arrival:
     async def _from_others(self, local: LocalPeer, config: Config, is_own: bool) -> bool:
         neighbours = self.neighbours
         await self._look_at_disk()
+        if self.base.gated:
+            return await self._from_last_source(local, config)
 
         def on_piece(peer: str) -> None:
             self._given_at = trio.current_time()
@@ -131,6 +134,9 @@ class Arrival:
             self._given_at, self.problem = trio.current_time(), ""
         if not is_own and trio.current_time() < self._given_at + NEIGHBOURS_S:
             return False
+        return await self._from_last_source(local, config)
+
+    async def _from_last_source(self, local: LocalPeer, config: Config) -> bool:
         if config.bases.hub and self.base.revision and await self._from_hub():
             return True
         self.problem, self.needs_owner = self._no_source(local, config), False
@@ -182,6 +188,13 @@ class Arrival:
             of_hub = "bases.hub forbids a download"
         else:
             of_hub = f"its download failed ({self._of_hub})"
+        if self.base.gated:
+            found = f"the base {self.base.name} is gated, so no peer passes it on, and {of_hub}"
+            user = " as the user that runs gossipd" * bool(self.base.revision)
+            return (
+                f"{found.replace(';', ',')}; {self.base.way_through_gate}{user}, or name the folder"
+                f" of your own copy in bases.folders in {config.file}"
+            )
         found = f"no neighbour gives the base {self.base.name} ({asked}), and {of_hub}"
         return (
             f"{found.replace(';', ',')}; wait for a peer that has it, or copy its files here and"

@@ -4,7 +4,8 @@ Rules kept here:
 - nothing is fetched or given for a job that waits for approval or is refused;
 - a peer that has submitted the job gets its base also if it does not train: it may be the only
   source of the others;
-- only members that take part in the job get its base.
+- only members that take part in the job get its base;
+- a gated base is given to no peer, also not for another job whose pin does not say so.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ import trio
 from daemon.config.settings import Config
 from daemon.job.bases.arrival import Arrival
 from daemon.job.bases.directory import BaseDirectory
-from daemon.job.bases.pieces import COMING, LACKS, read_piece
+from daemon.job.bases.pieces import COMING, GATED, LACKS, read_piece
 from daemon.job.posting.board import JobBoard
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.bases import hub, libraries, storage
-from gossipd.bases.pin import Base, megabytes
+from gossipd.bases.pin import Base, BaseError, megabytes
 from learner.job import reasons
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
@@ -153,6 +154,17 @@ class JobBase:
         """Whether the base has a file with this hash."""
         return self.base is not None and any(one.sha256 == sha256 for one in self.base.files)
 
+    @property
+    def is_gated(self) -> bool:
+        """Whether the job says so of its base, or the job did for which this peer has got it."""
+        if self.base is None:
+            return False
+        try:
+            stored = storage.pin_in(storage.folder_of(self._directory.folder, self.base))
+        except BaseError:
+            stored = None
+        return self.base.gated or (stored is not None and stored.gated)
+
     async def provide(self, peer: str, want: Want, *, in_turn: bool) -> Blob:
         """A piece of a file that the base `pins`. `in_turn`: after those that other neighbours have
         asked for. Raises FetchFailed."""
@@ -182,7 +194,10 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
     """The piece that a neighbour requests, from any of this peer's `jobs` that gives it. Raises
     FetchFailed."""
     in_turn, refusal = any(job.is_training for job in jobs), FetchFailed(LACKS)
-    for job in [job for job in jobs if job.pins(want.scope)]:
+    pinning = [job for job in jobs if job.pins(want.scope)]
+    if any(job.is_gated for job in pinning):
+        raise FetchFailed(GATED)
+    for job in pinning:
         try:
             return await job.provide(peer, want, in_turn=in_turn)
         except FetchFailed as error:
@@ -195,6 +210,9 @@ def described(base: Base | None, config: Config) -> dict[str, Any] | None:
     if base is None:
         return None
     of_hub = [hub.address()] if config.bases.hub and base.revision else []
+    others = ["your neighbours", *of_hub]
+    if base.gated:
+        others = [f"{one} with your own token, because it is gated" for one in of_hub]
     is_here = storage.is_whole(config.bases_dir, base)
     return {
         "name": base.name,
@@ -202,7 +220,7 @@ def described(base: Base | None, config: Config) -> dict[str, Any] | None:
         "licence": base.licence,
         "origin": base.origin,
         "digest": base.digest,
-        "sources": [] if is_here else ["a copy on this machine", "your neighbours", *of_hub],
+        "sources": [] if is_here else ["a copy on this machine", *others],
         "lacks": libraries.lacking(base),
     }
 

@@ -33,6 +33,7 @@ TURN_S = 2 * PIECE_S  # after which the next neighbour gets a piece, also if the
 OFFER_S = 60.0
 # Why a neighbour gives no piece.
 LACKS, COMING = "it does not have it", "it is still fetching it"
+GATED = "the base is gated, so each owner downloads it"
 
 
 def is_piece(want: Want) -> bool:

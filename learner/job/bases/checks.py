@@ -51,6 +51,9 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
         hint = 'remove it, or set model.trained = "adapters"'
         message = "cannot change pictures whose features are computed only once"
         problems.append(Problem(source, "data.augment", message, hint))
+    if model["pinned"].get("gated") and model["trained"] == "all":
+        message = "would send all weights of a gated base to other members"
+        problems.append(Problem(source, "model.trained", message, 'write "adapters" or "head"'))
     kind, base = model["pinned"].get("kind"), model["pinned"].get("name")
     columns = [one for one in data["columns"].values() if isinstance(one, dict)]
     has_text = any(one.get("kind") == "text" and not one.get("predict") for one in columns)
