@@ -6,6 +6,7 @@ depend on, such as their places or statistics of all records, shows in the sum.
 """
 
 import json
+import shutil
 import sys
 import types
 from dataclasses import replace
@@ -18,7 +19,7 @@ from torch import nn
 
 from gossipd.bases.bodies import quietly
 from gossipd.bases.pinning import described
-from gossipd.bases.storage import find
+from gossipd.bases.storage import find, user_bases_dir
 from gossipd.private import Secret
 from learner.data.dataset import load_job
 from learner.data.disk import readers
@@ -195,7 +196,8 @@ def test_bases_that_are_frozen_or_fine_tuned(tmp_path, make, write, trained):
     job = private_job(data, tiny_bases.model_table(base, trained=trained))
 
     def after_another_job(folder, numbers):
-        """A job without privacy has left its features in the cache."""
+        """The cache has only the features that a job without privacy has computed of them."""
+        shutil.rmtree(user_bases_dir().with_name("features"), ignore_errors=True)
         source = write(folder, numbers)
         load_job(replace(job, privacy=type(job.privacy)()), source)
         return source
