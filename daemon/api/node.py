@@ -19,7 +19,7 @@ from daemon.advice.identity_watch import other_daemon
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
-from daemon.job.privacy import failed_epsilon
+from daemon.job.training import failed_epsilon
 from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
 from daemon.version import VERSION

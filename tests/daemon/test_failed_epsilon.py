@@ -7,7 +7,7 @@ import pytest
 
 from cli.control.privacy import privacy
 from cli.report import privacy as report
-from daemon.job.privacy import failed_epsilon
+from daemon.job.training import failed_epsilon
 from learner.job.settings import Privacy, Training
 from learner.privacy import budget
 

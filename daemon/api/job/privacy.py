@@ -12,9 +12,9 @@ from daemon.advice import secure_sums
 from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.privacy.failed_epsilon import failed_runs, notice
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
+from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.node import Node
 from daemon.storage.backup import RESTORED
 from daemon.storage.sent import HOUR_S, TICKET

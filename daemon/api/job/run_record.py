@@ -9,9 +9,9 @@ from typing import Any
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
-from daemon.job.privacy.failed_epsilon import failed_runs, notice
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import declared, uncounted
+from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.results.comparisons import whole_result
 from daemon.results.contributions import contributions
 from daemon.results.run_record import read_record

@@ -27,7 +27,6 @@ from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.posting.notices import Notices
-from daemon.job.privacy.failed_epsilon import mark_if_new
 from daemon.job.privacy.ledger import IMPORT, Ledger
 from daemon.job.processes.learner_process import (
     Learner,
@@ -44,6 +43,7 @@ from daemon.job.training.bootstrap import (
     TENSORS,
     model_parts,
 )
+from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop, Start
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
