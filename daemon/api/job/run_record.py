@@ -12,6 +12,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import declared, uncounted
+from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.results.comparisons import whole_result
 from daemon.results.contributions import contributions
 from daemon.results.run_record import read_record
@@ -33,8 +34,8 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `events`: equal ones once, with their `count`, the first (`at`) and the last time
     - `best`: the round and the figures of the best model on this peer's held-out data
     - `sent`: what other peers were given, by peer and kind
-    - `meter`, `taken`, `declared` and `uncounted`: as in privacy.show, of this run;
-      `taken_before`, `declared_before`: of the runs that its model continues, as is `uncounted`
+    - `meter`, `taken`, `declared`, `uncounted` and `failed_epsilon`: as in privacy.show, of this
+      run; `taken_before`, `declared_before` and `uncounted` also have the runs that it continues
 
     What an earlier version of gossipd did not record is missing."""
     store = job.local.store
@@ -50,6 +51,9 @@ async def show(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         return {
             **read_record(store, run),
             "run": run,
+            "failed_epsilon": notice(
+                sorted({run, *earlier} & {*failed_runs(store, job.config.data_dir)})
+            ),
             "comparison": whole_result(store, run),
             "sent": [asdict(entry) for entry in store.sent_in_run(run)],
             "meter": meter if meter.get("run") == run else None,

@@ -44,6 +44,8 @@ def unknown_to(version: int, job: Job) -> list[str]:
         unknown += [f"{setting.name}={one}" for one in later if one in used]
     if version < GROUPS_SINCE and group_column(job.data.columns):
         unknown.append('a column of kind "group"')
+    if version < 19 and job.model.pinned.get("gated"):
+        unknown.append("a gated base")
     if version < 18:
         unknown += later_keys(job.data.columns)
         if job.training.delay and not job.trains_script:

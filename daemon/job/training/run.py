@@ -43,6 +43,7 @@ from daemon.job.training.bootstrap import (
     TENSORS,
     model_parts,
 )
+from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop, Start
 from learner.job.sizes import about
 from learner.protocol.channel import Buffer
@@ -133,6 +134,7 @@ class Run:
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
         try:
+            await mark_if_new(self._local.store, self.run, self._job)
             await self._loop.train()
         finally:
             self.ledger.release()

@@ -68,7 +68,13 @@ def trained_groups(history: History) -> Digests:
 
 
 def held_out_now(
-    units: Units, classes: Numbers, known: Recognised, *, share: float, share_before: float
+    units: Units,
+    classes: Numbers,
+    known: Recognised,
+    *,
+    share: float,
+    share_before: float,
+    is_private: bool = False,
 ) -> tuple[Mask, str]:
     """Which units are held out, and a warning if some of them may have been trained on."""
     trained = units.having(known.trained)
@@ -80,7 +86,9 @@ def held_out_now(
         held[places[max(1, round(len(places) * share / share_before)) :]] = False
     if known.lost and held.sum() >= share * len(units) / 2:
         return held, ""
-    found = drawing.by_digest(units.keys, classes, share, held=held, is_free=is_new)
+    found = drawing.by_digest(
+        units.keys, classes, share, held=held, is_free=is_new, is_private=is_private
+    )
     new = int(units.for_records(found & is_new).sum())
     return found, DOUBT.format(lost=known.lost, new=new) if known.lost and new else ""
 

@@ -30,16 +30,20 @@ def by_digest(
     *,
     held: Mask | None = None,
     is_free: Mask | None = None,
+    is_private: bool = False,
 ) -> Mask:
     """Which units are held out: each with the chance `share`, whatever other units there are.
 
     Chance is corrected only where it gives a class less than half or more than twice its share,
     or nothing to train on. If only some units are free to be drawn, the others stay as in `held`.
+    If the job `is_private`, chance stays as it is: one record more must not move any other.
     """
     drawn = draws(keys)
     found = drawn < numpy.uint64(int(share * 2**64))
     if held is not None and is_free is not None:
         found = numpy.where(is_free, found, held)
+    if is_private:
+        return found
     counts = numpy.bincount(classes)
     fewest, most = _bounds(counts, share)
     now = numpy.bincount(classes[found], minlength=len(counts))

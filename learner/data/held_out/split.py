@@ -39,7 +39,8 @@ ALL_EQUAL = "all test records are training records too, so their figures are too
 class Wanted:
     """What the job and the source ask for. `strata`: the class of each record, or 0. `is_test`:
     the source's own test set. Without one, `holdout` of the records are held out, but `most` at
-    most. `by_record`: by their digests, not by their positions and the `seed`."""
+    most. `by_record`: by their digests, not by their positions and the `seed`. `is_private`: these
+    are a peer's own data in a private job."""
 
     strata: Numbers
     is_test: Mask | None
@@ -47,6 +48,7 @@ class Wanted:
     most: float
     seed: int
     by_record: bool
+    is_private: bool = False
 
     @property
     def share(self) -> float:
@@ -91,7 +93,12 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     else:
         known, classes = changes.recognised(records, before), units.classes(wanted.strata)
         held, new_doubt = changes.held_out_now(
-            units, classes, known, share=wanted.share, share_before=before.share
+            units,
+            classes,
+            known,
+            share=wanted.share,
+            share_before=before.share,
+            is_private=wanted.is_private,
         )
         sides, doubt = units.for_records(held).astype(numpy.uint8), new_doubt or doubt
 
@@ -121,7 +128,8 @@ def _drawn(units: Units, wanted: Wanted) -> Mask:
     """The held-out records, whatever a run has trained on."""
     if not wanted.by_record:
         return drawing.by_position(wanted.strata, wanted.share, wanted.seed)
-    held = drawing.by_digest(units.keys, units.classes(wanted.strata), wanted.share)
+    classes = units.classes(wanted.strata)
+    held = drawing.by_digest(units.keys, classes, wanted.share, is_private=wanted.is_private)
     if not held.any():
         what = "samples" if units.of_record is None else "groups (or different samples)"
         raise drawing.too_few(len(units), what)

@@ -9,6 +9,7 @@ from learner.data import dataset
 from learner.data.disk import readers
 from learner.data.held_out import digests
 from learner.data.held_out.choosing import choosing
+from learner.data.held_out.history import Past
 from learner.errors import LearnerError
 from learner.job.settings import Data
 
@@ -223,3 +224,19 @@ def test_half_of_the_groups_choose_unless_they_are_too_few():
     assert not choosing((torch.arange(600) < 9).long()).any()
     assert choosing(torch.zeros(100, 1)).any()
     assert not len(choosing(y[:0]))
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_in_a_private_job_one_record_moves_no_other(tmp_path, is_private):
+    """Otherwise chance is corrected for small classes, which ε does not allow."""
+    x, y = numpy.random.default_rng(0).normal(size=(40, 3)), numpy.arange(40) % 8
+
+    def trained(rows):
+        numpy.savez(tmp_path / "a.npz", x=x[rows], y=y[rows])
+        data, past = Data(f"npz:{tmp_path}/a.npz", preparation=3), Past(is_shared=False)
+        found, _ = dataset.load_for_run(data, "", "", 0, None, past, is_private=is_private)
+        return rows_of(found.x_train)
+
+    whole, places = trained(slice(None)), numpy.arange(40)
+    moved = max(len(whole ^ trained(places != left_out)) for left_out in places)
+    assert (moved == 1) == is_private
