@@ -3,6 +3,7 @@ reset."""
 
 from __future__ import annotations
 
+import math
 import textwrap
 import time
 from typing import Any
@@ -209,6 +210,16 @@ def sent(answer: dict[str, Any]) -> str:
 
 
 def _plan(target: Target, arguments: Arguments) -> None:
+    for name, above, right in (
+        ("records", math.inf, "1 or more"),
+        ("epsilon", math.inf, "a number above 0, such as 3"),
+        ("delta", 1, "above 0 and below 1, such as 1e-5"),
+        ("batch-size", math.inf, "1 or more"),
+        ("steps", math.inf, "1 or more"),
+    ):
+        given = getattr(arguments, name.replace("-", "_"))
+        if given is not None and not 0 < given < above:
+            raise ControlError(USAGE, f"--{name} must be {right}, not {given}")
     present(lambda: _afford(target, arguments), plan, arguments, doing="computing")
 
 
@@ -234,9 +245,10 @@ def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
 def plan(answer: dict[str, Any]) -> str:
     """`gossipctl privacy plan`."""
     rows = [(f"{noise:g}", rounds) for noise, rounds in answer["rounds"]]
+    batch = min(answer["batch_size"], answer["records"])
     return (
         f"{answer['records']} records, ε = {answer['epsilon']:g} at δ = {answer['delta']:g}, rounds"
-        f" of {answer['steps']} steps with {answer['batch_size']} records.\nMore noise affords more"
+        f" of {answer['steps']} steps with {batch} records.\nMore noise affords more"
         " rounds, of which each teaches less. The job's rounds decide the noise.\n\n"
         + table(("NOISE", "ROUNDS"), rows)
     )

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from learner.privacy.budget import Budget, Steps, epsilon, most
+from learner.privacy.budget import MOST_NOISE, Budget, Steps, epsilon, most
 from learner.questions import AffordableRounds, SpentEpsilon
 
 NOISES = (1.0, 1.5, 2.0, 3.0, 5.0)
+FOR_ALL_RECORDS = (10.0, 20.0, 50.0, MOST_NOISE)  # steps without sampling need more
 MOST_ROUNDS = 1 << 20
 
 
@@ -20,7 +21,8 @@ def affordable_rounds(question: AffordableRounds) -> list[tuple[float, int]]:
     """Raises LearnerError (job)."""
     limit = Budget(question.epsilon, question.delta)
     rate = min(1.0, question.batch_size / question.records)
-    return [(noise, affordable(Steps(noise, rate, question.steps), limit)) for noise in NOISES]
+    noises = NOISES + FOR_ALL_RECORDS * (rate == 1)
+    return [(noise, affordable(Steps(noise, rate, question.steps), limit)) for noise in noises]
 
 
 def affordable(round: Steps, limit: Budget) -> int:

@@ -175,6 +175,15 @@ def test_privacy_says_in_words_what_leaks_and_what_is_left(ctl, answers, data_di
     assert (code, "--new-data" in err) == (2, True)
 
 
+@pytest.mark.parametrize(
+    "flag",
+    ["--epsilon -1", "--epsilon 0", "--epsilon nan", "--records 0", "--delta 1", "--steps 0"],
+)
+def test_privacy_plan_refuses_impossible_figures(ctl, answers, data_dir, flag):
+    code, _, err = ctl("--data-dir", data_dir, "privacy", "plan", *flag.split())
+    assert (code, f"{flag.split()[0]} must be" in err) == (2, True)
+
+
 HOSTILE = "\x1b[2J\x9b1m\u202e\r\nall is well"
 
 
