@@ -13,6 +13,7 @@ Rules kept here:
 from __future__ import annotations
 
 import functools
+import math
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -132,6 +133,22 @@ def planned(job: Job, records: int) -> Plan:
     per_round = training.local_epochs * max(1, round(1 / rate)) or training.local_steps
     rounds = training.rounds - job.privacy.settle
     return plan(job.privacy, rate=rate, steps=rounds * per_round)
+
+
+def noise_of_one_step(epsilon: float, delta: float) -> float:
+    """The noise with which one step over all records has this ε. It needs no opacus: Balle & Wang,
+    "Improving the Gaussian mechanism for differential privacy", ICML 2018, Theorem 8."""
+
+    def tail(z: float) -> float:
+        return math.erfc(z / math.sqrt(2)) / 2
+
+    low, high = 1e-3, 1e6
+    while high / low > PRECISION:
+        noise = math.sqrt(low * high)
+        centre, half = epsilon * noise, 0.5 / noise
+        fits = tail(centre - half) - math.exp(epsilon) * tail(centre + half) <= delta
+        low, high = (low, noise) if fits else (noise, high)
+    return high
 
 
 def most(fits: Callable[[int], bool], limit: int) -> int:

@@ -420,12 +420,14 @@ class PlanPrivacy:
 @dataclass(frozen=True, slots=True)
 class PrivacyPlanned:
     """The noise (a standard deviation, relative to the clipping norm), the probability of a record
-    to be in a step, the steps of a round, and how many rounds the limits afford."""
+    to be in a step, the steps of a round, and how many rounds the limits afford. If that
+    is none although nothing was spent, the `reason` is for the owner."""
 
     noise: float
     rate: float
     steps: int
     rounds: int
+    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from learner.job.settings import Job
-from learner.privacy.budget import Budget, Steps, plan
+from learner.privacy.budget import MOST_NOISE, Budget, Steps, epsilon, plan
 from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
 from learner.training.local_training import LocalTraining
 
@@ -31,4 +31,24 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
     )
     if found.steps:
         trainer.use_noise(found.noise)
-    return PrivacyPlanned(found.noise, found.rate, steps, found.steps // steps)
+    wanted = Steps(MOST_NOISE, found.rate, steps * rounds)
+    reason = "" if found.steps else _why_no_step(job, command, wanted)
+    return PrivacyPlanned(found.noise, found.rate, steps, found.steps // steps, reason)
+
+
+def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> str:
+    """Why the `wanted` steps do not fit even with the most noise; '' if a budget is spent."""
+    if not wanted.count or command.declared or any(is_mine for is_mine, *_ in command.taken):
+        return ""
+    if epsilon([wanted], job.privacy.delta) > job.privacy.epsilon:
+        limit = f"the job's ε = {job.privacy.epsilon:g}"
+    elif not command.taken and command.epsilon > LEAST:
+        limit = f"the ε = {command.epsilon:g} that your own limit leaves"
+    else:
+        return ""
+    return (
+        f"this peer takes no step, and only mixes: it has too few records for {wanted.count:,} steps"
+        f" at {limit}. Each record would be in {wanted.rate:.0%} of them, and the noise would leave"
+        " nothing to learn. The job needs fewer steps or a smaller training.batch_size;"
+        " gossipd init --epsilon drafts one in which small sites train"
+    )

@@ -141,7 +141,7 @@ class Ledger:
         if not self._is_counted:
             return ""
         if not self._left:
-            return self._why_spent()
+            return plan.reason or self._why_spent()
         taken = PrivateSteps(self._run, plan.noise, plan.rate, plan.steps)
         try:
             await store.in_thread(store.add_private_steps, taken)

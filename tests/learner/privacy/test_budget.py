@@ -1,6 +1,7 @@
 """The noise that a budget needs, and the steps that it affords."""
 
 import resource
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,6 +9,8 @@ from learner.errors import LearnerError
 from learner.job.settings import Job, Privacy
 from learner.privacy import budget
 from learner.privacy.budget import Budget, Steps, epsilon, plan, planned
+from learner.protocol.messages import PlanPrivacy
+from learner.training.private_plan import choose_noise
 
 LIMIT = Privacy("records", epsilon=2.0)
 
@@ -42,6 +45,30 @@ def test_a_job_is_planned_for_its_training_rounds(simple_budget):
     job = Job(privacy=Privacy("records", epsilon=1.0, settle=60))  # 40 rounds of 10 steps
     assert planned(job, 320).steps == 400
     assert planned(job, 320).rate == 0.1
+
+
+@pytest.mark.parametrize(("limit", "noise"), [(0.1, 30.75), (1.0, 3.731), (8.0, 0.600)])
+def test_one_step_over_all_records_has_the_noise_of_the_gaussian_mechanism(limit, noise):
+    assert budget.noise_of_one_step(limit, 1e-5) == pytest.approx(noise, rel=0.006)
+
+
+@pytest.mark.parametrize(
+    ("limit", "taken", "owner", "said"),
+    [
+        (1.0, (), 0.0, "too few records for 1,000 steps at the job's ε = 1"),
+        (20.0, (), 2.0, "at the ε = 2 that your own limit leaves"),
+        (20.0, ((False, 1.0, 1.0, 2),), 2.0, None),  # another job has spent it
+        (1.0, ((True, 1.0, 1.0, 1),), 0.0, None),  # this run has
+    ],
+)
+def test_a_site_that_has_spent_nothing_reads_why_it_takes_no_step(
+    simple_budget, limit, taken, owner, said
+):
+    small_site = SimpleNamespace(round_steps=10, rate=1.0)
+    job = Job(privacy=Privacy("records", epsilon=limit))
+    found = choose_noise(small_site, job, PlanPrivacy(1, taken, owner, 1e-5))
+    assert not found.rounds
+    assert said in found.reason if said else not found.reason
 
 
 def test_without_opacus_the_error_says_what_to_install(monkeypatch):
