@@ -68,6 +68,7 @@ class DraftJob(Question[str]):
     classes: list[str] = field(default_factory=list)
     secure_aggregation: bool = False
     sites: list[str] = field(default_factory=list)
+    epsilon: float = 0.0
 
 
 @dataclass(frozen=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import re
 import sys
@@ -18,6 +19,7 @@ from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.questions import DraftJob
 
 MOST_RECORDS = 10**12  # as training.rows
+LEAST_EPSILON, MOST_EPSILON = 0.1, 100.0  # a smaller ε affords only a few steps
 
 
 def add_command(commands: Any) -> None:
@@ -27,6 +29,7 @@ def add_command(commands: Any) -> None:
         "gossipd init --data ward.csv --predict outcome", "gossipd init --data /data/scans",
         "gossipd init --data cohort.csv --predict died --time days",
         "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich",
+        "gossipd init --data ward.csv --predict outcome --epsilon 3 --owners 4 --rows 5000",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip
     init.set_defaults(run=_init, has_owners=False)
@@ -100,12 +103,20 @@ def add_command(commands: Any) -> None:
         " 16 owners (docs/privacy.md)",
     )
     init.add_argument(
+        "--epsilon",
+        type=_epsilon,
+        default=0.0,
+        metavar="E",
+        help="draft a job with differential privacy at this ε, such as 3. A smaller one protects"
+        " more, and needs more records (docs/privacy.md)",
+    )
+    init.add_argument(
         "--rows",
         type=_count,
         default=0,
         metavar="N",
-        help="about how many rows or pictures all owners have together. A private job needs it;"
-        " in others the owners tell each other",
+        help="about how many rows or pictures all owners have together. Without it, --epsilon"
+        " assumes that each has as many as you; in other jobs the owners tell each other",
     )
     init.add_argument(
         "--least-records",
@@ -129,6 +140,18 @@ def _count(text: str) -> int:
     if not text.isdecimal() or int(text) > MOST_RECORDS:
         raise argparse.ArgumentTypeError(f"{text} is not a number of records")
     return int(text)
+
+
+def _epsilon(text: str) -> float:
+    try:
+        epsilon = float(text)
+    except ValueError:
+        epsilon = math.nan
+    if not LEAST_EPSILON <= epsilon <= MOST_EPSILON:
+        raise argparse.ArgumentTypeError(
+            f"{text} is not a number from {LEAST_EPSILON:g} to {MOST_EPSILON:g}; 1 to 8 are usual"
+        )
+    return epsilon
 
 
 def _classes(text: str) -> list[str]:
@@ -166,6 +189,8 @@ def _init(arguments: argparse.Namespace) -> int:
     if arguments.secure_aggregation:
         _settle_owners(arguments)
     if arguments.data is None:
+        if arguments.epsilon:
+            sys.exit("gossipd: --epsilon needs --data, from which the private settings follow")
         if arguments.rows:
             sys.exit("gossipd: --rows needs --data; or set training.rows in job.toml afterwards")
         if arguments.base or arguments.classes:
@@ -236,7 +261,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     source = source_of(arguments.data)
     flags = "predict", "kind", "owners", "rows", "time", "classes", "base", "secure_aggregation"
     wishes = {name: getattr(arguments, name) for name in flags} | {"events": arguments.event}
-    wishes["sites"] = arguments.sites
+    wishes |= {"sites": arguments.sites, "epsilon": arguments.epsilon}
     text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))
     if text is None:
         return {}

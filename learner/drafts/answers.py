@@ -44,6 +44,7 @@ def drafted(question: DraftJob) -> str:
             base=question.base,
             secure_aggregation=question.secure_aggregation,
             sites=question.sites,
+            epsilon=question.epsilon,
             say=lambda line: print(f"gossipd: {printable(line)}", file=sys.stderr, flush=True),
         )
     return text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 import unicodedata
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
@@ -10,13 +11,14 @@ from pathlib import Path
 
 from gossipd.bases.pin import PICTURES, TEXTS, Base
 from gossipd.bases.storage import Say
-from gossipd.inputs.columns import UNSEEN
+from gossipd.inputs.columns import UNSEEN, is_missing
 from gossipd.inputs.networks import count_weights
 from gossipd.inputs.preparation import NEWEST
 from gossipd.tasks import Task
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.drafts import bases
 from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
+from learner.drafts.private import PrivateDraft
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable, tasks_for
 from learner.job.round_length import round_length
@@ -28,10 +30,12 @@ COLUMNS = """\
 # The model sees (number - typical) / spread. Correct what is wrong; all members read this file.
 """
 START = "# Start the network: gossipd start --config gossipd.toml --job job.toml\n"
-TRAINING = """\
+WEIGHTING = """\
 [algorithm]
-weighting = "samples"  # each record counts the same; "equal": each owner, as private jobs need
+weighting = "samples"  # each record counts the same; for a private job: gossipd init --epsilon
 
+"""
+TRAINING = """\
 [training]
 {why}min_peers = {owners}  # training waits until so many owners are there
 """
@@ -43,11 +47,7 @@ contact = ""
 sites = {sites}  # the first round waits for all; the first is yours
 
 """
-SECURE = """\
-[privacy]
-secure_aggregation = true  # owners get only the sum of the updates (docs/privacy.md)
-
-"""
+SECURE = "secure_aggregation = true  # owners get only the sum of the updates (docs/privacy.md)\n"
 ALL_OWNERS = """\
 # The smallest group. Name all owners if a round covers all rows of one: else the sums with and
 # without that owner would reveal its update.
@@ -81,6 +81,7 @@ TABLE = Network(
 )
 HEAD = Network("linear", "the head on the base's features; or mlp")
 SMALL = Network("convnet", "small, and not pretrained", rate=0.3)
+PRIVATE = Network("linear", "few weights, because each gets noise")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,33 @@ class Wishes:
     classes: Sequence[str]
     base: str
     say: Say
+
+
+@dataclass(frozen=True, slots=True)
+class Sections:
+    """The job from [model] on. `wish` is that of --base, the loss is `shared_by` so many columns,
+    and `data` are the lines of [data]. `counts`: see `PrivateDraft`; only a table has them."""
+
+    network: Network
+    base: Base | None
+    wish: str
+    task: Task
+    shared_by: int
+    data: str
+    counts: Sequence[int] = ()
+
+    def text(self, private: PrivateDraft | None = None) -> str:
+        """As TOML."""
+        network, base, task = PRIVATE if private else self.network, self.base, self.task
+        named, pin = bases.as_toml(base, self.wish) if base else ("", "")
+        share = 1 if network is TABLE and not base else LESS
+        usual = OPTIMIZER.format(
+            rate=(task.drafted_rate or Optimizer().lr) * network.rate,
+            penalty=task.drafted_penalty / self.shared_by * share,
+        )
+        optimizer = private.optimizer() if private else usual
+        line = f'name = "{network.name}"  # {network.comment}'
+        return f"[model]\n{named}{line}\n\n{optimizer}\n[data]\n{self.data}{pin}"
 
 
 def draft_job(
@@ -107,14 +135,22 @@ def draft_job(
     base: str = bases.NO_BASE,
     secure_aggregation: bool = False,
     sites: Sequence[str] = (),
+    epsilon: float = 0.0,
     say: Say = lambda _: None,
 ) -> str:
     """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: the
     records of all owners, 0 if they are to tell each other. With the column `time`, the job
     predicts the time until that in `predict` has one of the `events`. `classes` are those that
     other owners may have. `base` is a name, a folder's path, or `bases.DEFAULT`; each may be
-    downloaded. With a roster of `sites`, training goes on while `owners` of them are there. `say`
-    gets lines for the owner alone. Raises LearnerError."""
+    downloaded. With a roster of `sites`, training goes on while `owners` of them are there. With
+    an `epsilon`, the job has differential privacy, and guesses `rows` that are 0. `say` gets lines
+    for the owner alone. Raises LearnerError."""
+    if epsilon and time:
+        raise LearnerError(
+            "job",
+            "--epsilon cannot protect a time to an event, whose loss compares records with each"
+            " other; leave out --time, and predict whether the event came by a fixed time",
+        )
     form, _, path = source.partition(":")
     wishes = Wishes(classes, base, say)
     if form == "csv":
@@ -129,12 +165,38 @@ def draft_job(
     else:
         rest, weights = _of_images(Path(path).expanduser(), wishes)
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
-    training = TRAINING.format(owners=owners, why=ALL_OWNERS if secure_aggregation else "")
+    training = TRAINING.format(owners=owners, why=ALL_OWNERS * (secure_aggregation and not epsilon))
     study = STUDY.format(sites=toml_value(list(sites))) if sites else ""
-    head = f"{START}name = {name}\n\n{study}{SECURE * secure_aggregation}{training}"
     owners = len(sites) or owners
+    private = _private(rest, path, epsilon, owners, rows) if epsilon else None
     exchange = masked_exchange(weights) if secure_aggregation else exchange_for(weights, owners)
-    return f"{head}{_length(rows, owners, exchange)}\n{exchange.section}{rest}"
+    privacy = SECURE * secure_aggregation
+    if private:
+        for line in private.notes():
+            say(line)
+        privacy, training = private.privacy() + privacy, training + private.length()
+    else:
+        training = WEIGHTING + training + _length(rows, owners, exchange)
+    head = f"{START}name = {name}\n\n{study}" + f"[privacy]\n{privacy}\n" * bool(privacy)
+    return f"{head}{training}\n{exchange.section}{rest.text(private)}"
+
+
+def _private(rest: Sections, path: str, epsilon: float, owners: int, rows: int) -> PrivateDraft:
+    """Raises LearnerError."""
+    from learner.data.disk import folders
+
+    if rest.network is SMALL:
+        raise LearnerError(
+            "job",
+            "--epsilon needs a pretrained base for pictures, because the noise grows with the"
+            " number of trained weights; name one with --base (docs/pretrained.md)",
+        )
+    counts = rest.counts or [
+        len(files) for *_, files in folders.contents(Path(path).expanduser()) if files
+    ]
+    data, features = tomllib.loads(rest.data), rest.base.width if rest.base else 0
+    data |= data.pop("data", {})  # [data.columns]
+    return PrivateDraft(epsilon, max(1, owners), rows, data, features, counts)
 
 
 def _length(rows: int, owners: int, exchange: Exchange) -> str:
@@ -164,7 +226,7 @@ def _of_table(
     time: str,
     events: Sequence[str],
     wishes: Wishes,
-) -> tuple[str, int]:
+) -> tuple[Sections, int]:
     """The job from [model] on, and about how many weights its model has."""
     from learner.data.tables.files.notation import Unclear
     from learner.data.tables.source import opened
@@ -201,10 +263,14 @@ def _of_table(
     outputs = max(len(predicted), len(predicted[0].classes))
     columns = {name: asdict(one.column) for name, one in drafted.items()}
     weights = weights_for_table(network.name, columns, outputs)
-    return _sections(network, base, wishes.base, task, shared_by, data), weights
+    counts = [len(table)]
+    if task.has_classes:
+        (cells,) = (table.columns[one.heading] for one in drafted.values() if one.column.predict)
+        counts = [count for text, count in cells.counts.items() if not is_missing(text)] or counts
+    return Sections(network, base, wishes.base, task, shared_by, data, counts), weights
 
 
-def _of_images(path: Path, wishes: Wishes) -> tuple[str, int]:
+def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
     """As `_of_table`."""
     from learner.data.disk import folders
     from learner.data.disk.picture_groups import proposal
@@ -237,7 +303,7 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[str, int]:
     )
     network, shape = (HEAD, (base.width,)) if base else (SMALL, (3, MOST_PIXELS, MOST_PIXELS))
     weights = count_weights(network.name, shape, len(classes), {})
-    return _sections(network, base, wishes.base, Data().task, 1, "\n".join(lines)), weights
+    return Sections(network, base, wishes.base, Data().task, 1, "\n".join(lines)), weights
 
 
 def _all_classes(own: Sequence[str], others: Sequence[str]) -> list[str]:
@@ -245,19 +311,6 @@ def _all_classes(own: Sequence[str], others: Sequence[str]) -> list[str]:
     if wrong := [name for name in others if name.startswith(".") or {"/", "\\"} & set(name)]:
         raise LearnerError("data", f"--classes: {wrong[0]} cannot be the name of a class's folder")
     return sorted({*own, *(unicodedata.normalize("NFC", name) for name in others)})
-
-
-def _sections(
-    network: Network, base: Base | None, wish: str, task: Task, shared_by: int, data: str
-) -> str:
-    """The job from [model] on. `data`: the lines of [data]."""
-    named, pin = bases.as_toml(base, wish) if base else ("", "")
-    optimizer = OPTIMIZER.format(
-        rate=(task.drafted_rate or Optimizer().lr) * network.rate,
-        penalty=task.drafted_penalty / shared_by * (1 if network is TABLE and not base else LESS),
-    )
-    line = f'name = "{network.name}"  # {network.comment}'
-    return f"[model]\n{named}{line}\n\n{optimizer}\n[data]\n{data}{pin}"
 
 
 def _form(files: Sequence[Path]) -> tuple[int, str]:

@@ -270,6 +270,15 @@ def test_init_refuses_a_wrong_roster(run, tmp_path, flags):
     assert not (tmp_path / "job.toml").exists()
 
 
+@pytest.mark.parametrize(
+    ("epsilon", "said"), [("0", "from 0.1 to 100"), ("nan", "from 0.1"), ("3", "needs --data")]
+)
+def test_init_refuses_an_epsilon_that_it_cannot_use(run, tmp_path, epsilon, said):
+    code, _, err = run("init", tmp_path, "--epsilon", epsilon)
+    assert said in f"{code}{err}"
+    assert not (tmp_path / "job.toml").exists()
+
+
 def test_init_turns_secure_aggregation_on_in_both_files(run, tmp_path, started):
     assert run("init", tmp_path, "--secure-aggregation", "--owners", "2")[0] != 0
     assert run("init", tmp_path, "--secure-aggregation", "--owners", "5")[0] == 0
