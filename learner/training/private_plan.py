@@ -47,8 +47,8 @@ def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> str:
     else:
         return ""
     return (
-        f"this peer takes no step, and only mixes: it has too few records for {wanted.count:,} steps"
-        f" at {limit}. Each record would be in {wanted.rate:.0%} of them, and the noise would leave"
-        " nothing to learn. The job needs fewer steps or a smaller training.batch_size;"
+        f"this peer takes no step, and only mixes: it has too few records for {wanted.count:,}"
+        f" steps at {limit}. Each record would be in {wanted.rate:.0%} of them, and the noise would"
+        " leave nothing to learn. The job needs fewer steps or a smaller training.batch_size;"
         " gossipd init --epsilon drafts one in which small sites train"
     )
