@@ -62,7 +62,7 @@ class Result:
         """A line of the printed table for each figure."""
         about: tuple[object, ...] = self.table.name, self.sites, self.rows
         for name in self.regression:
-            models = self.alone, self.regression, self.boosting, _mean(self.seeds)
+            models = self.alone, self.regression, self.boosting, mean_of(self.seeds)
             each = [one[name] for one in self.seeds]
             seeds = f"{min(each):.3f} to {max(each):.3f}"
             yield *about, name, *(f"{one[name]:.3f}" for one in models), seeds
@@ -70,7 +70,7 @@ class Result:
 
     def misses(self) -> Iterator[str]:
         """The bounds that do not hold."""
-        found, main = _mean(self.seeds), next(iter(self.regression))
+        found, main = mean_of(self.seeds), next(iter(self.regression))
         for name, least in ((main, self.regression[main] - MOST_BELOW), *self.table.least):
             if not found[name] >= least:
                 yield f"{self.table.name}: {name} {found[name]:.3f} is below {least:.3f}"
@@ -98,7 +98,7 @@ def measure(table: Table, folder: Path, seeds: int) -> Result:
         job = joint.drafted(table, founder, len(sites), number + 1, kind)
         said = joint.answers(job, folder, OwnTable(**table.own), classes)
         found.append(baselines.figures(table, test, classes, said))
-    alone = _mean([of_baseline(rows) for rows in sites.values()])
+    alone = mean_of([of_baseline(rows) for rows in sites.values()])
     regression, boosting = of_baseline(pooled), of_baseline(pooled, boosts=True)
     return Result(table, len(sites), len(pooled), alone, regression, boosting, found)
 
@@ -112,18 +112,19 @@ def measure_splits(table: Table, folder: Path, splits: int) -> Result:
             each.append(measure(table, Path(name), seeds=1))
     return replace(
         each[0],
-        alone=_mean([one.alone for one in each]),
-        regression=_mean([one.regression for one in each]),
-        boosting=_mean([one.boosting for one in each]),
+        alone=mean_of([one.alone for one in each]),
+        regression=mean_of([one.regression for one in each]),
+        boosting=mean_of([one.boosting for one in each]),
         seeds=[one.seeds[0] for one in each],
     )
 
 
-def _mean(figures: Sequence[Figures]) -> Figures:
+def mean_of(figures: Sequence[Figures]) -> Figures:
+    """The mean of each figure."""
     return {name: statistics.fmean(one[name] for one in figures) for name in figures[0]}
 
 
-def _folder(table: Table, data: Path) -> Path:
+def folder_of(table: Table, data: Path) -> Path:
     """Where a table's files are, which are written if need be. Raises FileNotFoundError."""
     for folder in (data / table.name, WRITTEN / table.name):
         if (folder / TEST).exists():
@@ -154,7 +155,7 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("too few seeds or splits")
     tables = [known.get(name, Table(name)) for name in given.tables or known]
     try:
-        folders = [_folder(table, given.data) for table in tables]
+        folders = [folder_of(table, given.data) for table in tables]
     except FileNotFoundError as error:
         parser.error(str(error))
     torch.set_num_threads(1)

@@ -92,6 +92,14 @@ def _crashes() -> Frame:
     return _table(rows, rows.caseid.str.split(":").str[0], rows.dead == "dead", inputs, sites=8)
 
 
+def _injuries() -> Frame:
+    """The same crashes with five classes of injury."""
+    rows = _read("DAAG", "nassCDS").query("injSeverity <= 4")
+    y = rows.injSeverity.map(dict(enumerate(["none", "possible", "slight", "severe", "killed"])))
+    inputs = "dvcat airbag seatbelt frontal sex ageOFocc yearVeh occRole deploy"
+    return _table(rows, rows.caseid.str.split(":").str[0], y, inputs, sites=8)
+
+
 def _birds() -> Frame:
     """Whether a bird strike affected the flight: free text, and categories with many values."""
     rows = _read("openintro", "birds")
@@ -151,3 +159,4 @@ TABLES = (
     Table("costs", source=_costs),
     Table("stays", source=_stays),
 )
+INJURIES = Table("injuries", source=_injuries)  # for `benchmarks.private_tables`

@@ -132,6 +132,12 @@ FORMS = [
         needs=("opacus",),
     ),
     Form(
+        "private_tables --data DIR heart --seeds 1 --epsilons 0.2",
+        "heart 0.2 AUROC 0.500 # # to # yes heart 0.2 log loss # #",
+        (write_heart,),
+        needs=("opacus", "pandas"),
+    ),
+    Form(
         "published niid-bench methods --data DIR --rounds 1 --seeds 1",
         "FedAdagrad | # | # |…| DPA-1G | base-k | 1 × 14 | # | # | # | # |",
         (write_mnist,),
