@@ -36,6 +36,9 @@ PENALTY = 20.0  # without noise, as `Task.drafted_penalty`
 # These two are round numbers from a coarse grid on six tables and one set of photos.
 NOISE_WEIGHT = 100.0
 MEMORIES = 10.0  # so many times in a job, the penalty could shrink the weights to 1/e
+# For the warning. The bias has no penalty, so its noise alone spoils a small model if it is more
+# than a quarter of the gradient.
+FEWEST_WEIGHTS = 4**2
 
 GROUPS = (
     "ε holds for one record, not for a patient or another group ({name}): with n records, a group"
@@ -212,7 +215,7 @@ class PrivateDraft:
         wrong. A rule of thumb."""
         inputs = width(self._columns) if self._columns else self.features
         classes = self._predicted[0].get("values", ()) if self._columns else self.data["classes"]
-        weights = (inputs + 1) * max(self._targets, len(classes) - 1)
+        weights = max(FEWEST_WEIGHTS, (inputs + 1) * max(self._targets, len(classes) - 1))
         noise = self._noise * math.sqrt(self._squared_length * self.owners * weights)
         wrong = 1 - max(self.counts) / sum(self.counts) if len(self.counts) > 1 else 0.5
         return noise / self._trained / wrong
