@@ -14,6 +14,7 @@ from cli.tables import pairs
 from gossipd.bases.pin import megabytes
 from gossipd.client import REFUSED, USAGE, ControlError, Target, call
 from gossipd.inputs.columns import UNSEEN
+from learner.job.columns import group_column
 
 YES, LATER = ("y", "yes"), ("l", "later")
 QUESTION = (
@@ -189,6 +190,8 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
         work = f"{training['round_s']:g} s"
     author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
     limit = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
+    if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
+        limit += ", not for each patient or group: with n records, one has up to n times that"
     sends = f"the model after each round, to neighbours (now {len(status['neighbours'])})"
     if sums := answer.get("sums"):
         sends = "your update after each round, masked, in slices to all members"

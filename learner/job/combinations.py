@@ -257,7 +257,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         hint = "leave [privacy] out, or predict as a class whether the event came by a fixed time"
         problems.append(Problem(source, "privacy.mechanism", message, hint))
     if job.algorithm.weighting != "equal":
-        hint = 'set algorithm.weighting = "equal"'
+        hint = 'draft the job with gossipd init --epsilon, or set algorithm.weighting = "equal"'
         message = "would tell the neighbours the loss on the records, or how many there are"
         problems.append(Problem(source, "algorithm.weighting", message, hint))
     if job.partition.overlap and job.partition.kind == "ratios":

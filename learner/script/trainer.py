@@ -44,8 +44,8 @@ NO_MOMENTUM = (
     ' submit the job with algorithm = "dpsgd"'
 )
 RESTS = (
-    "this peer only mixes now, because its privacy budget is spent or the job's last rounds settle;"
-    " the script waits. See gossipctl privacy"
+    "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
+    " rounds settle; the script waits. See gossipctl status"
 )
 TOO_MANY_STEPS = "the private script has taken {} steps where {} were counted; they are not sent"
 GOES_ON = "this script's weights are replaced by the model that this peer has in the run"

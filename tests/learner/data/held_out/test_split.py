@@ -233,10 +233,13 @@ def test_in_a_private_job_one_record_moves_no_other(tmp_path, is_private):
 
     def trained(rows):
         numpy.savez(tmp_path / "a.npz", x=x[rows], y=y[rows])
-        data, past = Data(f"npz:{tmp_path}/a.npz", preparation=3), Past(is_shared=False)
+        data, past = (
+            Data(f"npz:{tmp_path}/a.npz", preparation=3, holdout=0.3),
+            Past(is_shared=False),
+        )
         found, _ = dataset.load_for_run(data, "", "", 0, None, past, is_private=is_private)
         return rows_of(found.x_train)
 
     whole, places = trained(slice(None)), numpy.arange(40)
-    moved = max(len(whole ^ trained(places != left_out)) for left_out in places)
-    assert (moved == 1) == is_private
+    moved = [(whole ^ trained(places != n)) - {x[n].astype("float32").tobytes()} for n in places]
+    assert any(moved) == (not is_private)
