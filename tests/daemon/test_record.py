@@ -210,6 +210,8 @@ async def test_records_that_are_added_after_the_end_change_no_record(peers, tmp_
                 await a.job.submit(job_with(min_peers=1))
             await a.until_state("finished")
             answers.append(await a.call("job.record"))
+            (share,) = (await a.call("train.status"))["shares"].values()
+            assert share["records"] == answers[0]["records"]
     before, after = (one["contributions"] for one in answers)
     assert (before["own"].pop("has_same_data"), after["own"].pop("has_same_data")) == (True, False)
     assert before == after

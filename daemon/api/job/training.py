@@ -66,9 +66,6 @@ def shares(job: LocalJob) -> dict[str, dict[str, Any]]:
     sizes, posted, record = job.local.sizes, job.posted, job.record.current()
     claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, record, peer)}
     weighs = posted is not None and weighs_records(posted.job)
-    if record.model_sha256:  # a site may have loaded other data since
-        trained = {part.peer: part.records for part in record.parts if part.records}
-        claims = {peer: trained.get(peer, claim) for peer, claim in claims.items()}
     counts = counted(posted.job, claims) if posted is not None else {}
     return {
         peer: {

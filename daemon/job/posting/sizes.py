@@ -22,7 +22,10 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
     while True:
         found, progress = SiteSizes(), local.progress
         if (posted := board.posted) is not None and sizes.are_told(posted.job):
-            text, last = str(sizes.told(posted.job, progress.samples)), notices.own(RECORDS)
+            tally = local.contribution.tally  # data that change after the end are in no model
+            records = tally.records if tally and tally.model_sha256 else 0
+            text = str(sizes.told(posted.job, records or progress.samples))
+            last = notices.own(RECORDS)
             is_new = last is None or (last.run, last.text) != (posted.run, text)
             if progress.is_ready and progress.samples and is_new:
                 notices.post(RECORDS, text, run=posted.run)

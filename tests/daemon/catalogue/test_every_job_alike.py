@@ -32,7 +32,7 @@ CAREFUL = dataclasses.replace(
 # the measurements that a peer makes as often as its CPU time allows.
 VOLATILE = re.compile(
     r"(.*_)?(s|at|pid|bytes|dir|socket)|bytes_.*|seconds|traffic|connections|listen|addresses|seq"
-    "|hour|influence"
+    "|hour|influence|data_digest"
 )
 # And, with secret noise, everything that is computed from a model.
 NOISY = re.compile(

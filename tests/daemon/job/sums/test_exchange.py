@@ -94,7 +94,7 @@ async def test_all_members_have_the_same_bits_after_each_round_and_true_metrics(
         assert (set(sums.group), sums.counting, sums.discarded) == ({a.id, b.id, c.id}, 3, 0)
         await a.local.sent.write()
         sent = {one.what for one in a.store.sent(0, 100)}
-        assert {SHARE, SLICE} <= sent <= {SHARE, SLICE, "job"}
+        assert {SHARE, SLICE} <= sent <= {SHARE, SLICE, "job", "statement"}
 
 
 @pytest.mark.long
