@@ -37,7 +37,7 @@ VOLATILE = re.compile(
 # And, with secret noise, everything that is computed from a model.
 NOISY = re.compile(
     r".*(loss|accuracy|distance|influence|best|meter|merged|tone|sentence|advice|reported).*"
-    "|figures|scores|text|choosing|reporting|standing|shortfall"
+    "|figures|scores|text|choosing|reporting|standing|shortfall|model_sha256"
 )
 # What is about all jobs of the owner, on purpose.
 OF_ALL = {
@@ -96,6 +96,7 @@ async def said(peer, job):
         meter = found[name]["meter"]
         assert meter is None or meter["run"] == job.run
         found[name]["meter"] = None
+    found["job.record"]["sent"].sort(key=lambda entry: entry["what"])
     for entry in found["job.record"]["sent"]:
         if entry["what"] == "job":  # an added job is sent again, together with its notices
             del entry["messages"]
