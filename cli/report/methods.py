@@ -149,6 +149,9 @@ def _private(facts: Facts) -> str:
         return f"The job asked for differential privacy with {limit}, but this limit did not hold."
     if causes := not_counted(record):
         return f"The job asked for differential privacy with {limit}; here it excludes {causes}."
+    if facts.job["job"].get("data", {}).get("augment") and facts.contributions.get("gaps"):
+        older = "With augmentation, it does not hold at sites with gossipd before 0.3.0."
+        return f"The job asked for differential privacy with {limit}. {older}"
     text = f"Training was differentially private for single records, with {limit}"
     if not facts.continues:
         return f"{text}."

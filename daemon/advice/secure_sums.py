@@ -19,10 +19,8 @@ from overlay.identity.ids import short
 HIDE_WELL = 5  # members; of fewer, a sum shows much of each update (docs/measurements.md)
 OPEN = "open"  # the origin of an approval that is not closed yet
 APPROVE = "if you know who runs them: gossipctl job approve"
-GO_ON = (
-    "the author can train anew from fresh weights: gossipctl job repeat; to go on all the same:"
-    " gossipctl job approve"
-)
+ANEW = "the author can train anew from fresh weights: gossipctl job repeat"
+GO_ON = "; to go on all the same: gossipctl job approve"
 REVEALS = (
     "The sum can still reveal records, most when a member is away, and values that only you change,"
     " such as a rare word's embedding."
@@ -143,8 +141,11 @@ def described(job: LocalJob) -> dict[str, Any] | None:
     whom = "" if waits else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
     if uncounted := job.approval_keeper.uncounted():
         whom += f" Later members do not count: {_names(job, uncounted)}; {APPROVE}."
+    keeper = job.approval_keeper
     new = shown - (approvals.named or counting) if not waits else shown
-    is_asked = new or job.approval_keeper.departed()
+    if summed := keeper.summed():
+        new |= (shown - summed) & keeper.possible() - approvals.aside
+    is_asked = new or _can_go_on(job, keeper.departed())
     return {
         **_of_run(job, posted.job, shown, counting, origin),
         "sentences": sentences,
@@ -198,9 +199,15 @@ def _question(job: LocalJob, shown: frozenset[str], new: frozenset[str], smalles
     text += " Approve only if you know that different owners run them."
     if len(shown) < smallest:
         text += f" They are fewer than {smallest}: approve again when more have joined."
-    if (summed := job.local.approvals.summed) and shown - summed:
+    if (summed := job.approval_keeper.summed()) and shown - summed:
         text += f" {NEWCOMERS}"
     return f"{text} {DEPARTED.format(_names(job, departed))}" if departed else text
+
+
+def _can_go_on(job: LocalJob, departed: frozenset[str]) -> bool:
+    """Whether members have departed, and the others are enough for a sum."""
+    left = job.approval_keeper.shown() - departed - job.local.approvals.aside
+    return bool(departed) and len(left) >= job.local.approvals.current.smallest
 
 
 def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> str:
@@ -216,9 +223,9 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, str, str]]:
     posted, local = job.posted, job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
-    if departed := job.approval_keeper.departed():
+    if not job.board.unapproved and (departed := job.approval_keeper.departed()):
         found = f"training waits, because sums without {_names(job, departed)} can reveal an update"
-        yield True, found, GO_ON
+        yield True, found, ANEW + GO_ON * _can_go_on(job, departed)
     if needed := job.approval_keeper.needed():
         found = f"training waits for members that you have not approved: {_names(job, needed)}"
         yield True, found, APPROVE

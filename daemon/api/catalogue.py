@@ -68,8 +68,7 @@ async def leave(node: Node, /, name: str) -> dict[str, Any]:
     """Train a job of job.list no longer. Its model stays, and the others go on.
 
     A `warning` says if their sums could reveal this peer's update."""
-    local = named(node, name).local
-    is_exposed = local.approvals.summed and not local.progress.state.startswith("finished")
+    is_exposed = named(node, name).approval_keeper.summed()
     return await _take_part(node, name, Terms()) | ({"warning": LEAVING} if is_exposed else {})
 
 

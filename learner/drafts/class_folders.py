@@ -17,7 +17,8 @@ from learner.data.disk.picture_groups import telling
 
 # So many folders are no classes if most have fewer pictures than FEW_PICTURES. Both are guesses.
 SEVERAL, FEW_PICTURES = 5, 10
-MANY = 10  # with more folders, the owner is asked to look at their names
+# Doe_Jane. Lists of species or breeds have such names too, but also others.
+TWO_NAMES, MOSTLY = re.compile(r"[^\W\d_]{2,}(?:[-'][^\W\d_]+)?([_ ,.]+[^\W\d_]{2,}){1,2}"), 0.9
 # A date or a long number, DICOM's Family^Given, or a numbered person.
 NAMES_A_PERSON = re.compile(
     r"\d{6}|\d{4}([-_.])\d\d?\1\d\d?|\d\d?([-_.])\d\d?\2\d{4}|\w\^\w"
@@ -40,6 +41,9 @@ def of_patients(found: Contents, confirmed: Collection[str] = ()) -> str:
         return f"the name {named[0]} looks like a person, an id or a date"
     if len(folders) >= SEVERAL and statistics.median(map(len, folders.values())) < FEW_PICTURES:
         return f"half or more of the {len(folders)} folders have fewer than {FEW_PICTURES} pictures"
+    people = [name for name in folders if TWO_NAMES.fullmatch(name) and name.istitle()]
+    if len(folders) >= SEVERAL and len(people) >= MOSTLY * len(folders):
+        return f"{len(people)} of the {len(folders)} folders have names like {people[0]}"
     known = dict(zip(found.ids, telling([one.patient for one in found.ids.values()]), strict=True))
     patients = [{known.get(file, "") for file in files} for files in folders.values()]
     single = sum(len(ids) == 1 and "" not in ids for ids in patients)

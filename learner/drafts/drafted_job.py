@@ -288,7 +288,7 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
             f" read their names in the job. {class_folders.REMEDY}",
         )
     classes = _all_classes([name for name, _ in filled], wishes.classes)
-    if (count := len(classes) - len(confirmed)) > class_folders.MANY:
+    if (count := len(classes) - len(confirmed)) >= class_folders.SEVERAL:
         wishes.say(
             f"warning: the names of {count} folders are in the job as classes, and all members"
             " read it; if they name people, do not submit it"

@@ -136,3 +136,48 @@ async def test_a_new_version_leaves_a_member_out_unasked_only_from_fresh_weights
         await trio.sleep(15)
         assert (b.job.run, b.job.board.unapproved) == (run, "")
         assert (b.progress.round > 0) == (not continues)
+        for peer in (a, b):  # a submission is no consent
+            question = (await peer.call("job.show"))["sums"]["question"]
+            assert ("reveal the update of d" in question) == continues
+
+
+async def test_the_question_names_an_absent_member_that_a_continued_model_drops(peers, repeating):
+    async with peers(certified=True) as start:
+        a, b, _, d = await four_that_sum(start, repeating)
+        d.vanish()
+        await trio.sleep(60)
+        await arrived(b, await a.job.submit(changed(repeating, rounds=2000)))
+        await trio.sleep(1)
+        for peer in (a, b):
+            assert "reveal the update of d" in (await peer.call("job.show"))["sums"]["question"]
+
+
+async def test_a_member_that_returns_can_be_approved_again(peers, repeating):
+    async with peers(certified=True) as start:
+        *others, d = await four_that_sum(start, repeating)
+        for method, size in (("job.leave", 3), ("job.join", 4)):
+            await d.call(method, name=d.job.run)
+            await trio.sleep(10)
+            for peer in others:
+                assert (await peer.call("job.show"))["sums"]["question"]
+                await approve(peer)
+            await others[0].until(lambda size=size: len(others[0].progress.sums.group) == size)
+
+
+async def test_no_approval_is_advised_if_too_few_members_are_left(peers, repeating):
+    async with peers(certified=True) as start:
+        a, *_, d = await four_that_sum(start, changed(repeating, min_peers=4))
+        await d.call("job.leave", name=d.job.run)
+        await trio.sleep(10)
+        assert (await headline(a)).endswith("gossipctl job repeat.")
+
+
+async def test_an_approval_does_not_move_once_the_owner_has_declared_spent_steps(peers, private):
+    private = changed(private, min_peers=3)
+    async with peers() as start:
+        a, b = await start("a", job=private), await start("b", **ASKS)
+        await approve(b)
+        b.store.put({RESTORED: "yes"})
+        await arrived(b, await a.job.submit(private))
+        await b.call("privacy.confirm", epsilon=2.0)
+        assert await arrived(b, await a.job.submit(private))

@@ -33,7 +33,7 @@ async def test_privacy_doctor_and_report_name_the_run(
         run = one.progress.run
         if is_old:
             one.store.put({failed_epsilon.SOUND + run: ""})
-            await failed_epsilon.mark_if_new(one.store, run, job)  # it goes on after the upgrade
+            await failed_epsilon.mark_if_new(one.store, one.config.data_dir, run, job)  # upgraded
         await one.job.spreader.submit(replace(job, privacy=Privacy()))
         await one.until(lambda: one.progress.run != run and one.progress.state == "finished")
 

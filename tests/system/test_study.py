@@ -106,6 +106,7 @@ class Year:
         for site in others:
             self.approve(site)
         self.all_wait_for(**{last: "has not approved"})
+        self.approve(self.author)  # of a secure sum that goes on without a site
         self.approve(last)
 
     def finish(self, *, inherits=()):

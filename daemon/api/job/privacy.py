@@ -105,6 +105,9 @@ async def confirm(node: Node, job: LocalJob, /, epsilon: float) -> dict[str, Any
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
+    for one in node.catalogue.jobs() if epsilon else ():  # any approval's budget may be used up
+        if one.board.approval.run:
+            by_run.setdefault(one.board.approval.run, 0.0)
     await store.in_thread(store.put, {DECLARED: json.dumps(by_run), RESTORED: ""})
     for one in node.catalogue.jobs():
         one.replan()
@@ -122,6 +125,7 @@ async def reset(node: Node, /) -> dict[str, Any]:
             " data, reset, and gossipctl train start"
         )
         raise refused(message)
+    await store.in_thread(failed_runs, store, node.config.data_dir)  # they stay known
     await store.in_thread(store.forget_private_steps, {DECLARED: "{}", RESTORED: ""})
     node.report("privacy.reset", {})
     return {"taken": []}

@@ -73,18 +73,21 @@ class ApprovalKeeper:
         members, needed = self._candidates(posted.job), len(posted.job.study.expected)
         is_open = len(members) < (needed or posted.job.peers_needed)
         is_open = is_open and not self._board.asks(posted.job)
-        return self.of_approval(posted, None if is_open else members)
+        return self._named(posted, None if is_open else members)
+
+    def _named(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
+        named = None if members is None else {*members, self._local.overlay.my_id}
+        return record_of(posted.run, named, APPROVED) | record_of(LAST, named, APPROVED)
 
     def of_approval(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
         """The same when the owner approves a job with these members; None for an open approval."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        named = None if members is None else {*members, self._local.overlay.my_id}
-        # It consents to this group only: one that leaves before the first sum needs another.
-        is_kept = named is not None and self._local.approvals.summed
-        group = frozenset(named or ()) if is_kept else frozenset()
-        values = record_of(posted.run, named, APPROVED) | record_of(LAST, named, APPROVED)
-        return values | group_of(group - self._gone(posted.job, group))
+        # Unlike a submission, it consents to another group of repeating updates; to this one only.
+        group = frozenset[str]()
+        if members is not None and self._local.approvals.summed:
+            group = frozenset({*members, self._local.overlay.my_id})
+        return self._named(posted, members) | group_of(group - self._gone(posted.job, group))
 
     def shown(self) -> frozenset[str]:
         """The members that an approval would name now."""
@@ -152,16 +155,21 @@ class ApprovalKeeper:
         revoked = {peer for peer in members if not table.revocations.successor(peer)}
         return members & (left | revoked | self.older()) | self._outsiders(job, members)
 
-    def departed(self) -> frozenset[str]:
-        """The members of this peer's last sum that are gone, if training waits for its owner
-        because of them."""
+    def summed(self) -> frozenset[str]:
+        """The members of this peer's last sum, if further sums of others would reveal an update."""
         posted, local = self._board.posted, self._local
         if posted is None or not smallest_group(posted.job) or not local.overlay.members.me.learner:
             return frozenset()
         is_fresh = posted.job.training.start == "fresh" and not local.progress.round
         if is_fresh or local.progress.state.startswith("finished"):
             return frozenset()
-        return self._gone(posted.job, local.approvals.summed)
+        return local.approvals.summed
+
+    def departed(self) -> frozenset[str]:
+        """Those of them that are gone, or that an approval would not name."""
+        if (posted := self._board.posted) is None or not (summed := self.summed()):
+            return frozenset()
+        return self._gone(posted.job, summed) | (summed - self.shown())
 
     def _outsiders(self, job: Job, members: frozenset[str]) -> frozenset[str]:
         """Those other `members` that do not stand for an expected site of a study."""

@@ -29,6 +29,7 @@ from overlay.identity.ids import short
 # Keys in the store: the owner's last approval, and what jobs may use besides learner.allow.
 APPROVED = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
 PERMITTED = "permitted"
+SECRET_AUGMENTATION_SINCE = 19  # the protocol version; see `daemon.job.training.failed_epsilon`
 
 
 class JobSpreader:
@@ -107,6 +108,11 @@ class JobSpreader:
         overlay = self._local.overlay
         for peer in overlay.links:
             version = overlay.version_of(peer)
+            if version < SECRET_AUGMENTATION_SINCE and job.privacy.active and job.data.augment:
+                raise JobRejected(
+                    f"with data.augment, ε does not hold at {self._local.name_of(peer)}: upgrade"
+                    " gossipd there first, or leave that out"
+                )
             if not (unknown := unknown_to(version, job)):
                 continue
             name = self._local.name_of(peer)

@@ -32,13 +32,14 @@ GAPS = {
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, lt=2**36)]
 Epsilon = Annotated[float, msgspec.Meta(ge=0, lt=2**36)]
+Delta = Annotated[float, msgspec.Meta(ge=0, le=1)]
 Word = Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
     """A site's part in a model. `is_certified`: an issuer has signed its `name`. `records` are
     those that it trained on: None if it does not tell, and a power of two unless `is_exact`. It
-    took steps in `rounds` rounds, or in more unless it `has_ended`. `epsilon` as in
+    took steps in `rounds` rounds, or in more unless it `has_ended`. `epsilon` and `delta` as in
     `Statement`."""
 
     name: Word
@@ -49,6 +50,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     rounds: Count = 0
     has_ended: bool = False
     epsilon: Epsilon | None = None
+    delta: Delta = 0.0
 
     @property
     def key(self) -> str:
@@ -80,7 +82,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     began_at: Seconds = 0.0
     ended_at: Seconds = 0.0
     epsilon: Epsilon | None = None
-    delta: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    delta: Delta = 0.0
     continues: Word = ""
     inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MOST_SITES)] = ()
     gaps: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
@@ -118,6 +120,7 @@ class Signed(msgspec.Struct, frozen=True):
             rounds=said.rounds,
             has_ended=bool(said.model_sha256),
             epsilon=said.epsilon,
+            delta=said.delta,
         )
 
 
@@ -191,7 +194,7 @@ class Record:
                 for part in self.inherited
             ],
             "epsilon": self.epsilon,
-            "delta": max((one.delta for one in said.values()), default=0.0) or None,
+            "delta": max((one.delta for one in (*said.values(), *self.parts)), default=0.0) or None,
             "began_at": min((one.began_at for one in trained), default=None),
             "ended_at": max((one.ended_at for one in trained), default=None),
             "seconds": max((one.seconds for one in trained), default=0.0),
@@ -207,8 +210,10 @@ def added(parts: Iterable[Part]) -> list[Part]:
         before = sites.get(part.key, Part(name="", peer="", has_ended=True))
         rounds = min(before.rounds + part.rounds, 2**53 - 1)
         has_ended = before.has_ended and part.has_ended
+        is_same = before.peer == part.peer
+        delta = max(before.delta, part.delta) if is_same else min(1.0, before.delta + part.delta)
         sites[part.key] = msgspec.structs.replace(
-            part, rounds=rounds, has_ended=has_ended, epsilon=_epsilon(before, part)
+            part, rounds=rounds, has_ended=has_ended, epsilon=_epsilon(before, part), delta=delta
         )
     return _by_name(sites.values())
 

@@ -19,6 +19,7 @@ from daemon.storage.store import StoreFailed
 from learner.job.settings import Job
 
 SOUND = "record secret augmentation "  # a key in the store, followed by a run's name
+FAILED = "failed_epsilon"  # in the store: the names of such runs
 REMEDY = (
     "treat these models, and those that continue them, as trained without privacy, and tell"
     " your data protection officer. When all sites have upgraded, train anew: gossipctl job"
@@ -26,7 +27,7 @@ REMEDY = (
 )
 
 
-async def mark_if_new(store: JobStore, run: str, job: Job) -> None:
+async def mark_if_new(store: JobStore, data_dir: Path, run: str, job: Job) -> None:
     """Call this before a run trains. If the mark cannot be written, the run is reported too."""
 
     def mark() -> None:
@@ -36,14 +37,22 @@ async def mark_if_new(store: JobStore, run: str, job: Job) -> None:
     if _is_private_and_augmented(job):
         with suppress(StoreFailed):
             await store.in_thread(mark)
+    if job.privacy.active:  # this run may outlive one that it continues
+        await store.in_thread(failed_runs, store, data_dir)
 
 
 def failed_runs(store: JobStore, data_dir: Path) -> list[str]:
-    """The names of such runs, of all jobs. Reads the store and the headers of checkpoints."""
+    """The names of such runs, of all jobs. Reads the store and the headers of checkpoints, and
+    remembers what it finds, because the owner can delete both."""
     private = {taken.run for taken in store.private_steps()}
     unmarked = {run for run in private if not store.get(SOUND + run)}
     saved = [one for one in saved_runs(data_dir) if one.run in unmarked] if unmarked else []
-    return sorted(one.run for one in saved if (job := one.job) and _is_private_and_augmented(job))
+    known = {*store.get(FAILED).split()}
+    found = {one.run for one in saved if (job := one.job) and _is_private_and_augmented(job)}
+    if found - known:
+        with suppress(StoreFailed):
+            store.put({FAILED: " ".join(sorted(known | found))})
+    return sorted(known | found)
 
 
 def notice(runs: Sequence[str]) -> str:

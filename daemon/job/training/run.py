@@ -134,7 +134,7 @@ class Run:
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
         try:
-            await mark_if_new(self._local.store, self.run, self._job)
+            await mark_if_new(self._local.store, self._folder.parents[1], self.run, self._job)
             await self._loop.train()
         finally:
             self.ledger.release()

@@ -21,6 +21,7 @@ from learner.data.held_out import changes, digests, drawing
 from learner.data.held_out.digests import Digests, Mask, Numbers, among
 from learner.data.held_out.history import HELD_OUT, TRAINING, UNUSED, History, Past, Sides
 from learner.data.held_out.records import Records, Units, units_of
+from learner.errors import LearnerError
 
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
 NOT_COMPARED = "figures from before are not compared with later ones"
@@ -31,6 +32,10 @@ LOST = (
 APPENDED = (
     "an earlier release has not noted which records it trained on; unless the new ones stand below"
     f" the others, the held-out figures are too good; {ANEW}"
+)
+NONE_DRAWN = (
+    "a private job holds each record out by chance, and none of these {count} {what} was drawn; add"
+    " records, or ask the author to raise data.holdout"
 )
 ALL_EQUAL = "all test records are training records too, so their figures are too good"
 
@@ -53,7 +58,10 @@ class Wanted:
     @property
     def share(self) -> float:
         """The share of the records that is held out."""
-        return min(self.holdout, self.most / len(self.strata))
+        count = len(self.strata)  # one record more must not move the share of a private job
+        return min(
+            self.holdout, self.most / (1 << count.bit_length() if self.is_private else count)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +140,8 @@ def _drawn(units: Units, wanted: Wanted) -> Mask:
     held = drawing.by_digest(units.keys, classes, wanted.share, is_private=wanted.is_private)
     if not held.any():
         what = "samples" if units.of_record is None else "groups (or different samples)"
+        if wanted.is_private:
+            raise LearnerError("data", NONE_DRAWN.format(count=len(units), what=what))
         raise drawing.too_few(len(units), what)
     found: Mask = units.for_records(held)
     return found

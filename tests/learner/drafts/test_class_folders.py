@@ -23,7 +23,9 @@ def drafted(folder, **wishes):
     return draft_job(f"folder:{folder}", (), "", OwnTable(), 2, **wishes)
 
 
-@pytest.mark.parametrize(("names", "count"), [(PEOPLE, 2), (["ill", "well", "Doe_19500412"], 10)])
+@pytest.mark.parametrize(
+    ("names", "count"), [(PEOPLE, 10), ([*"abcde"], 2), (["ill", "well", "Doe_19500412"], 10)]
+)
 def test_they_are_refused_unless_the_owner_names_them_as_classes(tmp_path, names, count):
     write(tmp_path, names, count)
     with pytest.raises(LearnerError, match=r"seem to be patients.*--classes"):
