@@ -184,7 +184,8 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
     job = answer["job"]
     training, privacy = job["training"], job["privacy"]
     work = f"{training['local_epochs']} passes" if training["local_epochs"] else (
-        f"{training['local_steps']} steps{' or more' if training.get('passes') else ''}"
+        f"{training['local_steps']} step{'s' * (training['local_steps'] != 1)}"
+        f"{' or more' if training.get('passes') else ''}"
     )  # fmt: skip
     if training.get("round_s"):
         work = f"{training['round_s']:g} s"
@@ -210,6 +211,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             ("tells", _told(job)),
             ("never sends", "your records"),
             ("privacy", limit if privacy["mechanism"] != "none" else SUM_ONLY if sums else OPEN),
+            ("budget", answer.get("budget")),
             *_hidden(sums),
         ]
     )

@@ -78,7 +78,9 @@ def add_commands(commands: Commands) -> None:
 
 
 def _show(target: Target, arguments: Arguments) -> None:
-    present(lambda: _with_spent(call(target, "privacy.show")), privacy, arguments)
+    present(
+        lambda: _with_spent(call(target, "privacy.show")), privacy, arguments, doing="computing"
+    )
 
 
 def _with_spent(answer: dict[str, Any]) -> dict[str, Any]:
@@ -163,7 +165,8 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
     if owner["epsilon"]:
         limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
         spent = None if answer["spent"] is None else answer["spent"] + answer["declared"]
-        lines.append(("all jobs", f"{limit}; {_spent(spent)}"))
+        is_over = spent is not None and spent > owner["epsilon"]
+        lines.append(("all jobs", f"{limit}; {_spent(spent)}{', more than this limit' * is_over}"))
     elif answer["taken"]:
         lines.append(("all jobs", f"no limit (privacy.epsilon); {_spent(answer['spent'])}"))
     return lines

@@ -58,8 +58,8 @@ def begun(answer: dict[str, Any]) -> str:
 
 def repeated(answer: dict[str, Any]) -> str:
     """`gossipctl job repeat`."""
-    start = "the last model" if answer["continues"] else "fresh weights"
-    lines = [f"version {answer['version']} trains anew, from {start}"]
+    start = "again, from the last model" if answer["continues"] else "anew, from fresh weights"
+    lines = [f"version {answer['version']} trains {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
     lines += [STILL_MEMBER.format(site, shlex.quote(site)) for site in answer["still_members"]]
     is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
@@ -73,7 +73,9 @@ def _next(answer: dict[str, Any]) -> list[str]:
     whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
     waits = answer["sites"] or answer["min_peers"] > 1
     lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
-    return lines + [answer[key] for key in ("secure_aggregation", "warning") if answer.get(key)]
+    return lines + [
+        answer[key] for key in ("secure_aggregation", "budget", "warning") if answer.get(key)
+    ]
 
 
 def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:

@@ -30,13 +30,16 @@ def summary(facts: Facts) -> str:
         trained += f" ({said})"
     passes = 0 if is_script or _private(facts) else training.get("passes", 0)
     least = "at least " if passes else ""
-    work = f"{least}{training['local_steps']} optimizer steps"
+    work = f"{least}{training['local_steps']} optimizer step{'s' * (training['local_steps'] != 1)}"
     if training.get("local_epochs"):
         work = f"{training['local_epochs']} passes over its records"
     if round_s := training.get("round_s"):
         work = f"as many optimizer steps as it managed in {round_s:g} s"
     if not is_script:
-        work += f" with batches of {least}{training['batch_size']} records and {_optimizer(job)}"
+        batches = f"batches of {least}{training['batch_size']} records"
+        if 0 < (facts.record.get("records") or 0) < training["batch_size"]:
+            batches += " (all of them, at a site with fewer)"
+        work += f" with {batches} and {_optimizer(job)}"
     mixing = ""
     who = who_trained(facts.contributions)
     if who != "One site":

@@ -1,10 +1,24 @@
-"""Warns an owner whose records can be given one privacy budget after another without a question."""
+"""Tells an owner that the budgets of private runs add up, and warns if nothing limits them."""
 
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
 
-LIMIT = "to limit all jobs together, set privacy.epsilon in {file}"
+LIMIT = "to limit all jobs together, write epsilon under [privacy] in {file}, and restart gossipd"
+
+
+def of_new_run(job: LocalJob) -> str:
+    """What the owner must know before the current run spends its ε, or ''. Reads the store."""
+    posted, limit = job.posted, job.config.privacy.epsilon
+    if posted is None or not posted.job.privacy.active:
+        return ""
+    count = len({one.run for one in job.local.store.private_steps()} - {posted.run})
+    earlier = (
+        f"this is a new budget, which adds to that of {count} earlier run{'s' * (count != 1)} on"
+        " your records; gossipctl privacy shows the total"
+    )
+    own = f"your limit for all jobs is ε = {limit:g}: beyond it, this site takes no steps"
+    return "; ".join([earlier] * bool(count) + [own] * bool(limit))
 
 
 def unlimited(job: LocalJob) -> tuple[str, str] | None:

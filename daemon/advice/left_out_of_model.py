@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
+from daemon.job.record.statements import Record, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
 
 NAMED = 3
@@ -33,4 +34,23 @@ def left_out_of_model(job: LocalJob) -> tuple[str, str] | None:
             f"{ended}, but the records of {', '.join(names[:NAMED])}{more} are not in the model.",
             f"To train anew with all sites: {REPEAT}.{save}",
         )
+    if idle := _only_inherited(job, record):
+        return (
+            f"{ended}, but {', '.join(idle[:NAMED])} took no step in this run.",
+            f"The model has those records only from earlier runs.{save}",
+        )
     return None
+
+
+def _only_inherited(job: LocalJob, record: Record) -> list[str]:
+    """This site, or for the author any live one, if others have trained without it."""
+    local, trained = job.local, {part.key for part in record.sites}
+    if not trained or unrecorded(record.gaps):
+        return []
+    me, is_live = local.overlay.my_id, local.overlay.members.is_live
+    return [
+        "this site" if part.peer == me else local.name_of(part.peer)
+        for part in record.inherited
+        if part.key not in trained
+        and (part.peer == me or (not local.progress.author and is_live(part.peer)))
+    ]

@@ -112,7 +112,7 @@ class PrivateDraft:
                 f"warning: {self._all_rows:,} records of {self.owners} owner"
                 f"{'s' * (self.owners != 1)} are too few for ε = {self.epsilon:g}: the noise is"
                 " larger than what they can teach, and the model may be no better than a constant"
-                f" answer. It takes about {_rounded(excess * self._all_rows, 2):,} records, or a"
+                f" answer. It takes about {_rounded(excess * self._all_rows, 2):,} records in all, or a"
                 " larger --epsilon, or fewer columns or classes"
             )
         yield from (f"warning: {note}" for note in self._groups())
@@ -120,7 +120,9 @@ class PrivateDraft:
 
     def _uncovered(self) -> str:
         given = [key for key in FIGURES if any(key in one for one in self._columns.values())]
-        told = ", ".join(["each column's kind", *given]) if self._columns else "the classes"
+        told = (
+            f"the columns' keys {', '.join(['kind', *given])}" if self._columns else "the classes"
+        )
         rows = "the number of rows" if self.rows else "your rough number of rows"
         return (
             f"ε does not cover what the job says of your records: {told}, and {rows}. All"

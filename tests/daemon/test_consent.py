@@ -33,6 +33,8 @@ async def test_the_same_private_job_again_needs_another_approval(peers, private)
         await approve(b)
         await finished([a, b])
         assert "spend another ε = 2" in await arrived(b, await a.job.submit(private))
+        for peer in (a, b):
+            assert "adds to that of 1 earlier run" in (await peer.call("job.show"))["budget"]
     async with peers() as start:  # a restart is no approval
         b = await start("b", **ASKS)
         assert b.job.board.unapproved
@@ -79,6 +81,16 @@ async def test_the_record_has_the_epsilon_of_a_model_with_its_ancestors(peers, p
             found = verify.checked(tmp_path / "model")
             assert epsilon - 0.1 < found["epsilon"] <= epsilon
             assert f"ε ≤ {found['epsilon']:g} at δ = 1e-05" in verify.shown(found)
+
+
+async def test_a_site_at_its_limit_and_the_author_are_told_that_it_took_no_step(peers, private):
+    async with peers() as start:
+        a, b = await start("a", job=private), await start("b", privacy={"epsilon": 2.0})
+        await finished([a, b])
+        await finished([a, b], (await a.call("job.repeat", continues=True))["run"])
+        assert "your limit for all jobs is ε = 2" in (await b.call("job.show"))["budget"]
+        assert "this site took no step in this run" in await headline(b)
+        assert "b took no step in this run" in await headline(a)
 
 
 @pytest.fixture

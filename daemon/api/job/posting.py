@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from daemon.advice import secure_sums
-from daemon.advice.budgets import unlimited
+from daemon.advice.budgets import of_new_run, unlimited
 from daemon.config.settings import Config
 from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
@@ -61,6 +61,8 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     that it `reads` besides installed software, and what this machine cannot keep it from
     (`not_prevented`).
 
+    `budget`: of a private job, what earlier runs and the owner's limit mean for it, or ''.
+
     `base`: the job's pretrained model, or null: its `name`, `size_bytes`, `licence` and `origin` as
     the author gives them, the `sources` that this peer would ask, and what it `lacks` to run it.
 
@@ -86,6 +88,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         "code": await _code(job, posted.job, board.approved_job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
+        "budget": of_new_run(job),
         "job": as_table(posted.job),
     }
 
@@ -109,6 +112,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "private_data": "",
         "author_name": None,
         "changes": None,
+        "budget": "",
         "code": await _code(job, stored, None),
         "base": described(stored.base, job.config),
         "sums": secure_sums.described_run(job, run, stored),
@@ -215,6 +219,8 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
         answer["wire"] = f"{wire.wire}: {wire.reason}"
     if sums := secure_sums.described(job):
         answer["secure_aggregation"] = " ".join([*sums["sentences"], sums["whom"]]).strip()
+    if budget := of_new_run(job):
+        answer["budget"] = budget
     return answer | ({"warning": warning} if (warning := weakness(posted.job)) else {})
 
 
