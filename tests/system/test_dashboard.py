@@ -197,7 +197,9 @@ def test_the_page_tells_of_a_stall_and_follows_again_right_after_it(network, chr
 
 def test_a_missing_peer_is_named_with_advice(peers, chromium):
     alice, *others = peers
-    wait_until(lambda: alice.call("train.status")["round"] > 5, 60, "some rounds")
+    wait_until(lambda: alice.call("train.status")["mixed"] == len(others), 60, "all train")
+    first = alice.call("train.status")["round"]
+    wait_until(lambda: alice.call("train.status")["round"] > first + 20, 60, "some rounds")
     for peer in others:
         peer.kill()
     url = alice.call("dashboard.open", read_only=True)["url"]
