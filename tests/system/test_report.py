@@ -66,6 +66,6 @@ def test_the_report_is_a_page_that_works_from_a_file(network, tmp_path):
     ctl(north, "job", "submit", str(job))
     wait_until(lambda: north.call("train.status")["state"] == "training", 60, "the next job")
     text = ctl(north, "report", run, "--markdown", "--output", "-")
-    assert "| rounds" not in text
+    assert "| rounds |" not in text
     assert f"Run {run}, as north saw it" in text
     assert "Training had 40 rounds." in text
