@@ -112,8 +112,8 @@ class PrivateDraft:
                 f"warning: {self._all_rows:,} records of {self.owners} owner"
                 f"{'s' * (self.owners != 1)} are too few for ε = {self.epsilon:g}: the noise is"
                 " larger than what they can teach, and the model may be no better than a constant"
-                f" answer. It takes about {_rounded(excess * self._all_rows, 2):,} records in all, or a"
-                " larger --epsilon, or fewer columns or classes"
+                f" answer. It takes about {_rounded(excess * self._all_rows, 2):,} records in all,"
+                " or a larger --epsilon, or fewer columns or classes"
             )
         yield from (f"warning: {note}" for note in self._groups())
         yield self._uncovered()
