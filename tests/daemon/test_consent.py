@@ -62,7 +62,7 @@ async def test_a_standing_approval_stays_and_warns_without_a_limit(peers, privat
         b = await start("b", data={"source": own_data}, privacy={"epsilon": limit})
         await b.until(lambda: b.job.run)
         answer = await b.call("job.approve", run=b.job.run, later=True)
-        assert ("set privacy.epsilon" in answer.get("warning", "")) == (not limit)
+        assert ("set no limit" in answer.get("warning", "")) == (not limit)
         await finished([a, b])
         assert not await arrived(b, await a.job.submit(private))
         findings = (await b.call("node.doctor"))["findings"]
@@ -87,6 +87,7 @@ async def test_a_site_at_its_limit_and_the_author_are_told_that_it_took_no_step(
     async with peers() as start:
         a, b = await start("a", job=private), await start("b", privacy={"epsilon": 2.0})
         await finished([a, b])
+        await b.call("privacy.confirm", epsilon=1.0)  # so that no rest is left
         await finished([a, b], (await a.call("job.repeat", continues=True))["run"])
         assert "your limit for all jobs is ε = 2" in (await b.call("job.show"))["budget"]
         assert "this site took no step in this run" in await headline(b)

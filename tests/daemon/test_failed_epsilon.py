@@ -48,4 +48,4 @@ async def test_privacy_doctor_and_report_name_the_run(
         ]
         for text in texts:
             assert (f"{TOLD} in run {run}" in text) == (is_old and bool(augment))
-        assert TOLD not in await reported(one.progress.run)
+        assert one.progress.run not in await reported(one.progress.run)

@@ -175,6 +175,7 @@ class Record:
         said = {one.peer: one.read() for one in self.signed}
         trained = [one for one in said.values() if one.rounds]
         more = ("held_out", "data_digest", "gossipd", "model_sha256")
+        deltas = [one.delta for one in said.values()] + [part.delta for part in self.parts]
         told_by = defaultdict(set)
         for one in self.signed:
             name = one.part.name
@@ -194,7 +195,7 @@ class Record:
                 for part in self.inherited
             ],
             "epsilon": self.epsilon,
-            "delta": max((one.delta for one in (*said.values(), *self.parts)), default=0.0) or None,
+            "delta": max(deltas, default=0.0) or None,
             "began_at": min((one.began_at for one in trained), default=None),
             "ended_at": max((one.ended_at for one in trained), default=None),
             "seconds": max((one.seconds for one in trained), default=0.0),
