@@ -7,7 +7,6 @@ from dataclasses import replace
 from daemon.events import EventLog
 from daemon.job.posting.participation import JobMembers, Participation, Parts
 from daemon.job.posting.spreading import PERMITTED
-from daemon.job.privacy.ledger import DECLARED
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
     JOBS_SINCE,
@@ -20,6 +19,7 @@ from daemon.job.state.messages import (
     Notice,
 )
 from daemon.job.state.network_splits import TOGETHER
+from daemon.job.state.spent import DECLARED
 from daemon.job.state.trust import BLOCKED
 from daemon.storage.backup import RESTORED
 from daemon.storage.job_store import PrefixedStore

@@ -44,7 +44,7 @@ class Peer:
         """A run of an earlier release: split by position, and without a history."""
         found = dataset.load(self.job.data, "", "", self.job.seed)
         with monkeypatch.context() as patch:
-            patch.setattr(dataset, "load_for_run", lambda *_: (found, None))
+            patch.setattr(dataset, "load_for_run", lambda *_, **__: (found, None))
             return self.start(run)[1]
 
 

@@ -13,7 +13,8 @@ from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.leak_meter import RESULT
-from daemon.job.privacy.ledger import DECLARED, SCRIPT, declared, uncounted
+from daemon.job.privacy.ledger import SCRIPT, uncounted
+from daemon.job.state.spent import DECLARED, declared
 from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns

@@ -11,7 +11,8 @@ from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.privacy.leak_meter import RESULT
-from daemon.job.privacy.ledger import declared, uncounted
+from daemon.job.privacy.ledger import uncounted
+from daemon.job.state.spent import declared
 from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.results.comparisons import whole_result
 from daemon.results.contributions import contributions

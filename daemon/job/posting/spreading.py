@@ -18,9 +18,9 @@ from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors, NotAnAuthor
 from daemon.job.posting.board import Approval, JobBoard, JobRejected, PostedJob, kind_of
 from daemon.job.posting.older_peers import offer_to, unknown_to
-from daemon.job.privacy.ledger import has_spent
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
+from daemon.job.state.spent import has_spent
 from daemon.storage.store import StoreFailed
 from learner.job.settings import Job
 from learner.job.wires import Choice, chosen, with_wire

@@ -16,24 +16,20 @@ Rules kept here:
 
 from __future__ import annotations
 
-import json
 import math
-from collections.abc import Collection
 from contextlib import suppress
 
 from daemon.config.settings import PrivacySettings
 from daemon.job.privacy.ancestors import ancestors
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.spent import declared
 from daemon.storage.backup import RESTORED
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import PrivateSteps, StoreFailed
 from learner.job.settings import Job
 from learner.protocol.messages import CountPrivacy, PlanPrivacy, PrivacyCounted, PrivacyPlanned
 
-# A key in the store: the budget that the owner has declared as spent, in addition to the counted
-# steps. JSON with the ε by run.
-DECLARED = "privacy_declared"
 # A key in the store, followed by a run's name: the causes why ε does not cover the whole run,
 # separated by spaces.
 UNCOUNTED = "record uncounted "
@@ -204,15 +200,3 @@ class Ledger:
 def uncounted(store: JobStore, run: str) -> list[str]:
     """The causes (SCRIPT, IMPORT) why a run has revealed more than its counted steps."""
     return store.get(UNCOUNTED + run).split()
-
-
-def has_spent(store: JobStore, runs: Collection[str]) -> bool:
-    """Whether one of these runs has spent any ε here, or may have since a backup."""
-    spent = {one.run for one in store.private_steps()} | declared(store).keys()
-    return bool(store.get(RESTORED)) or not spent.isdisjoint(runs)
-
-
-def declared(store: JobStore) -> dict[str, float]:
-    """The ε that the owner has declared, by run."""
-    found: dict[str, float] = json.loads(store.get(DECLARED, "{}"))
-    return found

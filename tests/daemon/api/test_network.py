@@ -18,6 +18,7 @@ from daemon.identity.renewal import NotRenewed
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.node import Node
 from daemon.storage.store import Store, StoreFull
+from learner.job.settings import Job
 from overlay.enrolment.messages import Denied, Unreachable
 from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, read_ticket, write_ticket
@@ -206,7 +207,7 @@ async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world):
         raise NotAnAuthor("only the founder submits jobs")
 
     node = world.node("i")
-    posted = SimpleNamespace(brief=lambda: {"author": world.id("m")}, job=None)
+    posted = SimpleNamespace(brief=lambda: {"author": world.id("m")}, job=Job())
     node.catalogue.first = SimpleNamespace(posted=posted, spreader=SimpleNamespace(submit=submit))
     answer = await Methods(network_api, node).revoke("m1")
     assert answer["submitted"] == ""

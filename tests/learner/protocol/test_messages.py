@@ -26,6 +26,7 @@ BY_TYPE = {
     tuple[tuple[str, str, bool], ...]: st.lists(
         st.tuples(TEXT, TEXT, st.booleans()), max_size=4
     ).map(tuple),
+    tuple[tuple[float, float, int], ...]: st.sampled_from([(), ((1.5, 0.25, 3),)]),
     tuple[tuple[bool, float, float, int], ...]: st.lists(
         st.tuples(st.booleans(), FLOAT, FLOAT, st.integers(0, 2**31)), max_size=4
     ).map(tuple),

@@ -1,0 +1,25 @@
+"""What the store knows of spent privacy budgets, for the ledger and for approvals."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+
+from daemon.storage.backup import RESTORED
+from daemon.storage.job_store import JobStore
+
+# A key in the store: the budget that the owner has declared as spent, in addition to the counted
+# steps. JSON with the ε by run.
+DECLARED = "privacy_declared"
+
+
+def declared(store: JobStore) -> dict[str, float]:
+    """The ε that the owner has declared, by run."""
+    found: dict[str, float] = json.loads(store.get(DECLARED, "{}"))
+    return found
+
+
+def has_spent(store: JobStore, runs: Collection[str]) -> bool:
+    """Whether one of these runs has spent any ε here, or may have since a backup."""
+    spent = {one.run for one in store.private_steps()} | declared(store).keys()
+    return bool(store.get(RESTORED)) or not spent.isdisjoint(runs)
