@@ -337,7 +337,7 @@ async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
         await a.job.submit(job_with(start=begins))
         liar = await start("liar", learner={"approve": "always"})
         await liar.until(lambda: liar.job.run)
-        parts = tuple(Part(name=f"{n:02}" + "\1" * 56, peer=f"{n:064}") for n in range(64))
+        parts = tuple(Part(name=f"{n:02}" + "\1" * 48, peer=f"{n:064}") for n in range(64))
         text = msgspec.json.encode(Statement(name="liar", is_shared=True, inherited=parts))
         liar.job.notices.post("statement", text.decode(), run=liar.job.run)
         await study.start("b", 60)
