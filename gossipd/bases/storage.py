@@ -134,18 +134,24 @@ def take(
     paths = {one: path for one, path in found.items() if path is not None}
     if lacking := [one for one in base.files if one not in paths]:
         paths |= _downloaded(base, lacking, sources, may_download, say)
+    # A download that is too large gets its process killed, which would leave the copy behind.
+    _refuse([one for one, path in paths.items() if not _has_size(path, one)], paths, base)
     with _workplace(bases_dir) as copies:
         for one, path in paths.items():
             (copies / one.name).parent.mkdir(exist_ok=True)
             shutil.copyfile(path, copies / one.name)
-        if wrong := wrong_files(copies, base):
-            raise NotFound(
-                f"{paths[wrong[0]]} is not the pinned file of {base.name}: its SHA-256 differs."
-                " Delete it and try again, or copy the base from a peer of the job"
-            )
+        _refuse(wrong_files(copies, base), paths, base)
         folder = _publish(copies, bases_dir, base)
     shutil.rmtree(partial_of(bases_dir, base), ignore_errors=True)
     return folder
+
+
+def _refuse(wrong: list[File], paths: dict[File, Path], base: Base) -> None:
+    if wrong:
+        raise NotFound(
+            f"{paths[wrong[0]]} is not the pinned file of {base.name}: its SHA-256 differs."
+            " Delete it and try again, or copy the base from a peer of the job"
+        )
 
 
 def _downloaded(

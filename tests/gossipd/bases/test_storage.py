@@ -63,6 +63,17 @@ def test_collected_files_become_the_base_only_if_all_are_right(base, tmp_path):
     assert storage.finish(tmp_path, base) == storage.folder_of(tmp_path, base)
 
 
+def test_a_download_of_another_size_is_never_copied(base, tmp_path, monkeypatch):
+    base, served = replace(base, name="a/b", revision="c" * 40), tmp_path / "other"
+    files_only(served)
+    (served / "model.safetensors").write_bytes(bytes(5 * base.size))
+    monkeypatch.setattr(hub, "listing", lambda name, revision: None)
+    monkeypatch.setattr(hub, "download", lambda name, revision, file: served / file)
+    with pytest.raises(storage.NotFound, match="not the pinned file"):
+        storage.take(tmp_path / "bases", base, may_download=True)
+    assert not (tmp_path / "bases").exists()
+
+
 def test_a_download_is_allowed_announced_and_checked(base, tmp_path, monkeypatch):
     base, said, served = replace(base, name="a/b", revision="c" * 40), [], tmp_path / "other"
     files_only(served, seed=1)
