@@ -208,9 +208,8 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     year.approve("West")
     year.until("is told", lambda at: "not in the model" in year.headline(at), ["West", "North"])
     assert "the records of West" in year.headline("North")
-    if not is_secure:  # no sum has its part, so it gets no model
-        year.until("has the model", lambda site: year.status(site)["state"] == "finished")
-        year.check()
+    year.until("has the model", lambda site: year.status(site)["state"] == "finished")
+    year.check()
 
     # A column is corrected, and the fifth site is on the roster now. Later runs are shorter.
     job = year.folder / "job.toml"
@@ -234,7 +233,7 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     year.ctl("North", "revoke", "Lake")
     year.ctl("North", "job", "repeat", "--continue")
     year.approve_in_turn()
-    continued = year.finish(inherits=ROWS)
+    year.finish(inherits=ROWS)
 
     # A disk is lost: the new member is the same site.
     year.sites.pop("East").kill()
@@ -242,8 +241,8 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     year.join("East")
     year.approve("East")
     year.until("knows East", lambda site: "East" not in year.headline(site), ["North"])
-    for site in ("North", "South", "West"):
-        year.check_results(site, continued)
+    year.until("has the model", lambda site: year.status(site)["state"] == "finished")
+    year.check()
 
     # The founder leaves, and its deputy repeats the study from fresh weights.
     year.ctl("North", "deputy", "South")
