@@ -210,6 +210,12 @@ def _as_json(value: Any) -> Any:
     return list(value) if isinstance(value, tuple) else value
 
 
+def _use(column: dict[str, Any]) -> str | None:
+    if column.get("predict"):
+        return "predicted"
+    return None if column.get("kind") in ("left out", "group") else "input"
+
+
 def columns(facts: Facts) -> list[Block]:
     """What the columns of a table mean, the classes, and notes on this site's data."""
     data = facts.job["job"]["data"]
@@ -217,7 +223,7 @@ def columns(facts: Facts) -> list[Block]:
     if known := data.get("columns"):
         rows = [
             (name, column.get("kind"), column.get("unit") or None, _values(column),
-             "predicted" if column.get("predict") else "input")
+             _use(column))
             for name, column in list(known.items())[:MOST_COLUMNS]
         ]  # fmt: skip
         blocks.append(Table(("column", "kind", "unit", "typical values", "use"), rows))

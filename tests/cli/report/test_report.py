@@ -333,12 +333,14 @@ def test_a_private_run_says_what_its_limit_covers(answers, report, monkeypatch):
 def test_a_regression_has_its_error_in_the_units_of_the_data(answers, report):
     data = answers.results["job.show"]["job"]["data"]
     days = {"kind": "number", "unit": "days", "typical": 10.0, "spread": 5.0, "predict": True}
-    data |= {"target": "value", "columns": {"age": {"kind": "number"}, "days": days}}
+    columns = {"age": {"kind": "number"}, "id": {"kind": "left out"}, "days": days}
+    data |= {"target": "value", "columns": columns}
     answers.results["model.evaluate"] |= {"accuracy": None, "test_loss": 0.04}
     found = sections(report())
     assert "| mean squared error (scaled) | 0.04 |" in found["Results"]
     assert "| root mean squared error of days | 1 days |" in found["Results"]
     assert "| days | number | days | 10 ± 5 | predicted |" in found["Data"]
+    assert "| id | left out | – | – | – |" in found["Data"]
     assert "for regression" in found["What was trained"]
 
 
