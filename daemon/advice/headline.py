@@ -10,6 +10,7 @@ from typing import Literal
 
 from daemon.advice import secure_sums
 from daemon.advice.doctor import (
+    Finding,
     duplicate,
     examine,
     exclusion,
@@ -88,14 +89,21 @@ def _problems(node: Node, job: LocalJob) -> Iterator[Headline]:
     for urgent in (duplicate(node), failing_learner(job.local.progress)):
         if urgent is not None:
             yield Headline("attention", _sentence(urgent.found), _sentence(urgent.remedy))
-    for finding in examine(node, job):
-        if finding.state == "problem" and finding.subject in SERIOUS:
-            found = f"{finding.subject}: {finding.found}"
-            yield Headline("attention", _sentence(found), _sentence(finding.remedy))
+    serious = [f for f in examine(node, job) if f.state == "problem" and f.subject in SERIOUS]
+    yield from (_of_finding(finding) for finding in serious if finding.subject != "versions")
     progress = job.local.progress
     if progress.checkpoint_error:
         text = f"The model cannot be saved: {progress.checkpoint_error}"
         yield Headline("attention", _sentence(text), "Training goes on; free some space.")
+    # An old member may stay for the whole run, and must hide nothing else.
+    older = [finding for finding in serious if finding.subject == "versions"]
+    if older and not (progress.state == "training" and _training(job).tone == "attention"):
+        yield _of_finding(older[0])
+
+
+def _of_finding(finding: Finding) -> Headline:
+    found = f"{finding.subject}: {finding.found}"
+    return Headline("attention", _sentence(found), _sentence(finding.remedy))
 
 
 def _training(job: LocalJob) -> Headline:

@@ -77,6 +77,20 @@ async def test_status_members_and_doctor_name_it(peers, job, join_old, is_secure
         assert needs in members(await a.call("overlay.members"))
 
 
+async def test_it_hides_no_other_trouble(peers, job, join_old):
+    async with peers() as start:
+        a = await start("a", job=job)
+        await a.until_state("waiting")
+        await join_old(start, a, 17)
+        progress = a.job.local.progress
+        progress.state, progress.reason = "training", ""
+        assert "bob does not train" in headline(a.node, a.job).sentence
+        progress.reason = "the loss is not finite"
+        assert headline(a.node, a.job).sentence == "The loss is not finite."
+        progress.checkpoint_error = "no space"
+        assert "cannot be saved" in headline(a.node, a.job).sentence
+
+
 async def test_a_member_that_can_read_the_job_is_not_named(peers, small_job, join_old):
     async with peers() as start:
         a = await start("a", job=training(small_job, min_peers=2))
