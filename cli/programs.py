@@ -21,8 +21,8 @@ def ask(
     try:
         return programs.ask(question, reach=reach, nice=nice)
     except programs.ProgramFailed as error:
-        earlier_lines = error.output.rpartition("\n")[0]  # such as a traceback; there is no log
-        raise ControlError(REFUSED, f"{error}\n{earlier_lines}".strip()) from None
+        printed = error.output * ("\n" in error.output)  # such as a traceback; there is no log
+        raise ControlError(REFUSED, f"{error}\n{printed}".strip()) from None
 
 
 def ask_about(folder: Path, question: Question[Answer]) -> Answer:
