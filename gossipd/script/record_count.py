@@ -14,6 +14,8 @@ Rules kept here:
 - a batch of sequences may have its records first or second, so the shorter of the two counts.
 
 Copies of a record that get answers of their own, as in augmentation, cannot be told from records.
+Nor can a rounded accuracy, or a mean over labels, that happens to be a fraction of repeated or
+extra rows: then the count is too high.
 """
 
 from __future__ import annotations
