@@ -41,7 +41,7 @@ from learner.errors import LearnerError
 from learner.job import settings as job
 from learner.job.checks import gives_classes
 from learner.job.columns import OwnTable, group_column
-from learner.job.data_sources import BUILT_IN
+from learner.job.data_sources import BUILT_IN, OWN
 
 # Each evaluation reads them again, and other commands wait meanwhile. With so many samples the
 # standard error of an accuracy is at most half a percent.
@@ -213,7 +213,9 @@ def load_for_run(
     if source == "none":
         nothing, labels = torch.empty(0, 1), torch.empty(0, dtype=torch.long)
         return Dataset(nothing, labels, nothing, labels, 2), None
-    if not data.task.has_classes and gives_classes(source):
+    # For a peer that lacks the job's kind of data, `sources.read` names the next step.
+    is_given = source != OWN and not data.columns
+    if is_given and not data.task.has_classes and gives_classes(source):
         raise LearnerError(
             "data", f'{source} has classes; for data.target = "{data.target}" take npz:PATH,'
             " csv:PATH or package.module:factory",

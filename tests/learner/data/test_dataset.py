@@ -288,6 +288,10 @@ def test_sources_with_classes_have_no_other_targets():
     assert "digits has classes" in failure("digits", target="value")
 
 
+def test_a_peer_without_data_is_told_so_for_every_target():
+    assert "start it with --data FILE" in failure("own", target="survival")
+
+
 def test_labels_can_have_names(source):
     y = np.eye(10)[:, :2]
     named = load(source(np.zeros((10, 2)), y), target="labels", classes=("cat", "dog"))
