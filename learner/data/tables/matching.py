@@ -20,6 +20,7 @@ import numpy
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import beyond_memory
+from learner.data.account import Account
 from learner.data.disk.encoding import Encoding
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
@@ -56,6 +57,7 @@ class Fit:
     unused: list[str] = field(default_factory=list)
     missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
     group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
+    account: Account = field(default_factory=Account)
 
 
 @dataclass(frozen=True, slots=True)
