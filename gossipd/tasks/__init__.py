@@ -6,6 +6,7 @@ A task is one file here, and one entry in TASKS. Other code asks the task, and n
 
 from __future__ import annotations
 
+from gossipd.tasks.amounts import Amounts
 from gossipd.tasks.classification import Classification
 from gossipd.tasks.multi_label import MultiLabel
 from gossipd.tasks.regression import Regression
@@ -16,7 +17,7 @@ __all__ = ["DEFAULT", "TASKS", "Task", "task_named"]
 
 # If several tasks can predict the columns of a table, a job without `data.target` gets the first.
 TASKS: dict[str, Task] = {
-    task.name: task for task in (Classification(), Regression(), MultiLabel(), Survival())
+    task.name: task for task in (Classification(), Regression(), Amounts(), MultiLabel(), Survival())
 }
 DEFAULT = Classification.name
 

@@ -29,7 +29,7 @@ class Classification(Task):
     drafted_penalty = 40.0  # two logits share a difference, which halves its penalty
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        return len(kinds) == 1 and kinds[0] != "number"
+        return len(kinds) == 1 and kinds[0] not in ("number", "amount")
 
     def targets(self, y: Tensor) -> Tensor:
         if y.ndim != 1:

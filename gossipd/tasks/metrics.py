@@ -215,7 +215,7 @@ def calibration_error(outputs: Tensor, y: Tensor) -> float:
 # Values.
 
 
-@metric("value", larger_is_better=True, title="R²", bounds=(-math.inf, 1.0))
+@metric("value", "amount", larger_is_better=True, title="R²", bounds=(-math.inf, 1.0))
 def r2(outputs: Tensor, y: Tensor) -> float:
     """The share of the variance that the model explains; the mean of the columns that vary."""
     truth = y.double()
@@ -224,7 +224,7 @@ def r2(outputs: Tensor, y: Tensor) -> float:
     return float(explained[(y != y[0]).any(0)].mean())
 
 
-@metric("value", larger_is_better=False, form="unit", bounds=POSITIVE)
+@metric("value", "amount", larger_is_better=False, form="unit", bounds=POSITIVE)
 def mean_absolute_error(outputs: Tensor, y: Tensor) -> float:
     """In the column's unit; of several columns, their mean."""
     return float((outputs - y).double().abs().mean())

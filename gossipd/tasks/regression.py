@@ -44,7 +44,7 @@ class Regression(Task):
     def constant(self, y: Tensor, width: int) -> Tensor:
         return y.mean(0)
 
-    def error_in_unit(self, loss: float, spread: float) -> tuple[str, float]:
+    def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:
         return "root mean squared error", math.sqrt(loss) * spread
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:

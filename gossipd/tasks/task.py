@@ -52,8 +52,9 @@ class Task(ABC):
     """The `optimizer.penalty` that it writes for one predicted column."""
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        """Whether the task can predict table columns of these kinds (number, yes/no, category, or
-        event for one with `events`), in the order of their names."""
+        """Whether the task can predict table columns of these kinds (number, yes/no, category,
+        event for one with `events`, amount for one with `never_negative`), in the order of their
+        names."""
         return False
 
     def targets(self, y: Tensor) -> Tensor:
