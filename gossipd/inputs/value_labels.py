@@ -1,0 +1,46 @@
+"""The labels that a job gives to the values of a column, as in `labels = {1 = "male"}`.
+
+A cell or a flag may have the label in place of its value. A label that two values share, or that
+can be read as a value itself, is only shown.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from gossipd.inputs.columns import Columns, folded, matched, number, yes_or_no
+
+
+def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
+    """The values of a column of `data.columns`, by their `folded` labels."""
+    labels, kind = column.get("labels", {}), column.get("kind", "number")
+    counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
+    read = {"number": number, "yes/no": yes_or_no}.get(kind, lambda _: None)
+    return {
+        folded(label): value
+        for value, label in labels.items()
+        if counts[folded(label)] == 1 and read(label) is None
+    }
+
+
+def without_labels(columns: Columns, row: Mapping[str, Any]) -> dict[str, Any]:
+    """A row with values in place of labels."""
+    found = dict(row)
+    if labelled := {name for name, column in columns.items() if column.get("labels")}:
+        for name, here in matched(columns, row).items():
+            if name in labelled:
+                found[here] = values_by_label(columns[name]).get(folded(str(row[here])), row[here])
+    return found
+
+
+def class_named(columns: Columns, word: str) -> str:
+    """The class whose label is `word`, or else `word`."""
+    predicted = next((column for column in columns.values() if column.get("predict")), {})
+    return values_by_label(predicted).get(folded(word), word)
+
+
+def with_label(value: str, labels: Mapping[str, str]) -> str:
+    """'1 (male)', or '1' if it has no label."""
+    return f"{value} ({labels[value]})" if value in labels else value
