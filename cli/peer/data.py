@@ -43,6 +43,16 @@ def add_command(commands: Any) -> None:
     add_notation(check)
 
 
+def add_codebook(parser: argparse.ArgumentParser) -> None:
+    """Declare the flag for a codebook that is not in the table's file."""
+    parser.add_argument(
+        "--codebook",
+        default="",
+        metavar="FILE",
+        help="REDCap's data dictionary, which describes the table's columns and codes",
+    )
+
+
 def add_notation(parser: argparse.ArgumentParser) -> None:
     """Declare the flags for files that do not tell how they are written."""
     parser.add_argument("--decimal", choices=(".", ","), help="the decimal mark in the table")
@@ -94,7 +104,7 @@ def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
         from daemon.config.loading import load_config
 
         own = load_config(arguments.config, flags={}, environ=os.environ).own_table
-    chosen = {key: getattr(arguments, key) for key in ("decimal", "dates")}
+    chosen = {key: getattr(arguments, key, "") for key in ("decimal", "dates", "codebook")}
     for name, codes in arguments.missing:
         known = own.get("missing", {})
         own["missing"] = {**known, name: [*known.get(name, ()), *codes]}
