@@ -96,6 +96,29 @@ class Column:
         maximum=MAX_BUCKETS,
     )
     flag: bool = setting(False, "whether one more input says that the value is missing")
+    exact: bool = setting(
+        False,
+        "whether a category's values are compared as written: Aa is not AA, 345.10 is not 345.1",
+        since=19,
+    )
+    missing_words: bool = setting(
+        False,
+        "whether UNK, NASK, 'not done' and the like are missing values, unless `values` has them;"
+        " among numbers or dates, every text without a digit is",
+        since=19,
+    )
+    censored_at: str = setting(
+        "", "for a time to an event, the column with the times of rows without the event", since=19
+    )
+    since: str = setting(
+        "",
+        "for a time to an event that is written as a date, the column with the date on which"
+        " follow-up starts; the time is the days between them",
+        since=19,
+    )
+    uncensored: bool = setting(
+        False, "with `events`: in a table without this column, every row has the event", since=19
+    )
 
     @property
     def classes(self) -> tuple[str, ...]:
@@ -187,8 +210,12 @@ def _wrong(name: str, column: Column) -> str:
         return "a text needs buckets for its words, such as buckets = 1024"
     if column.values if column.kind != "category" else not (column.values or column.buckets):
         return "a category needs its values, and only a category has them"
-    if len({folded(value) for value in column.values}) < len(column.values):
-        return "two of its values are the same, apart from capital letters"
+    if len(set(column.values if column.exact else map(folded, column.values))) < len(column.values):
+        return "two of its values are the same, apart from capital letters; or set exact = true"
+    if column.exact and column.kind not in ("category", *UNSEEN):
+        return "only a category has exact: leave it out"
+    if column.uncensored and not column.events:
+        return "only a column with events has uncensored: leave it out"
     if column.predict and column.kind in (*UNSEEN, "date", "text"):
         return f"a column of kind {column.kind} cannot be predicted"
     if column.predict and column.kind == "category" and len(column.values) < 2:
@@ -281,6 +308,14 @@ def check_columns(data: Any, source: str) -> list[Problem]:
     if data.target not in targets:
         hint = f'leave it out, or write "{targets[0]}"'
         problems.append(Problem(source, "data.target", "does not fit data.columns", hint))
+    has_events = any(column.events for column in columns.values())
+    for name, column in columns.items():
+        is_time = has_events and column.predict and not column.events
+        for other in filter(None, (column.censored_at, column.since)):
+            if not is_time or other not in columns or columns[other].predict:
+                wrong = "censored_at and since are for the time to an event, and name other columns"
+                hint = 'list those with kind = "left out"'
+                problems.append(Problem(source, f"data.columns.{name}", wrong, hint))
     if data.classes:
         hint = "leave it out"
         problems.append(Problem(source, "data.classes", "are those of data.columns", hint))
