@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar
 
 from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.job.proposal import Proposal
 
 Answer = TypeVar("Answer")
 Table = dict[str, Any]
@@ -46,6 +47,17 @@ class CheckData(Question[Checked]):
     source: str
     job: str = ""
     own: Table = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class ProposeMatching(Question[Proposal]):
+    """How the columns, values and units of a table may correspond to the job's."""
+
+    answered_by = "learner.drafts.proposals:answer"
+
+    source: str
+    job: str
+    own: Table
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.arguments import described
-from cli.peer.data import add_notation, look, own_table
+from cli.peer.data import add_codebook, add_notation, look, own_table
 from gossipd.bases.pin import is_folder
 from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
@@ -126,6 +126,7 @@ def add_command(commands: Any) -> None:
         help="no figure in the job, or that others get later, rests on fewer records"
         f" (share.least_records; default: {LEAST_RECORDS})",
     )
+    add_codebook(init)
     add_notation(init)
 
 
@@ -265,6 +266,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))
     if text is None:
         return {}
+    own.pop("codebook", None)  # the job has what the daemon needs of it
     kind, _, path = source.partition(":")
     lines = [
         "# Settings of this peer alone. All of them: gossipd init ANOTHER_FOLDER",

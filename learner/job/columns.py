@@ -12,13 +12,14 @@ from __future__ import annotations
 import datetime
 import math
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from gossipd.inputs.columns import SCALED, UNSEEN, folded
+from gossipd.inputs.columns import NUMBER, SCALED, UNSEEN, folded
 from gossipd.tasks import TASKS, Task
 from learner.job import name_patterns
+from learner.job.proposal import merged
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "text", "group", "left out")
@@ -96,6 +97,17 @@ class Column:
         maximum=MAX_BUCKETS,
     )
     flag: bool = setting(False, "whether one more input says that the value is missing")
+    never_negative: bool = setting(
+        False,
+        "for a predicted count or amount: the model's answers are never below 0",
+        since=19,
+    )
+    description: str = setting("", "what the column means, for the other owners", since=19)
+    labels: dict[str, Any] = setting(
+        {},
+        'what its values mean, as in {1 = "male"}; a table may have a label in place of its value',
+        since=19,
+    )
     exact: bool = setting(
         False,
         "whether a category's values are compared as written: Aa is not AA, 345.10 is not 345.1",
@@ -142,6 +154,17 @@ class OwnTable:
     date_numbers: Mapping[str, str] = field(default_factory=dict)
     unmeasured: Sequence[str] = ()
     file: str = "gossipd.toml"  # where the owner writes these
+    matching: Mapping[str, Any] = field(default_factory=dict)  # the job's in `data.matchings`
+    codebook: str = ""  # the path of REDCap's data dictionary
+
+    def for_table(self, headings: Collection[str]) -> OwnTable:
+        """With the `matching` in force, unless it is for another table: this one has none of the
+        columns that it names."""
+        names = self.matching.get("names", {}).values()
+        applies = not names or any(name in headings for name in names)
+        general = {"names": self.names, "values": self.values, "factors": self.factors}
+        parts: dict[str, Any] = merged(general, self.matching if applies else {})
+        return replace(self, matching={}, **parts)
 
 
 def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
@@ -204,6 +227,10 @@ def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]
 
 def _wrong(name: str, column: Column) -> str:
     """What is wrong with a column by itself, or ''."""
+    if wrong := _wrong_codebook(column):
+        return wrong
+    if column.never_negative and not (column.predict and column.kind == "number"):
+        return "only a predicted number has never_negative: leave it out"
     if not all(text.isprintable() for text in (name, column.unit, *column.values)):
         return "texts must be printable: no line breaks or control characters"
     if column.kind == "text" and not column.buckets:
@@ -225,6 +252,19 @@ def _wrong(name: str, column: Column) -> str:
     if not math.isfinite(column.typical):
         return "typical must be a finite number"
     return "" if column.kind in UNSEEN else _wrong_input(column)
+
+
+def _wrong_codebook(column: Column) -> str:
+    """What is wrong with a column's description and labels, or ''."""
+    if not all(isinstance(label, str) and label.strip() for label in column.labels.values()):
+        return 'labels must be texts, as in {1 = "male"}'
+    if not all(map(str.isprintable, (column.description, *column.labels, *column.labels.values()))):
+        return "description and labels must be printable: no line breaks or control characters"
+    known = set(column.classes)
+    for value in column.labels if column.kind not in UNSEEN else ():
+        if not (NUMBER.fullmatch(value) if column.kind == "number" else value in known):
+            return f"labels has {value!r:.60}, which is no value of this {column.kind}"
+    return ""
 
 
 def _wrong_input(column: Column) -> str:
@@ -265,7 +305,10 @@ def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
     """The tasks that can predict these columns; a job without `data.target` gets the first. Raises
     ValueError if there is none."""
     predicted = [column for _, column in sorted(columns.items()) if column.predict]
-    kinds = ["event" if column.events else column.kind for column in predicted]
+    kinds = [
+        "event" if column.events else "amount" if column.never_negative else column.kind
+        for column in predicted
+    ]
     if kinds == ["event"]:
         raise ValueError("events need a time: add predict = true to the column that has it")
     if not kinds:
