@@ -20,7 +20,7 @@ from gossipd.inputs.columns import NUMBER, SCALED, UNSEEN, folded
 from gossipd.tasks import TASKS, Task
 from learner.job import name_patterns
 from learner.job.proposal import merged
-from learner.schema import MAX_PROBLEMS, Problem, SchemaError, parse, setting
+from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "text", "group", "left out")
 YES_OR_NO = ("no", "yes")
@@ -40,8 +40,8 @@ DATE_NUMBERS = {
 MAX_BUCKETS = 65_536
 # Of all columns together. Other inputs are bounded by the size of the job's text.
 MAX_ALL_BUCKETS = 1_000_000
-# The keys that came with protocol version 18, and the kinds of inputs that can have them.
-LATER_KEYS = {
+# The keys that only inputs have, and of which kinds.
+INPUT_KEYS = {
     "log_around": ("number",),
     "levels": ("number",),
     "shares": ("yes/no", "category"),
@@ -59,6 +59,7 @@ class Column:
         "number, date, yes/no, category (one of `values`), text (free words), group (an id whose"
         " rows are held out together), or left out; the model never sees the last two",
         choices=KINDS,
+        values_since={"group": 18},
     )
     unit: str = setting("", "the unit of a number; an owner's other unit is noticed")
     typical: float = setting(0.0, "a usual number (for a date: days from 2000)")
@@ -80,14 +81,19 @@ class Column:
         0.0,
         "for a skewed amount, the median of its positive numbers; `typical` and `spread` are then"
         " those of ln(1 + 4 × number / log_around)",
+        since=18,
         minimum=0,
         maximum=1e300,
     )
     levels: tuple[float, ...] = setting(
-        (), "the usual numbers, if there are only a few; an owner's other coding is noticed"
+        (),
+        "the usual numbers, if there are only a few; an owner's other coding is noticed",
+        since=18,
     )
     shares: dict[str, Any] = setting(
-        {}, "about which share of the rows has a value, as in {yes = 0.2}; it centres the input"
+        {},
+        "about which share of the rows has a value, as in {yes = 0.2}; it centres the input",
+        since=18,
     )
     buckets: int = setting(
         0,
@@ -95,8 +101,9 @@ class Column:
         " in `values`",
         minimum=0,
         maximum=MAX_BUCKETS,
+        since=18,
     )
-    flag: bool = setting(False, "whether one more input says that the value is missing")
+    flag: bool = setting(False, "whether one more input says that the value is missing", since=18)
     never_negative: bool = setting(
         False,
         "for a predicted count or amount: the model's answers are never below 0",
@@ -269,7 +276,7 @@ def _wrong_codebook(column: Column) -> str:
 
 def _wrong_input(column: Column) -> str:
     """What is wrong with the keys that say how a column becomes inputs, or ''."""
-    for key, kinds in LATER_KEYS.items():
+    for key, kinds in INPUT_KEYS.items():
         if getattr(column, key) and column.predict:
             return f"a predicted column has no {key}: leave it out"
         if getattr(column, key) and column.kind not in kinds:
@@ -289,11 +296,18 @@ def _wrong_input(column: Column) -> str:
     return ""
 
 
-def later_keys(table: Mapping[str, Any]) -> list[str]:
-    """What a job's `data.columns` use that peers before protocol version 18 do not know."""
-    used = {key for given in table.values() for key in LATER_KEYS if key in given}
-    used |= {"spread = 0" for given in table.values() if given.get("spread") == 0}
-    return [f"a column with {key}" for key in sorted(used)]
+def later_than(version: int, table: Mapping[str, Any]) -> list[str]:
+    """What a job's `data.columns` use that this protocol version does not have."""
+    later = []
+    for key in sorted(declared(Column), key=lambda key: key.name):
+        used = [given[key.name] for given in table.values() if key.name in given]
+        if used and key.since > version:
+            later.append(f"a column with {key.name}")
+        values = (value for value, since in key.values_since.items() if since > version)
+        later += [f'a column of {key.name} "{value}"' for value in values if value in used]
+    if version < 18 and any(given.get("spread") == 0 for given in table.values()):
+        later.append("a column with spread = 0")
+    return later
 
 
 def group_column(table: Mapping[str, Any]) -> str:

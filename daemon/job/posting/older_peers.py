@@ -14,12 +14,11 @@ import json
 from daemon.job.state.approved_members import SUMS_SINCE
 from daemon.job.state.messages import JobOffer
 from gossipd.tasks.metrics import METRICS
-from learner.job.columns import group_column, later_keys
+from learner.job.columns import later_than
 from learner.job.combinations import added_in_13, refused_in_17
 from learner.job.settings import Job
 from learner.schema import declared
 
-GROUPS_SINCE = 18
 UPGRADE = "upgrade gossipd to take part, because this job has secure aggregation"
 
 
@@ -42,14 +41,11 @@ def unknown_to(version: int, job: Job) -> list[str]:
         used = value if isinstance(value, tuple) else (value,)
         later = (one for one, since in setting.values_since.items() if since > version)
         unknown += [f"{setting.name}={one}" for one in later if one in used]
-    if version < GROUPS_SINCE and group_column(job.data.columns):
-        unknown.append('a column of kind "group"')
+    unknown += later_than(version, job.data.columns)
     if version < 19 and job.model.pinned.get("gated"):
         unknown.append("a gated base")
-    if version < 18:
-        unknown += later_keys(job.data.columns)
-        if job.training.delay and not job.trains_script:
-            unknown.append("training.delay without a training script")
+    if version < 18 and job.training.delay and not job.trains_script:
+        unknown.append("training.delay without a training script")
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
         unknown.append(f"training.best_by={job.training.best_by}")  # they do not compute it
     if version < 13:
