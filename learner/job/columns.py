@@ -22,7 +22,7 @@ from learner.job import name_patterns
 from learner.job.proposal import merged
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, setting
 
-KINDS = ("number", "date", "yes/no", "category", "text", "group", "left out")
+KINDS = ("number", "date", "yes/no", "category", "text", "picture", "group", "left out")
 YES_OR_NO = ("no", "yes")
 ALL_COLUMNS = "*"  # in `data.missing`
 SPREADSHEET, DAY_S = "spreadsheet days", 86_400
@@ -45,8 +45,8 @@ INPUT_KEYS = {
     "log_around": ("number",),
     "levels": ("number",),
     "shares": ("yes/no", "category"),
-    "buckets": ("category", "text"),
-    "flag": (*SCALED, "yes/no", "category", "text"),
+    "buckets": ("category", "text", "picture"),
+    "flag": (*SCALED, "yes/no", "category", "text", "picture"),
 }
 
 
@@ -56,10 +56,11 @@ class Column:
 
     kind: str = setting(
         "number",
-        "number, date, yes/no, category (one of `values`), text (free words), group (an id whose"
-        " rows are held out together), or left out; the model never sees the last two",
+        "number, date, yes/no, category (one of `values`), text (free words), picture (the path"
+        " of a file, which the job's base reads), group (an id whose rows are held out together),"
+        " or left out; the model never sees the last two",
         choices=KINDS,
-        values_since={"group": 18},
+        values_since={"group": 18, "picture": 19},
     )
     unit: str = setting("", "the unit of a number; an owner's other unit is noticed")
     typical: float = setting(0.0, "a usual number (for a date: days from 2000)")
@@ -104,6 +105,12 @@ class Column:
         since=18,
     )
     flag: bool = setting(False, "whether one more input says that the value is missing", since=18)
+    listed_in: str = setting(
+        "",
+        "for a predicted yes/no that is one of several labels, the column that lists them, as in"
+        " Effusion|Mass",
+        since=19,
+    )
     never_negative: bool = setting(
         False,
         "for a predicted count or amount: the model's answers are never below 0",
@@ -238,7 +245,9 @@ def _wrong(name: str, column: Column) -> str:
         return wrong
     if column.never_negative and not (column.predict and column.kind == "number"):
         return "only a predicted number has never_negative: leave it out"
-    if not all(text.isprintable() for text in (name, column.unit, *column.values)):
+    if column.listed_in and not (column.predict and column.kind == "yes/no"):
+        return "only a predicted yes/no has listed_in: leave it out"
+    if not all(map(str.isprintable, (name, column.unit, column.listed_in, *column.values))):
         return "texts must be printable: no line breaks or control characters"
     if column.kind == "text" and not column.buckets:
         return "a text needs buckets for its words, such as buckets = 1024"
@@ -250,7 +259,7 @@ def _wrong(name: str, column: Column) -> str:
         return "only a category has exact: leave it out"
     if column.uncensored and not column.events:
         return "only a column with events has uncensored: leave it out"
-    if column.predict and column.kind in (*UNSEEN, "date", "text"):
+    if column.predict and column.kind in (*UNSEEN, "date", "text", "picture"):
         return f"a column of kind {column.kind} cannot be predicted"
     if column.predict and column.kind == "category" and len(column.values) < 2:
         return "a predicted category needs at least two values: list those of all owners"
