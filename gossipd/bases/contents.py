@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from gossipd.bases.pin import FILE_NAME, PICTURES, TEXTS, BaseError
+from gossipd.bases.pin import FILE_NAME, PICTURES, PROCESSOR, TEXTS, BaseError
 
 WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
 PICKLES = (".bin", ".pt", ".pth", ".ckpt", ".pkl")
 VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt")
-TEXT_SETTINGS = ("config.json", "tokenizer_config.json", "preprocessor_config.json")
+TEXT_SETTINGS = ("config.json", "tokenizer_config.json", "preprocessor_config.json", PROCESSOR)
 T5 = ("t5", "mt5", "umt5")  # their encoder is used alone
 EXAMPLES = "such as timm/resnet18.a1_in1k or sentence-transformers/all-MiniLM-L6-v2"
 # Settings that name code, another model or another file of weights.
@@ -81,12 +81,12 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
     if "architecture" in config and config.get("model_type", "timm_wrapper") == "timm_wrapper":
         return Contents(PICTURES, "timm", tuple(sorted(needed)), weights)
     if _kind(folder, config, names) == PICTURES:
-        files = [*needed, "preprocessor_config.json"]
+        files = [*needed, _image_processor(folder, names)]
         return Contents(PICTURES, "transformers", tuple(sorted(files)), weights)
     for name in names:
         is_network = name.startswith(("model.", "model-")) or name in needed
         is_spare = "tokenizer.json" in names and (name in VOCABULARIES or name.endswith(".model"))
-        if FILE_NAME.fullmatch(name) and not is_network and not is_spare:
+        if FILE_NAME.fullmatch(name) and not is_network and not is_spare and name != PROCESSOR:
             needed.append(name)
     return Contents(TEXTS, "transformers", tuple(sorted(needed)), weights)
 
@@ -142,6 +142,13 @@ def _all_settings(table: dict[str, Any]) -> Iterator[tuple[str, Any]]:
             waiting += one
 
 
+def _image_processor(folder: Path, names: Collection[str]) -> str:
+    """The file that says how pictures are prepared, or ''."""
+    if "preprocessor_config.json" in names:
+        return "preprocessor_config.json"
+    return PROCESSOR if "image_processor" in settings(folder, PROCESSOR) else ""
+
+
 def _kind(folder: Path, config: dict[str, Any], names: Collection[str]) -> str:
     """What a model of transformers reads, if it is an encoder."""
     family, made_as = config.get("model_type"), str(config.get("architectures"))
@@ -150,12 +157,13 @@ def _kind(folder: Path, config: dict[str, Any], names: Collection[str]) -> str:
     processor = settings(folder, "preprocessor_config.json")
     writes = bool(re.search("CausalLM|LMHead", made_as)) and "modules.json" not in names
     decodes = config.get("is_encoder_decoder") and family not in T5
-    if writes or decodes or "sampling_rate" in processor:
+    hears = "sampling_rate" in {*processor, *dict(_all_settings(settings(folder, PROCESSOR)))}
+    if writes or decodes or hears:
         raise BaseError(
             f"it is no encoder of pictures or texts, but a {family!r:.80} model; take one"
             f" {EXAMPLES}"
         )
-    if "preprocessor_config.json" in names:
+    if _image_processor(folder, names):
         return PICTURES
     if any(name in ("tokenizer.json", *VOCABULARIES) or name.endswith(".model") for name in names):
         return TEXTS

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import os
 import queue
+import re
 import threading
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from gossipd.bases.libraries import INSTALL
 from gossipd.bases.pin import BaseError, is_hub_name
@@ -19,6 +22,12 @@ from gossipd.printable import printable
 
 # A firewall that drops packets would let the client wait and retry for minutes.
 ANSWER_S = 8.0
+BUSY = (429, 503)
+WAITS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # before each new request, unless the hub asks for more
+PATIENCE_S = 330.0  # for all waits of a request: the hub counts requests over five minutes
+
+Answer = TypeVar("Answer")
+Tell = Callable[[str], None] | None
 
 
 class Unreachable(BaseError):
@@ -41,8 +50,8 @@ def address() -> str:
     return endpoint.rpartition("://")[2].rpartition("@")[2].rstrip("/")
 
 
-def listing(name: str, revision: str | None = None) -> Listing:
-    """What the hub has of a model, within ANSWER_S. Raises Unreachable, BaseError."""
+def listing(name: str, revision: str | None = None, *, say: Tell = None) -> Listing:
+    """What the hub has of a model. Each request gets ANSWER_S. Raises Unreachable, BaseError."""
     client = _client()
     answers: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
@@ -52,13 +61,17 @@ def listing(name: str, revision: str | None = None) -> Listing:
         except Exception as error:
             answers.put(error)
 
-    threading.Thread(target=ask, daemon=True).start()  # no timeout covers the search for a host
-    try:
-        info = answers.get(timeout=ANSWER_S)
-    except queue.Empty:
-        raise Unreachable(f"{address()} does not answer within {ANSWER_S:g} s") from None
-    if isinstance(info, Exception):
-        raise _translated(info, name) from info
+    def in_time() -> Any:  # no timeout of the client covers the search for a host
+        threading.Thread(target=ask, daemon=True).start()
+        try:
+            answer = answers.get(timeout=ANSWER_S)
+        except queue.Empty:
+            raise Unreachable(f"{address()} does not answer within {ANSWER_S:g} s") from None
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    info = _with_retries(in_time, name, say)
     card = info.card_data or {}
     licence = card.get("license_name") or card.get("license") or ""
     licence = ", ".join(map(str, licence)) if isinstance(licence, list) else str(licence)
@@ -66,23 +79,50 @@ def listing(name: str, revision: str | None = None) -> Listing:
     return Listing(str(info.sha), files, licence, bool(info.gated))
 
 
-def size(name: str, revision: str, file: str) -> int:
+def size(name: str, revision: str, file: str, *, say: Tell = None) -> int:
     """The bytes of a file on the hub; not all mirrors list them. Raises Unreachable, BaseError."""
     client = _client()
-    try:
+
+    def ask() -> int:
         address = client.hf_hub_url(name, file, revision=revision)
         return int(client.get_hf_file_metadata(address, timeout=ANSWER_S).size or 0)
-    except Exception as error:
-        raise _translated(error, name) from error
+
+    return _with_retries(ask, name, say)
 
 
-def download(name: str, revision: str, file: str) -> Path:
+def download(name: str, revision: str, file: str, *, say: Tell = None) -> Path:
     """One file of a model, in Hugging Face's cache. Raises Unreachable, BaseError."""
-    client = _client()
-    try:
-        return Path(client.hf_hub_download(name, file, revision=revision))
-    except Exception as error:  # its HTTP library, and so the errors, differ between its versions
-        raise _translated(error, name) from error
+    fetch = _client().hf_hub_download
+    return Path(_with_retries(lambda: fetch(name, file, revision=revision), name, say))
+
+
+def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
+    """Ask again while the hub is busy. Raises Unreachable, BaseError."""
+    waits_s, left_s = [*WAITS_S], PATIENCE_S
+    while True:
+        try:
+            return ask()
+        except BaseError:
+            raise
+        except Exception as error:  # the client's HTTP library differs between its versions
+            responses: list[Any] = [getattr(e, "response", None) for e in (error, error.__cause__)]
+            busy = [one for one in responses if getattr(one, "status_code", None) in BUSY]
+            if not busy:
+                raise _translated(error, name) from error
+            said = f"{address()} is busy (HTTP {busy[0].status_code})"
+            if not waits_s or (wait_s := max(waits_s.pop(0), _asked_s(busy[0].headers))) > left_s:
+                raise Unreachable(f"{said}; try again later") from error
+        if say is not None:
+            say(f"{said}; asking again in {wait_s:g} s")
+        time.sleep(wait_s)
+        left_s -= wait_s
+
+
+def _asked_s(headers: Any) -> float:
+    """The wait that an answer asks for, in Retry-After or in a RateLimit that is used up; or 0."""
+    found = re.fullmatch(r"(\d+)", headers.get("Retry-After", "").strip())
+    found = found or re.search(r"\br=0;\s*t=(\d+)", headers.get("RateLimit", ""))
+    return float(found[1]) if found else 0.0
 
 
 def _client() -> Any:

@@ -21,7 +21,7 @@ LIBRARIES = ("timm", "transformers")
 FILE_NAME = re.compile(
     r"model(-\d{5}-of-\d{5})?\.safetensors|model\.safetensors\.index\.json"
     r"|(config|preprocessor_config|tokenizer|tokenizer_config|special_tokens_map|added_tokens|vocab"
-    r"|modules|sentence_bert_config|config_sentence_transformers)\.json"
+    r"|processor_config|modules|sentence_bert_config|config_sentence_transformers)\.json"
     r"|(vocab|merges)\.txt|(spiece|spm|sentencepiece\.bpe|tokenizer)\.model"
     r"|\d_(Pooling|Dense)/config\.json|\d_Dense/model\.safetensors",
     re.ASCII,
@@ -33,6 +33,10 @@ MAX_FILES = 48  # so that a pin fits into the job's message
 MAX_WEIGHT_BYTES, MAX_OTHER_BYTES = 1 << 36, 1 << 27  # of one file; tokenizers have up to 35 MB
 MAX_WIDTH = 1 << 16
 MAX_TEXT = 200
+PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it
+# A key in the pin of an exported model that reads whole records. 0.2.0 would crop and cut them
+# without a word, but it refuses a pin with an unknown key, and prints the key.
+NEEDS_UPGRADE = "this model needs gossipd 0.3.0 or later: upgrade gossipd"
 
 
 class BaseError(ValueError):
@@ -113,7 +117,7 @@ class Base:
         texts = ("name", "kind", "library", "licence", "revision", "prefix")
         if not isinstance(table, dict):
             raise BaseError("the pin must be a table")
-        if unknown := table.keys() - {*texts, "width", "files", "gated"}:
+        if unknown := table.keys() - {*texts, "width", "files", "gated", NEEDS_UPGRADE}:
             raise BaseError(f"the pin has the unknown key {min(unknown)!r:.80}")
         said = {key: table.get(key, "") for key in texts}
         for key, text in said.items():

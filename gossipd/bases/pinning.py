@@ -92,7 +92,7 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
     if not is_hub_name(name):
         raise BaseError("write a name on the hub as OWNER/MODEL, and a folder as ./NAME")
     try:
-        listed = hub.listing(name)
+        listed = hub.listing(name, say=say)
     except hub.Unreachable as error:
         for folder in hub.snapshots(name):
             if any(one.endswith(".safetensors") for one in names_in(folder)):
@@ -104,17 +104,17 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
     # The settings come first: they may show that the weights are of no use.
     small = [one for one in listed.files if FILE_NAME.fullmatch(one) and one.endswith(".json")]
     small = [one for one in small if one not in ("tokenizer.json", "vocab.json")]
-    paths = [hub.download(name, listed.revision, one) for one in small]
+    paths = [hub.download(name, listed.revision, one, say=say) for one in small]
     folder = min((path.parent for path in paths), default=hub.cache() / "nothing")
     contents = contents_of(folder, listed.files)
     if not is_installed(contents.library):
         raise BaseError(f"it needs {contents.library}, which is not installed: {INSTALL}")
     lacking = [one for one in contents.files if not (folder / one).exists()]
     if say is not None and lacking:
-        size = megabytes(sum(hub.size(name, listed.revision, one) for one in lacking))
+        size = megabytes(sum(hub.size(name, listed.revision, one, say=say) for one in lacking))
         say(f"downloading the base {name} ({size}) from {hub.address()}")
     for one in (*contents.files, *{"README.md"}.intersection(listed.files)):
-        hub.download(name, listed.revision, one)
+        hub.download(name, listed.revision, one, say=say)
     return folder, listed
 
 
