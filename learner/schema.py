@@ -61,7 +61,7 @@ class Declared:
     key: str
     default: Any
     since: int
-    values_since: Mapping[str, int]
+    values_since: Mapping[Any, int]
     continues: bool
 
     @property
@@ -83,7 +83,7 @@ def setting(
     minimum: float | None = None,
     maximum: float | None = None,
     since: int = 0,
-    values_since: Mapping[str, int] | None = None,
+    values_since: Mapping[Any, int] | None = None,
     continues: bool = False,
 ) -> Any:
     """A documented dataclass field: `help` is shown by `gossipd init` and the docs.

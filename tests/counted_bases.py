@@ -9,7 +9,7 @@ import torch
 from PIL import Image
 
 from gossipd.bases.bodies import LENGTH
-from gossipd.bases.encoder import Encoder
+from gossipd.bases.encoder import Cut, Encoder
 from learner.data.features import frozen
 from learner.job.reading import job_from_table
 from tests import tiny_bases
@@ -24,6 +24,12 @@ class Counted:
     def load(self, folder):
         self.loads += 1
         return self
+
+    def prepared_by(self, preparation):
+        return self
+
+    def cut(self, texts, length=None):
+        return Cut(limit=0, texts=0, share=0.0)
 
     def features(self, records):
         rows = [of_text(one) if isinstance(one, str) else of_picture(one) for one in records]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +13,11 @@ import torch
 from torch import Tensor
 
 from gossipd.bases import picture_bodies, text_bodies
-from gossipd.bases.bodies import Body, quietly
+from gossipd.bases.bodies import LENGTH, Body, quietly
 from gossipd.bases.contents import contents_of
 from gossipd.bases.pin import PICTURES, BaseError
 from gossipd.bases.storage import pin_in
+from gossipd.inputs.preparation import TEXT_TOKENS, WHOLE
 from gossipd.printable import printable
 
 # On a CPU, larger batches are not faster, and need more memory.
@@ -22,16 +25,34 @@ PICTURES_AT_ONCE, TOKENS_AT_ONCE = 8, 2048
 TEXTS_SORTED_AT_ONCE = 1024
 
 
+@dataclass(frozen=True, slots=True)
+class Cut:
+    """So many `texts` have more tokens than the `limit`, and lose this `share` of their tokens."""
+
+    limit: int
+    texts: int
+    share: float
+
+    def __str__(self) -> str:
+        return (
+            f"{self.texts:,} text{'s are' if self.texts > 1 else ' is'} cut after {self.limit:,}"
+            f" tokens, and the last {max(1, round(100 * self.share))} % are not read; put what"
+            " matters first"
+        )
+
+
 class Encoder:
     """A base with its weights, as float32 and in evaluation mode. Its records are Pillow images as
-    `gossipd.inputs.pictures.seen` gives them, or strings. `folder` has its files."""
+    `gossipd.inputs.pictures.seen` gives them, or strings. `folder` has its files. It crops
+    pictures and cuts texts as the base's library does, unless it is `prepared_by` version 4."""
 
     def __init__(
-        self, folder: Path, kind: str, body: Body, prepare: Callable[[Any], Tensor]
+        self, folder: Path, kind: str, body: Body, prepare: picture_bodies.Views | text_bodies.Tokenizer
     ) -> None:
         from PIL import Image
 
         self.folder, self.kind, self.body, self._prepare = folder, kind, body.eval(), prepare
+        self._is_whole = False
         example = Image.new("RGB", (64, 48), "grey") if kind == PICTURES else "an example"
         with torch.no_grad():
             features = self.body(self.prepare([example]))
@@ -65,28 +86,61 @@ class Encoder:
                 f" a newer model may need pip install -U {contents.library}"
             ) from error
 
+    def prepared_by(self, preparation: int) -> Encoder:
+        """The same base, with the same body, for this version of the preparation."""
+        other = copy.copy(self)
+        other._is_whole = preparation >= WHOLE
+        return other
+
+    def cut(self, texts: Iterable[str], *, length: int | None = None) -> Cut:
+        """What `features` does not read of these texts; with a `length`, what `prepare` does
+        not."""
+        limit = min(length or TEXT_TOKENS, self._tokenizer.limit)
+        limit = TEXT_TOKENS if self._is_whole and not length else limit
+        lengths = [*map(self._tokenizer.length, texts)]
+        beyond = [one - limit for one in lengths if one > limit]
+        return Cut(limit, len(beyond), sum(beyond) / max(1, sum(beyond) + limit * len(beyond)))
+
     def prepare(self, records: Sequence[Any], *, length: int | None = None) -> Tensor:
         """What `body` takes for at least one record. Pictures: float32 [n, channels, height,
         width]. Texts: the tokens' numbers, int64 [n, length], filled with PADDING (-1); texts are
         cut to `length` tokens and to the base's limit; by default, the longest gives the length."""
         if self.kind == PICTURES:
-            return torch.stack([self._prepare(picture) for picture in records])
-        assert isinstance(self._prepare, text_bodies.Tokenizer)
-        return self._prepare(records, length)
+            return torch.stack([self._picture(picture) for picture in records])
+        return self._tokenizer(records, length)
 
     def features(self, records: Iterable[Any]) -> Tensor:
         """float32 [n, width] on the CPU, each row of the length `bodies.LENGTH`. It takes the
         records in small batches, so a generator of pictures needs little memory."""
         parts = [torch.empty(0, self.width)]
         if self.kind == PICTURES:
-            prepared = map(self._prepare, records)
+            prepared = map(self._picture, records)
             while batch := [*itertools.islice(prepared, PICTURES_AT_ONCE)]:
                 parts.append(self._run(torch.stack(batch)))
         else:
             texts = iter(records)
             while some := [*itertools.islice(texts, TEXTS_SORTED_AT_ONCE)]:
-                parts.append(self._of_texts(self.prepare(some)))
+                if self._is_whole:
+                    parts.append(self._of_windows(some))
+                else:
+                    parts.append(self._of_texts(self.prepare(some)))
         return torch.cat(parts)
+
+    @property
+    def _tokenizer(self) -> text_bodies.Tokenizer:
+        assert isinstance(self._prepare, text_bodies.Tokenizer)
+        return self._prepare
+
+    def _picture(self, picture: Any) -> Tensor:
+        assert isinstance(self._prepare, picture_bodies.Views)
+        return (self._prepare.whole if self._is_whole else self._prepare.published)(picture)
+
+    def _of_windows(self, texts: Sequence[str]) -> Tensor:
+        """The mean of the features of each text's windows, at the usual length."""
+        windows = self._tokenizer.windows(texts)
+        features = self._of_texts(text_bodies.padded([*itertools.chain(*windows)]))
+        means = [one.mean(0) for one in torch.split(features, [*map(len, windows)])]
+        return LENGTH * torch.nn.functional.normalize(torch.stack(means), dim=1)
 
     def _of_texts(self, tokens: Tensor) -> Tensor:
         """Texts of similar length share a batch, which then has little padding."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+from dataclasses import dataclass
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,14 +19,21 @@ from gossipd.bases.pin import BaseError
 if TYPE_CHECKING:
     from PIL.Image import Image
 
-    Prepare = Callable[[Image], Tensor]
-
 LOOK = ("input_size", "interpolation", "mean", "std", "crop_pct", "crop_mode")
 # The libraries enlarge the short side before they crop, which makes a thin strip huge.
 MAX_ASPECT = 32
 
 
-def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Prepare]:
+@dataclass(frozen=True, slots=True)
+class Views:
+    """Two ways from a picture to float32 [channels, height, width]: as the base's authors have
+    `published` it, mostly with a crop of the middle; and the `whole` picture, resized."""
+
+    published: Callable[[Image], Tensor]
+    whole: Callable[[Image], Tensor]
+
+
+def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     """Built from the architecture's name, because timm's own loader also takes pickles."""
     timm, config = imported("timm"), settings(folder, "config.json")
     name, told = str(config["architecture"]), config.get("pretrained_cfg", config)
@@ -57,7 +66,11 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Prepare]:
 
     look = timm.data.resolve_model_data_config(network)
     transform, mode = timm.data.create_transform(**look), _mode(look["input_size"][0])
-    return Body(network), lambda picture: transform(_bounded(picture).convert(mode))
+    resize = timm.data.create_transform(**look | {"crop_pct": 1.0, "crop_mode": "squash"})
+    return Body(network), Views(
+        published=lambda picture: transform(_bounded(picture).convert(mode)),
+        whole=lambda picture: resize(picture.convert(mode)),
+    )
 
 
 class _PooledPictures(Body):
@@ -72,7 +85,7 @@ class _PooledPictures(Body):
         return states[:, 0] if has_class_token else states.mean(1)
 
 
-def of_transformers(folder: Path) -> tuple[Body, Prepare]:
+def of_transformers(folder: Path) -> tuple[Body, Views]:
     """Of a model for pictures and texts, such as CLIP, the half for pictures."""
     transformers = imported("transformers")
     config = transformers.AutoConfig.from_pretrained(folder, **LOCAL)
@@ -88,14 +101,22 @@ def of_transformers(folder: Path) -> tuple[Body, Prepare]:
         pixels: Tensor = found["pixel_values"][0]
         return pixels.float()
 
-    from PIL.Image import new
+    from PIL.Image import Resampling, new
 
-    if prepare(new(mode, (64, 48))).shape != prepare(new(mode, (48, 64))).shape:
+    if (shape := prepare(new(mode, (64, 48))).shape) != prepare(new(mode, (48, 64))).shape:
         raise BaseError(
             "its image processor gives pictures of different sizes; set a height and a width in"
             " preprocessor_config.json"
         )
-    return _PooledPictures(network), prepare
+    scaler = copy.copy(processor)
+    scaler.do_resize = scaler.do_center_crop = False  # ConvNeXt's crops while it resizes
+
+    def whole(picture: Image) -> Tensor:
+        small = picture.convert(mode).resize((shape[-1], shape[-2]), Resampling.BICUBIC)
+        pixels: Tensor = scaler(images=small, return_tensors="pt")["pixel_values"][0]
+        return pixels.float()
+
+    return _PooledPictures(network), Views(prepare, whole)
 
 
 def _mode(channels: int) -> str:

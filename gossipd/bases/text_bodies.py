@@ -6,7 +6,10 @@ tokens' last states, as sentence-transformers does for it.
 
 from __future__ import annotations
 
+import math
 import re
+import sys
+from itertools import pairwise
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -19,6 +22,7 @@ from gossipd.bases.bodies import LOCAL, Body, network_in
 from gossipd.bases.contents import EXAMPLES, T5, settings
 from gossipd.bases.libraries import imported
 from gossipd.bases.pin import BaseError
+from gossipd.inputs.preparation import TEXT_TOKENS
 
 PADDING = -1  # no token has this number, so one tensor has both the tokens and their mask
 MAX_TOKENS = 8192
@@ -43,13 +47,41 @@ class Tokenizer:
         self._split, self.limit, self._prefix, self._lowers = split, limit, prefix, lowers
 
     def __call__(self, texts: Sequence[str], length: int | None = None) -> Tensor:
-        limit = min(length or self.limit, self.limit)
+        return padded(self._tokens(texts, min(length or self.limit, self.limit)), length)
+
+    def windows(self, texts: Sequence[str]) -> list[list[list[int]]]:
+        """For each text its first TEXT_TOKENS tokens, in the fewest windows that the base can
+        read. They have about the same length, and each has the special tokens and the prefix."""
+        special = self._split("a", return_special_tokens_mask=True)["special_tokens_mask"]
+        prefix = self._split(self._prefix.strip(), add_special_tokens=False)["input_ids"]
+        before = special.index(0) + min(len(prefix), self.limit // 2)
+        after = special[::-1].index(0)
+        found = []
+        for row in self._tokens(texts, TEXT_TOKENS):
+            if len(row) <= self.limit:
+                found.append([row])
+                continue
+            inner = len(row) - before - after
+            count = math.ceil(inner / (self.limit - before - after))
+            ends = pairwise(before + inner * part // count for part in range(count + 1))
+            found.append([row[:before] + row[a:b] + row[before + inner :] for a, b in ends])
+        return found
+
+    def length(self, text: str) -> int:
+        """The number of tokens of a whole text."""
+        return len(self._tokens([text], sys.maxsize // CHARACTERS_A_TOKEN)[0])
+
+    def _tokens(self, texts: Sequence[str], limit: int) -> list[list[int]]:
         texts = [(self._prefix + text).strip()[: limit * CHARACTERS_A_TOKEN] for text in texts]
         texts = [text.encode(errors="replace").decode() for text in texts]  # lone surrogates
         texts = [text.lower() for text in texts] if self._lowers else texts
-        rows = self._split(texts, truncation=True, max_length=limit)["input_ids"]
-        length = length or max(1, *map(len, rows))
-        return torch.tensor([row + [PADDING] * (length - len(row)) for row in rows])
+        return [*self._split(texts, truncation=True, max_length=limit)["input_ids"]]
+
+
+def padded(rows: Sequence[list[int]], length: int | None = None) -> Tensor:
+    """int64 [n, length]; by default, the longest row gives the length."""
+    length = length or max(1, *map(len, rows))
+    return torch.tensor([row + [PADDING] * (length - len(row)) for row in rows])
 
 
 class TextBody(Body):

@@ -7,6 +7,7 @@ also has the adapters or all weights, and the base's files give the rest.
 from __future__ import annotations
 
 import functools
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,13 @@ from torch import Tensor, nn
 
 from gossipd.bases import tuned
 from gossipd.bases.adapters import with_adapters
-from gossipd.bases.encoder import Encoder
+from gossipd.bases.encoder import Cut, Encoder
 from gossipd.bases.pin import PICTURES, BaseError
 from gossipd.exports.finding import Search
 from gossipd.inputs import columns as rules
 from gossipd.inputs.model_file import Model
 from gossipd.inputs.pictures import PictureDamaged, seen
+from gossipd.inputs.preparation import WHOLE
 from gossipd.inputs.rows import is_frame
 
 AT_ONCE = 16  # records in one pass through a fine-tuned base
@@ -29,7 +31,7 @@ AT_ONCE = 16  # records in one pass through a fine-tuned base
 
 class ModelWithBase(Model):
     """It also takes a list of pictures, rows or texts, and gives a list of answers. A text alone
-    will do for a row if the model reads no other column."""
+    will do for a row if the model reads no other column. In a row, a picture is a path."""
 
     def __init__(
         self, facts: Mapping[str, Any], tensors: dict[str, Tensor], search: Search
@@ -48,7 +50,11 @@ class ModelWithBase(Model):
             raise BaseError(f"the base {self.base.name} cannot be used: {error}") from error
         if (encoder.kind, encoder.width) != (self.base.kind, self.base.width):
             raise BaseError(f"{self.base.name} does not give the features that the model needs")
-        return encoder
+        return encoder.prepared_by(self.preparation)
+
+    def cut(self, texts: Iterable[str]) -> Cut:
+        """What the model does not read of these texts."""
+        return self.encoder.cut(texts, length=None if self._is_frozen else tuned.TOKENS)
 
     @property
     def text_width(self) -> int:
@@ -66,7 +72,7 @@ class ModelWithBase(Model):
     def inputs(self, given: Any) -> Tensor:
         """See `Model.inputs`; [n, …] for a list. Pictures are files or Pillow images, of any
         size."""
-        if self.base.kind != PICTURES:
+        if self.facts.get("columns"):
             return super().inputs(given)
         pictures = given if self._is_table(given) else [given]
         if not all(isinstance(one, str | Path) or hasattr(one, "convert") for one in pictures):
@@ -80,12 +86,12 @@ class ModelWithBase(Model):
         return x
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
-        damaged, white = {}, self.facts.get("images", {}).get("white", 0.0)
+        damaged, look = {}, self.facts.get("images", {})
 
         def readable() -> Iterator[Any]:
             for place, file in enumerate(files):
                 try:
-                    yield seen(file, white=white)
+                    yield seen(file, white=look.get("white", 0.0), window=look.get("window", ()))
                 except PictureDamaged as error:
                     damaged[place] = PictureDamaged(str(error))  # without its frames' pixels
 
@@ -93,12 +99,12 @@ class ModelWithBase(Model):
 
     def _is_table(self, given: Any) -> bool:
         is_list = isinstance(given, list | tuple) and not hasattr(given, "_fields")
-        return is_list or (is_frame(given) and self.base.kind != PICTURES)
+        return is_list or (is_frame(given) and bool(self.facts.get("columns")))
 
     def _rows(self, columns: rules.Columns, given: Any) -> list[Mapping[str, Any]]:
         read, rows = rules.read_columns(columns), list[Mapping[str, Any]]()
         for one in given if self._is_table(given) and not is_frame(given) else [given]:
-            is_text = isinstance(one, str) and len(read) == 1
+            is_text = isinstance(one, str | Path) and len(read) == 1
             rows += [{read[0]: one}] if is_text else super()._rows(columns, one)
         return rows
 
@@ -106,7 +112,15 @@ class ModelWithBase(Model):
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]
     ) -> tuple[rules.Columns, rules.Features]:
         texts = [*dict.fromkeys(text for row in rows for text in rules.texts_in(columns, row))]
-        found = dict(zip(texts, self.encoded(texts), strict=True))
+        if self.base.kind == PICTURES:
+            x, damaged = self.picture_inputs(texts)
+            for place, error in damaged.items():
+                raise PictureDamaged(f"{texts[place]!r:.200} is no path of a picture: {error}")
+        else:
+            x = self.encoded(texts)
+            if self.preparation >= WHOLE and (cut := self.cut(texts)).texts:
+                warnings.warn(str(cut), stacklevel=5)
+        found = dict(zip(texts, x, strict=True))
         return rules.with_features(columns, self.text_width), lambda text: found[text].tolist()
 
     def _outputs(self, x: Tensor) -> Tensor:

@@ -8,6 +8,7 @@ Training and `gossipd.load` use the same rules:
   has one of its `buckets`, if there are any;
 - a text has an input for each of its `buckets`: 1 if one of its words falls into it. With a
   pretrained base, the text's features stand in their place (`with_features`);
+- a picture is the path of a file, and has a base's features. Texts beside it keep their buckets;
 - yes is 1 and no is −1; with `shares` they are 1 and 0, less the share of yes;
 - what is missing gives 0, which is a typical number, or none of a category's values. With `flag`,
   one more input follows, which is 1 then.
@@ -32,6 +33,7 @@ from gossipd.inputs.words import bucket, buckets_of
 
 UNSEEN = ("group", "left out")  # the kinds of columns that a model does not read
 SCALED = ("number", "date")  # the kinds that have `typical` and `spread`
+WRITTEN = ("text", "picture")  # the kinds whose inputs are made of the cell's text
 LIMIT = 10.0
 # The logarithm of an amount is about linear below this share of `log_around`, so 0 is no outlier.
 KNEE = 0.25
@@ -176,7 +178,7 @@ def input_names(columns: Columns) -> Iterator[str]:
     """A name for each input of the model: 'age', 'age missing', 'ward=north', 'ward #3'."""
     for name in read_columns(columns):
         column = columns[name]
-        if column.get("kind") in ("category", "text"):
+        if column.get("kind") in ("category", *WRITTEN):
             yield from (f"{name}={value}" for value in column.get("values", ()))
             yield from (f"{name} #{place}" for place in range(column.get("buckets", 0)))
         else:
@@ -201,16 +203,26 @@ def text_columns(columns: Columns) -> list[str]:
     return [name for name in read_columns(columns) if columns[name].get("kind") == "text"]
 
 
+def picture_columns(columns: Columns) -> list[str]:
+    """The names of the columns with the paths of pictures."""
+    return [name for name in read_columns(columns) if columns[name].get("kind") == "picture"]
+
+
+def base_columns(columns: Columns) -> list[str]:
+    """The names of the columns that a job's base reads: the pictures, or else the texts."""
+    return picture_columns(columns) or text_columns(columns)
+
+
 def with_features(columns: Columns, features: int) -> Columns:
-    """The columns for a base that makes so many `features` of each text."""
-    texts = text_columns(columns)
+    """The columns for a base that makes so many `features` of each text or picture."""
+    texts = base_columns(columns)
     return {**columns, **{name: {**columns[name], "buckets": features} for name in texts}}
 
 
 def features_in(columns: Columns, inputs: int) -> int:
     """How many features each text has, if a model with a base has so many `inputs`."""
     others = width(with_features(columns, 1))
-    return 1 + (inputs - others) // max(1, len(text_columns(columns)))
+    return 1 + (inputs - others) // max(1, len(base_columns(columns)))
 
 
 def continuous(columns: Columns) -> list[int]:
@@ -241,9 +253,9 @@ def yes_and_no(column: Mapping[str, Any]) -> tuple[float, float]:
 
 
 def texts_in(columns: Columns, row: Mapping[str, Any]) -> list[str]:
-    """The texts of a row whose features `row_inputs` asks for."""
+    """The texts or paths of a row whose features `row_inputs` asks for."""
     pairs = matched(columns, row)
-    cells = (row.get(pairs.get(name, "")) for name in text_columns(columns))
+    cells = (row.get(pairs.get(name, "")) for name in base_columns(columns))
     return [text for cell in cells if cell is not None and _has_value(text := str(cell).strip())]
 
 
@@ -262,10 +274,11 @@ def row_inputs(
         hint = f"did you mean {near[0]!r}?" if near else f"known: {', '.join(sorted(columns))}"
         raise ValueError(f"the model has no column {unknown[0]!r} ({hint:.300})")
     found: list[float] = []
+    by_base = base_columns(columns) if features else []
     for name in read_columns(columns):
         cell = row.get(pairs.get(name, ""))
         text = "" if cell is None else str(cell).strip()
-        found += _cell_inputs(name, columns[name], text, features)
+        found += _cell_inputs(name, columns[name], text, features if name in by_base else None)
     return found
 
 
@@ -331,12 +344,12 @@ def _cell_inputs(
         has_value = listed is not None or not is_missing(text)
         if has_value and listed is None and column.get("buckets"):
             found[len(values) + bucket(word, column["buckets"])] = 1.0
-    elif has_value and kind == "text" and features is not None:
+    elif has_value and features is not None:
         found[: column["buckets"]] = features(text)
     elif has_value and kind == "text":
         for place in buckets_of(text, column["buckets"]):
             found[place] = 1.0
-    elif has_value:
+    elif has_value and kind != "picture":
         found[0] = _one_input(name, column, text)
     if column.get("flag"):
         found[-1] = float(not has_value)

@@ -23,7 +23,7 @@ from torch import Tensor, nn
 from gossipd.inputs import columns as rules
 from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchvision
 from gossipd.inputs.pictures import PictureDamaged, pixels
-from gossipd.inputs.preparation import UNNAMED
+from gossipd.inputs.preparation import NEWEST, UNNAMED
 from gossipd.inputs.rows import is_frame, rows_of
 from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
@@ -299,4 +299,6 @@ def facts_of(metadata: Mapping[str, str], path: Path) -> dict[str, Any]:
         is_sound = False
     if not is_sound:
         raise ValueError(f"{path} is damaged: what it says of its model cannot be read")
+    if isinstance(version := facts.get("preparation"), int) and version > NEWEST:
+        raise ValueError(f"{path} needs version {version} of the preparation; upgrade gossipd")
     return dict(facts)

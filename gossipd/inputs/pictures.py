@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -38,12 +38,12 @@ DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, I
 TOO_OLD = "{form} is read only with data.preparation = 3; for this model, save it as PNG"
 
 
-def seen(file: Path | str | Any, *, white: float = 0.0) -> Image:
+def seen(file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = ()) -> Image:
     """A file, or an opened Pillow image, as people see it: RGB or L, at full size, upright, and on
     a ground if it is transparent. Raises PictureDamaged."""
     from PIL import Image
 
-    with opened(file, white=white) as image:
+    with opened(file, white=white, window=window) as image:
         upright = _upright(image)
         colours = Colours.of(image, white)
         if upright.width * upright.height <= LARGE_PIXELS:
@@ -62,10 +62,12 @@ def pixels(
     white: float = 0.0,
     colours: str = "rgb",
     preparation: int = NEWEST,
+    window: Sequence[float] = (),
 ) -> Pixels:
     """uint8 [channels, size, size] of a file, or of an opened Pillow image; 255 is white, or the
-    number `white` in pictures of more than 8 bits. Raises PictureDamaged."""
-    with opened(file, white=white, preparation=preparation) as image:
+    number `white` in pictures of more than 8 bits. `window`: the centre and width for CT, in HU.
+    Raises PictureDamaged."""
+    with opened(file, white=white, window=window, preparation=preparation) as image:
         upright = _upright(image) if preparation >= AS_SEEN else image
         own = Colours.of(image, white) if preparation >= BY_RECORD else Colours(white)
 
@@ -101,7 +103,7 @@ def changes_in_version_3(file: Path) -> bool:
 
 @contextmanager
 def opened(
-    file: Path | str | Any, *, white: float = 0.0, preparation: int = NEWEST
+    file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = (), preparation: int = NEWEST
 ) -> Iterator[Image]:
     """The picture in a file, or an opened one, before its pixels are read; DICOM is read at once.
     Raises PictureDamaged, also for what fails in the block, and its subclass PictureRefused."""
@@ -110,7 +112,9 @@ def opened(
     # Pillow warns from 89 million pixels on, which cameras have, and refuses twice as many.
     warnings.filterwarnings("ignore", category=Image.DecompressionBombWarning, append=True)
     try:
-        given = _open(Path(file), white, preparation) if isinstance(file, (str, Path)) else file
+        given: Any = file
+        if isinstance(file, (str, Path)):
+            given = _open(Path(file), white, window, preparation)
         with given as image:
             formats.check_size(*image.size)
             if preparation >= BY_RECORD:
@@ -124,7 +128,7 @@ def opened(
         raise PictureDamaged(str(error)) from error
 
 
-def _open(file: Path, white: float, preparation: int) -> Image:
+def _open(file: Path, white: float, window: Sequence[float], preparation: int) -> Image:
     from PIL import UnidentifiedImageError
     from PIL.Image import open as open_image
 
@@ -137,7 +141,7 @@ def _open(file: Path, white: float, preparation: int) -> Image:
             raise
     formats.check_decoder(form := formats.format_of(file))
     if form == formats.DICOM:
-        return dicom.picture(file, white)
+        return dicom.picture(file, white, window)
     if form == formats.HEIC:
         from pillow_heif import HeifImageFile  # not registered, which would change all of Pillow
 

@@ -18,10 +18,11 @@ from typing import Any
 import numpy
 import torch
 
+from gossipd.inputs.columns import picture_columns
 from gossipd.inputs.limits import MAX_MOON_PEERS, MAX_MOON_SAMPLES
-from gossipd.inputs.preparation import UNNAMED
+from gossipd.inputs.preparation import UNNAMED, WHOLE
 from learner import imports
-from learner.data.disk import archives, folders
+from learner.data.disk import archives, brightness, folders, masks
 from learner.data.disk.encoding import Encoding
 from learner.data.disk.picture_groups import proposal
 from learner.data.disk.processes import InProcesses, call_factory
@@ -106,15 +107,19 @@ def read(
     if kind == "csv":
         return _table(path, data, own or OwnTable(), encoding)
     if kind == "folder":
-        look = folders.Look(data.image_size, data.image_white, data.image_colours, preparation)
-        return _folder(Path(path).expanduser(), data, look, encoding)
+        return _folder(Path(path).expanduser(), data, own or OwnTable(), encoding)
     if references.is_code_reference(source):
         return _code(source, data.options, seed, preparation, identify=identify)
     raise LearnerError("data", check_source(source) or f"{source!r} is no data source")
 
 
-def _folder(path: Path, data: job.Data, look: folders.Look, encoding: Encoding | None) -> Raw:
+def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
+    look = folders.Look.of(data)
     found = folders.read(path, data.classes, look, decode=encoding is None)
+    files = [file for part in found.files for file in part.paths]
+    if look.preparation >= WHOLE and (why := masks.in_folder(path, files, data.classes)):
+        raise LearnerError("data", f"{path}: {why}")
+    brightness.refuse_unlike(files, data, own)
     inputs = known_by = [found.x, found.x_test]
     if encoding is not None:
         inputs, known_by = _encoded(found.files, look, encoding)
@@ -151,7 +156,7 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
     from learner.data.tables import source as tables  # imported here: pyarrow takes a moment
 
     if data.columns:
-        found = tables.by_columns(path, data.columns, own, encoding)
+        found = tables.by_columns(path, data.columns, own, encoding, data)
     else:
         found = tables.of_numbers(path, data, own)
     # Without a copy, because the memory is its own.
@@ -159,6 +164,8 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
     raw = Raw(x, y, names=found.classes, inputs=found.inputs, notes=found.notes)
     if (made := found.by_columns) is None:
         return raw
+    if picture_columns(data.columns):
+        raw = replace(raw, look=folders.Look.of(data))
     left = made.rows_without_target
     return replace(raw, records=(made.records,), empty=made.empty, rows_without_target=left)
 

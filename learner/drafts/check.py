@@ -5,15 +5,21 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy
 
-from gossipd.inputs.columns import text_columns
+from gossipd.inputs.columns import base_columns
 from gossipd.inputs.preparation import UNNAMED
-from learner.data.disk import array_headers
-from learner.drafts import pictures_report
+from learner.data.disk import array_headers, folders
+from learner.data.account import Account
+from learner.drafts import picture_settings, pictures_report, unread
 from learner.job.columns import OwnTable, read
 from learner.job.settings import Job
+
+if TYPE_CHECKING:
+    from learner.data.tables.files.reading import Table
 
 SHOWN_FILES = 20
 
@@ -32,13 +38,9 @@ def check(source: str, job: Job | None, own: OwnTable) -> tuple[bool, list[str]]
         table, name = opened(path, own), Path(path).name
         if job is None:
             return True, table_report.describe(table, name, own)
-        columns, texts = dict(read(job.data.columns)), text_columns(job.data.columns)
-        if job.base is not None:
-            columns |= {text: replace(columns[text], buckets=job.base.width) for text in texts}
-        fits, lines = table_report.compare(table, name, columns, own)
-        if fits and job.base is not None:
-            lines.append(f"  {', '.join(texts)}: {_by_base(job)}")
-        return fits, lines
+        if job.base is None:
+            return table_report.compare(table, name, read(job.data.columns), own)
+        return _table_with_base(job, table, name, own)
     if kind == "folder" and job is None:
         return pictures_report.describe(Path(path).expanduser())
     if kind == "folder" and job is not None:
@@ -79,8 +81,51 @@ def _by_base(job: Job) -> str:
 def _folder_for(job: Job, source: str, own: OwnTable) -> tuple[bool, list[str]]:
     """Whether the classes of a folder are the job's, and all its images can be read."""
     path = Path(source.partition(":")[2]).expanduser()
-    preparation = job.data.preparation or UNNAMED
-    if damaged := pictures_report.damaged(path, preparation, job.data.image_white):
-        return False, [f"{path.name}:", *damaged]
-    lines = _loaded(source, job, own)
-    return True, [*lines, "  fits the job"] if job.data.classes else lines
+    look, account = folders.Look.of(job.data), Account()
+    found = folders.contents(path, look.preparation, look.white)
+    found.left_out.add_to(account, path)
+    fits, remarks = _pictures(job, found.paths, path, own, account)
+    if fits:
+        counted = {f"  {note}" for note in found.left_out.notes()}
+        lines = [line for line in _loaded(source, job, own) if line not in counted]
+        lines += [*remarks, *["  fits the job"] * bool(job.data.classes)]
+    else:
+        lines = [f"{path.name}:", *remarks]
+    return fits, [*lines, *(f"  {line}" for line in account.lines())]
+
+
+def _table_with_base(job: Job, table: Table, name: str, own: OwnTable) -> tuple[bool, list[str]]:
+    """As `table_report.compare`, with the texts or pictures that the job's base reads."""
+    from learner.data.tables.matching import fit
+    from learner.data.tables.picture_inputs import columns_of, files_of
+    from learner.drafts import table_report
+
+    assert job.base is not None
+    columns, by_base = dict(read(job.data.columns)), base_columns(job.data.columns)
+    columns |= {one: replace(columns[one], buckets=job.base.width) for one in by_base}
+    # A copy, because `fit` takes the cells out of its table.
+    found = fit(replace(table, columns=dict(table.columns)), columns, own)
+    if found.problems:
+        return table_report.compare(table, name, columns, own)
+    account, remarks = Account(), list[str]()
+    if columns_of(found):
+        pictures_report.add_unnamed(account, files := files_of(found))
+        fits, remarks = _pictures(job, files, table.folder, own, account)
+        if not fits:
+            return False, [f"{name}:", *remarks]
+    else:
+        version, is_tuned = job.data.preparation, job.model.tunes_base
+        unread.of_texts(account, found.texts, job.base, preparation=version, is_tuned=is_tuned)
+    fits, (head, *lines) = table_report.compare(table, name, columns, own, account=account)
+    return fits, [head, f"  {', '.join(by_base)}: {_by_base(job)}", *remarks, *lines]
+
+
+def _pictures(
+    job: Job, files: Sequence[Path], folder: Path, own: OwnTable, account: Account
+) -> tuple[bool, list[str]]:
+    """Whether all pictures can be read and are like the job's, and what to say."""
+    if damaged := pictures_report.damaged(files, folder, folders.Look.of(job.data)):
+        return False, damaged
+    if job.base is not None:
+        unread.of_pictures(account, files, job.base, job.data.preparation)
+    return picture_settings.compared(files, job.data, own, account)

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import math
+import os
+from collections.abc import Sequence
 from collections import Counter
 from pathlib import Path
 from typing import Any
 
 from gossipd.inputs.picture_files.formats import has_deep_colour
 from gossipd.inputs.pictures import WHITE, PictureDamaged, opened, pixels
-from learner.data.disk import folders
+from learner.data.disk import folders, masks
+from learner.data.account import Account
+from learner.data.account import Lost
+from learner.data.disk.brightness import sample
+from learner.data.disk.listing import is_picture
+from learner.data.tables.files.notation import named
 from learner.data.disk.picture_groups import proposal
 from learner.drafts.class_folders import REMEDY, of_patients
 
@@ -50,25 +57,46 @@ def describe(path: Path) -> tuple[bool, list[str]]:
     lines += groups.notes
     if likely := proposal(found.files[0].by_class()):
         lines.append(f"{likely}: data.{likely.setting} in the job holds out each as a whole")
-    lines += [*_on_white(brightest), *found.left_out.with_names(path)]
+    of_masks = masks.in_folder(path, found.paths)
+    lines += [*_on_white(brightest), *filter(None, [of_masks])]
+    found.left_out.add_to(account := Account(), path)
     head = f"{path.name}: images: {shown}"
-    return not broken, [head, *(f"  {line}" for line in lines), *_named(broken, path)]
+    lines = [head, *(f"  {line}" for line in lines), *_named(broken, path)]
+    return not (broken or of_masks), [*lines, *(f"  {line}" for line in account.lines())]
 
 
-def damaged(path: Path, preparation: int, white: float) -> list[str]:
-    """Lines on the images of a job that cannot be read. Raises LearnerError."""
+def damaged(files: Sequence[Path], folder: Path, look: folders.Look) -> list[str]:
+    """Lines on the images of a job that cannot be read, with their paths from `folder`."""
     broken = []
-    for _, _, files in folders.contents(path, preparation, white):
-        for file in files:
-            try:
-                pixels(file, size=8, white=white, preparation=preparation)
-            except PictureDamaged as error:
-                broken.append((file, error))
-    return _named(broken, path)
+    for file in files:
+        try:
+            pixels(file, size=8, white=look.white, preparation=look.preparation)
+        except PictureDamaged as error:
+            broken.append((file, error))
+    return _named(broken, folder)
+
+
+def refusal(files: Sequence[Path]) -> str:
+    """Why one in a sample of the files that a table names cannot be used, or ''."""
+    for file in sample(files):
+        try:
+            with opened(file):
+                continue
+        except PictureDamaged as error:
+            return f"{file.name}: {error}"
+    return ""
+
+
+def add_unnamed(account: Account, files: Sequence[Path]) -> None:
+    """Add the pictures that lie beside those of a table, and are not used."""
+    beside = {one for folder in {file.parent for file in files} for one in folder.glob("[!.]*")}
+    if others := sorted(one.name for one in beside.difference(files) if is_picture(one)):
+        why = f"pictures in the same folders, which no usable row names ({named(others, 3)})"
+        account.add(Lost.FILES, why, count=len(others))
 
 
 def _named(broken: list[tuple[Path, PictureDamaged]], path: Path) -> list[str]:
-    lines = [f"{file.relative_to(path)}: {error}" for file, error in broken[:SHOWN]]
+    lines = [f"{os.path.relpath(file, path)}: {error}" for file, error in broken[:SHOWN]]
     lines += [f"{len(broken) - SHOWN:,} more files"] * (len(broken) > SHOWN)
     return [f"  NOT READABLE: {line}" for line in lines]
 

@@ -22,11 +22,12 @@ from torch import Tensor
 
 from gossipd import Model
 from gossipd.exports.with_base import ModelWithBase
-from gossipd.inputs.columns import matched, number, plain, read_columns, usual
-from gossipd.inputs.preparation import AS_SEEN
+from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns, usual
+from gossipd.inputs.preparation import AS_SEEN, WHOLE
+from learner.data.tables import picture_inputs
 from gossipd.tasks import task_named
-from learner.data.disk import archives, arrays
-from learner.data.disk.encoding import Encoding
+from learner.data.disk import archives, arrays, brightness
+from learner.data.disk.encoding import CellEncoding
 from learner.data.disk.listing import is_picture, listed
 from learner.data.disk.readers import select
 from learner.data.tables.converting import Problem
@@ -93,12 +94,18 @@ def _wanted(model: Model) -> str:
 
 
 def _pictures(model: Model, path: Path, notes: list[str]) -> Iterator[Portion]:
+    columns = model.facts.get("columns") or {}
     if not model.facts.get("images"):
         raise LearnerError("data", f"the model does not read pictures; give {_wanted(model)}")
+    if len(read_columns(columns)) > 1:
+        raise LearnerError("data", f"the model needs more than a picture; give {_wanted(model)}")
     files = _pictures_in(path, model, notes) if path.is_dir() else [path]
+    notes += _on_brightness(model, files)
     for start in range(0, len(files), PORTION):
         some = files[start : start + PORTION]
         x, damaged = model.picture_inputs(some)
+        if any(columns[name].get("flag") for name in picture_columns(columns)):
+            x = torch.nn.functional.pad(x, (0, 1))  # no picture is missing
         portion = Portion([], x, [], [])
         for place, file in enumerate(some):
             name = str(file.relative_to(path)) if path.is_dir() else file.name
@@ -110,6 +117,16 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Iterator[Portion]:
             portion.kept.append({})
         if portion.names:
             yield portion
+
+
+def _on_brightness(model: Model, files: Sequence[Path]) -> list[str]:
+    """A note if the pictures are unlike those of training."""
+    if model.preparation < WHOLE:
+        return []
+    look = model.facts["images"]
+    found = brightness.survey(files, look.get("white", 0.0), look.get("window", ()))
+    why = brightness.difference(found, model.facts.get("brightness", ()))
+    return [f"the answers may be wrong: {why}"] * bool(why)
 
 
 def _pictures_in(folder: Path, model: Model, notes: list[str]) -> list[Path]:
@@ -173,8 +190,15 @@ def _table(
     table = table.with_known_lines()
     if columns := model.facts.get("columns"):
         found, usable, right = _by_columns(meaning.read(columns), table, source, own, notes)
-        texts = _Texts(model) if isinstance(model, ModelWithBase) else None
-        x = inputs(found, usable, cast("Encoding | None", texts))
+        encoding: CellEncoding | None = None
+        if isinstance(model, ModelWithBase) and picture_columns(columns):
+            encoding, is_damaged = _table_pictures(model, found, notes)
+            usable &= ~is_damaged
+        elif isinstance(model, ModelWithBase):
+            encoding = _Texts(model)
+            cuts = {name: model.cut(texts) for name, texts in found.texts.items()}
+            notes += [f"{name}: {cut}" for name, cut in cuts.items() if cut.texts]
+        x = inputs(found, usable, encoding)
     else:
         x, usable, right = _by_names(model, table, source)
     if not usable.all():
@@ -190,8 +214,23 @@ def _table(
         )
 
 
+def _table_pictures(
+    model: ModelWithBase, found: Fit, notes: list[str]
+) -> tuple[CellEncoding, Mask]:
+    """The features of a table's pictures, and the rows with one that cannot be read."""
+    columns = [found.texts[name] for name in picture_inputs.columns_of(found)]
+    paths = sorted({path for cells in columns for path in cells.counts if path})
+    x, damaged = model.picture_inputs(paths)
+    notes += [f"{paths[at]} is not readable as a picture ({why})" for at, why in damaged.items()]
+    notes += _on_brightness(model, [*map(Path, paths)])
+    read = [path for at, path in enumerate(paths) if at not in damaged]
+    rows = [cells.rows_with(paths[at] for at in damaged) for cells in columns]
+    places = {path: at for at, path in enumerate(read)}
+    return picture_inputs.ByPath(x, places, model.base.width), numpy.logical_or.reduce(rows)
+
+
 class _Texts:
-    """The part of an `Encoding` that a table needs."""
+    """A `CellEncoding` of texts."""
 
     def __init__(self, model: ModelWithBase) -> None:
         self._model, self.width = model, model.text_width

@@ -11,6 +11,8 @@ from typing import Any
 import torch
 
 from learner.data.dataset import Dataset
+from gossipd.bases.pin import NEEDS_UPGRADE
+from gossipd.inputs.preparation import WHOLE
 from learner.errors import LearnerError, on_error
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
 from learner.metadata.checkpoint_facts import FREEZING, Facts
@@ -192,7 +194,7 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     if job.data.source == "none":
         return found
     if job.model.base:
-        found["base"] = job.model.pinned
+        found["base"] = job.model.pinned | ({NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {})
         found["model"]["trained"] = job.model.trained
     found |= {
         "target": job.data.target,
@@ -201,13 +203,15 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     }  # fmt: skip
     if event := scoring_of(job, data).event_name:
         found["event"] = event
+    if (look := data.look) is not None:
+        images = {"size": look.size, "white": look.white, "colours": look.colours}
+        window = {"window": look.window} if look.window else {}
+        found |= {"images": {**images, **window}, "normal": data.normal}
+        found |= {"brightness": job.data.image_brightness} if job.data.image_brightness else {}
     if job.data.columns:
         return {**found, "columns": job.data.columns}
     if data.inputs:
         wanted = job.data.options.get("target", ())
         predicts = [wanted] if isinstance(wanted, str) else list(wanted)
         return {**found, "inputs": data.inputs, "predicts": predicts}
-    if data.look is None:
-        return found
-    look = {"size": data.look.size, "white": data.look.white, "colours": data.look.colours}
-    return {**found, "images": look, "normal": data.normal}
+    return found

@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 
 from daemon.job.state.sum_notes import GroupTerms, SumState
-from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS
+from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.frozen import agree
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
@@ -148,6 +148,8 @@ class TrainState(Packed, frozen=True, tag="train"):
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
         named = {self.preparation, other.preparation} - {0}
+        if len(named) > 1 and WHOLE in named:  # a state does not say whether there is a base
+            return False
         has_other_pixels = self.changes_in_version_3 or other.changes_in_version_3
         if has_other_pixels and len(named) > 1 and BY_RECORD in named:
             return False

@@ -21,7 +21,7 @@ from daemon.job.state.messages import TrainState
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
-from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, UNNAMED, VERSIONS
+from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, UNNAMED, VERSIONS, WHOLE
 from learner.job import reasons
 from learner.metadata.checkpoint_facts import NoCheckpoint, read_meaning
 from learner.protocol.messages import Configured
@@ -61,7 +61,8 @@ class Choice:
         run = ready.continues or self._posted.run
         trained_with = self._of_model(run) if ready.trained else UNNAMED
         if self._fixed:
-            differs = ready.continues and _other_inputs(trained_with, self._fixed, ready)
+            has_base = bool(self._posted.job.model.base)
+            differs = ready.continues and _other_inputs(trained_with, self._fixed, ready, has_base)
             return (CHANGED.format(now=self._fixed, before=trained_with),) if differs else ()
         if trained_with == UNKNOWN and ready.depends_on_preparation:
             raise LearnerFailed("job", QUESTION.format(run=run), told=reasons.PREPARATION)
@@ -136,11 +137,13 @@ def difference(name: str, theirs: int, mine: int) -> tuple[str, str]:
     )
 
 
-def _other_inputs(before: int, now: int, ready: Configured) -> bool:
+def _other_inputs(before: int, now: int, ready: Configured, has_base: bool) -> bool:
     """Whether two versions are known to give other inputs for this peer's data."""
     if before not in SAME_INPUTS or before == now:
         return False
-    if ready.changes_in_version_3 and BY_RECORD in (before, now):
+    if has_base and WHOLE in (before, now):
+        return True
+    if ready.changes_in_version_3 and min(before, now) < BY_RECORD <= max(before, now):
         return True
     return ready.depends_on_preparation and SAME_INPUTS[before] != SAME_INPUTS[now]
 

@@ -4,6 +4,7 @@ Rules kept here:
 - grey values pass the modality LUT or the rescale, then the first VOI LUT or window. Without one,
   a CT goes from -1000 to 1000 HU, 8 bits stay as they are, and other pictures go from 0 to `white`,
   or else from their lowest value to their highest;
+- a job's `window` replaces those of all CT files, which differ between sites and protocols;
 - nothing of a header reaches a message or a log. pydicom quotes values that it finds wrong, so its
   warnings and the texts of its errors are dropped;
 - the size is checked before the pixels are read.
@@ -14,7 +15,7 @@ from __future__ import annotations
 import logging
 import warnings
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -44,6 +45,8 @@ GREY = ("MONOCHROME1", "MONOCHROME2")
 PALETTE = "PALETTE COLOR"
 COLOUR = ("RGB", "YBR_FULL", "YBR_FULL_422", "YBR_ICT", "YBR_RCT", PALETTE)
 AIR_HU, BONE_HU = -1000.0, 1000.0
+WIDE_WINDOW = ((AIR_HU + BONE_HU) / 2, BONE_HU - AIR_HU)
+MAX_HU = 1 << 16
 
 NO_PICTURE = "DICOM without a picture, such as a DICOMDIR or a report; nothing to do"
 NO_DECODER = (
@@ -71,7 +74,26 @@ def ids_of(file: Path) -> Ids:
         return Ids(*(str(header.get(name) or "") for name in ("PatientID", "StudyInstanceUID")))
 
 
-def picture(file: Path, white: float) -> Image:
+def ct_window(file: Path) -> tuple[float, float] | None:
+    """The centre and width in HU of a CT's own window; None for other pictures. Raises
+    PictureDamaged."""
+    with _quietly("its DICOM header is damaged"):
+        header = _read(file, with_pixels=False)
+        if not _is_ct(header):
+            return None
+        view = _having(header, "FrameVOILUTSequence")
+        centre, width = _first(view, "WindowCenter"), _first(view, "WindowWidth") or 0.0
+        is_sound = centre is not None and abs(centre) < MAX_HU and 1 <= width < MAX_HU
+        return (centre or 0.0, width) if is_sound else WIDE_WINDOW
+
+
+def _is_ct(data: Any) -> bool:
+    """Whether the values are Hounsfield units."""
+    scale = _having(data, "PixelValueTransformationSequence")
+    return data.get("Modality") == "CT" and "RescaleIntercept" in scale
+
+
+def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
     """The picture as L or RGB. Raises PictureRefused, PictureDamaged."""
     from PIL import Image
     from pydicom.pixels import apply_color_lut, pixel_array
@@ -92,7 +114,7 @@ def picture(file: Path, white: float) -> Image:
             return colours / float(2 ** data.RedPaletteColorLookupTableDescriptor[2] - 1)
 
         if kind in GREY:
-            return Image.fromarray(_in_8_bits(stored, _brightness(data, stored, white)))
+            return Image.fromarray(_in_8_bits(stored, _brightness(data, stored, white, window)))
         if kind == PALETTE:
             return Image.fromarray(_in_8_bits(stored, from_palette))
         return Image.fromarray(_in_8_bits(stored, lambda part: part / (2**data.BitsStored - 1)))
@@ -190,7 +212,7 @@ def _in_8_bits(stored: Values, brightness: Callable[[Values], Values]) -> Values
     )
 
 
-def _brightness(data: Any, stored: Values, white: float) -> Callable[[Values], Values]:
+def _brightness(data: Any, stored: Values, white: float, window: Sequence[float]) -> Callable[[Values], Values]:
     """The function from stored grey values to 0 (black) to 1. pydicom's own steps do not end in a
     known range, and wrap around in tables of 8 bits."""
     scale = _having(data, "PixelValueTransformationSequence")
@@ -200,6 +222,8 @@ def _brightness(data: Any, stored: Values, white: float) -> Callable[[Values], V
     view_table = _table(data, view.get("VOILUTSequence"))
     centre, width = _first(view, "WindowCenter"), _first(view, "WindowWidth") or 0.0
     function = view.get("VOILUTFunction")
+    if window and _is_ct(data):
+        (centre, width), view_table, function = window, None, None
 
     def measured(part: Values) -> Values:
         values = part.astype(numpy.float64)
@@ -208,7 +232,7 @@ def _brightness(data: Any, stored: Values, white: float) -> Callable[[Values], V
     if centre is not None and width > 0:
         is_exact = function in ("LINEAR_EXACT", "SIGMOID") or width <= 1
         low, high = centre - width / 2, centre + width / 2 - (not is_exact)
-    elif data.get("Modality") == "CT" and "RescaleIntercept" in scale:
+    elif _is_ct(data):
         low, high, function = AIR_HU, BONE_HU, None
     elif white and data.BitsAllocated > 8:
         low, high, function = 0.0, white, None

@@ -24,7 +24,10 @@ LIMIT = f"the limit is {MAX_PIXELS:,} pixels and {MAX_SIDE:,} a side; save a sma
 SUBFILE_TYPE, BITS_PER_SAMPLE, PHOTOMETRIC, DESCRIPTION, NO_PAGE = 254, 258, 262, 270, 0b101
 MOST_COPIES = 64  # of a page in smaller sizes
 
-SEVERAL = "several pages or frames in one file; save each picture as a file of its own"
+SEVERAL = (
+    "several pages or frames in one file; save each picture as a file of its own, or read volumes"
+    " with a training script (docs/scripts.md)"
+)
 DEEP_COLOUR = "16-bit colour can be read only with 65535 as white; save it with 8 bits"
 NEEDS = {
     DICOM: "DICOM needs pydicom; pip install 'gossipd[dicom]'",

@@ -11,12 +11,19 @@ if TYPE_CHECKING:
     from learner.data.disk.readers import Inputs
 
 
-class Encoding(Protocol):
-    """Makes a model's inputs of pictures or texts. All methods raise LearnerError."""
+class CellEncoding(Protocol):
+    """Makes a model's inputs of a table's texts, or of its paths of pictures."""
 
     @property
     def width(self) -> int:
         """How many inputs a text has."""
+
+    def texts(self, texts: Sequence[str]) -> Iterator[Any]:
+        """For each text its inputs, a numpy array float32 [width]."""
+
+
+class Encoding(CellEncoding, Protocol):
+    """Makes a model's inputs of pictures or texts. All methods raise LearnerError."""
 
     @property
     def notes(self) -> Sequence[str]:
@@ -25,6 +32,3 @@ class Encoding(Protocol):
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         """The inputs of the pictures, and digests uint64 [n] of what they show. With None, they
         are known by their inputs or their files."""
-
-    def texts(self, texts: Sequence[str]) -> Iterator[Any]:
-        """For each text its inputs, a numpy array float32 [width]."""

@@ -28,9 +28,11 @@ from learner.data.disk.picture_groups import Groups, groups_of, telling
 from learner.errors import LearnerError
 
 if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds for torch
+    from PIL.Image import Image
     from torch import Tensor
 
     from learner.data.disk.readers import Epoch, Inputs
+    from learner.job.settings import Data
 
 TRAINING, HELD_OUT = ("train", "training"), ("test", "val", "valid", "validation")
 MAX_NAMED = 20  # damaged files in a message
@@ -87,6 +89,11 @@ class Contents:
             for part, classes in zip(self.parts, self.images, strict=True)
         )
 
+    @property
+    def paths(self) -> list[Path]:
+        """The images of all parts."""
+        return [file for *_, files in self for file in files]
+
     def refusal(self, message: str) -> LearnerError:
         """The error for missing images, with the reasons for the files that are not used."""
         return LearnerError("data", ". ".join([message, *self.left_out.notes()]))
@@ -115,6 +122,17 @@ class Look:
     white: float = 0.0
     colours: str = "rgb"
     preparation: int = UNNAMED
+    window: tuple[float, ...] = ()
+
+    @classmethod
+    def of(cls, data: Data) -> Look:
+        """As a job says."""
+        version = data.preparation or UNNAMED
+        return cls(data.image_size, data.image_white, data.image_colours, version, data.image_window)
+
+    def seen(self, file: Path) -> Image:
+        """The picture at its full size, for a base. Raises PictureDamaged."""
+        return pictures.seen(file, white=self.white, window=self.window)
 
 
 class ImageFiles:

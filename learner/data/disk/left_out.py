@@ -9,12 +9,17 @@ from __future__ import annotations
 from collections import Counter
 from pathlib import Path
 
+from learner.data.account import Account, Lost
+
 FILE, FOLDER, LINK = "file", "folder", "link"
 NOT_USED, IN_PART = "not used", "read only in part"
 NAMED = 3  # files for each reason
 
 HIDDEN = "hidden, or left by an operating system; nothing to do"
-BESIDE_CLASSES = "pictures beside the class folders; move each into the folder of its class"
+BESIDE_CLASSES = (
+    "pictures beside the class folders; move each into the folder of its class, or give --data a"
+    " table with their file names and labels"
+)
 BESIDE_PARTS = "pictures beside the folders for training and tests; move them into one of these"
 TWICE = "a link to pictures that are used already; nothing to do"
 OTHER_CLASS = "a link to pictures of another class or part, where they count; remove the wrong one"
@@ -26,6 +31,18 @@ FORBIDDEN = (
 )
 NO_FILE = "a device or a pipe; remove it"
 UNKNOWN = "not known as a picture; if it is one, give it its ending, or save it as PNG or JPEG"
+SCRIPT = "a training script (docs/scripts.md)"
+FOR_SCRIPTS = {
+    f"volumes or whole slides; save slices or tiles as PNG, or read them with {SCRIPT}": (
+        ".nii .nii.gz .nrrd .mha .mhd .mgz .mnc .svs .ndpi .mrxs .czi .nd2 .lif"
+    ),
+    f"arrays, such as volumes or the features of slides; read them with {SCRIPT}": (
+        ".h5 .hdf5 .pt .pth .npy .npz .mat"
+    ),
+    f"sound or other signals; read them with {SCRIPT}": (
+        ".wav .flac .mp3 .ogg .opus .m4a .aac .aif .aiff .edf .hea"
+    ),
+}
 BY_SUFFIX = {
     "raw camera files; export them as JPEG or TIFF": (
         ".dng .cr2 .cr3 .crw .nef .nrw .arw .raf .orf .rw2 .pef .srw .3fr .iiq .raw"
@@ -34,9 +51,7 @@ BY_SUFFIX = {
         ".mp4 .mov .m4v .avi .mkv .webm .wmv .mpg .mpeg .mts .3gp"
     ),
     "PDF; save its pages as pictures": ".pdf",
-    "volumes or whole slides; save slices or tiles as PNG": (
-        ".nii .nii.gz .nrrd .mha .mhd .svs .ndpi .mrxs .czi .nd2 .lif"
-    ),
+    **FOR_SCRIPTS,
     "archives; unpack them": ".zip .7z .rar .tar .tgz .gz",
     "pictures in a format that is not read; save them as PNG": (
         ".svg .eps .psd .xcf .jxl .jp2 .j2k .tga .pbm .exr .ico"
@@ -69,10 +84,21 @@ class LeftOut:
     def with_names(self, folder: Path) -> list[str]:
         """The notes, each with its first paths below `folder`."""
         lines = []
-        for note, (key, count) in zip(self.notes(), self._counts.most_common(), strict=True):
-            names = [str(path.relative_to(folder)) for path in self._first[key]]
-            lines.append(f"{note} ({', '.join(names)}{', …' * (count > NAMED)})")
+        for note, (key, _) in zip(self.notes(), self._counts.most_common(), strict=True):
+            lines.append(f"{note} ({self._names(key, folder)})")
         return lines
+
+    def add_to(self, account: Account, folder: Path) -> None:
+        """The same as losses."""
+        for key, count in self._counts.most_common():
+            what, fate, reason = key
+            kind = Lost.UNREAD if fate == IN_PART else Lost.FILES
+            name = f"{what}s" * (what != FILE)
+            account.add(kind, f"{reason} ({self._names(key, folder)})", name=name, count=count)
+
+    def _names(self, key: tuple[str, str, str], folder: Path) -> str:
+        names = [str(path.relative_to(folder)) for path in self._first[key]]
+        return ", ".join(names) + ", …" * (self._counts[key] > NAMED)
 
 
 def by_suffix(file: Path) -> str:

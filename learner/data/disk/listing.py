@@ -100,6 +100,14 @@ def is_picture(file: Path) -> bool:
         return False
 
 
+def ids_of(file: Path) -> dicom.Ids | None:
+    """None unless the file is sound DICOM."""
+    try:
+        return dicom.ids_of(file) if formats.format_of(file) == formats.DICOM else None
+    except (OSError, PictureDamaged):
+        return None
+
+
 def _by_ending(folder: Path, preparation: int) -> list[Path]:
     """Files such as "._scan.png" hold macOS's notes on an image."""
     files = folder.rglob("*")

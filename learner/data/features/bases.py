@@ -13,7 +13,8 @@ import torch
 from gossipd.bases import storage
 from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import PICTURES, Base
-from gossipd.inputs.columns import text_columns
+from gossipd.inputs.columns import base_columns, picture_columns, text_columns
+from gossipd.inputs.preparation import WHOLE
 from learner.data.disk.encoding import Encoding
 from learner.data.features.frozen import Frozen, Report
 from learner.data.features.prepared import Prepared
@@ -42,10 +43,11 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding | None:
         return None
     if (base := job.base) is None:
         raise LearnerError("job", f"the base {job.model.base} is not pinned; submit the job's file")
-    source, model = source or job.data.source, job.model
+    source, model, data = source or job.data.source, job.model, job.data
     check_kind(base, job, source)
     if model.tunes_base:
-        return Prepared(encoder_of(base, setting.bases_dir), setting.report)
+        shared = encoder_of(base, setting.bases_dir)
+        return Prepared(shared.prepared_by(data.preparation), setting.report)
     is_peers = bool(setting.bases_dir) and os.path.isdir(setting.bases_dir)
     bases_dir = Path(setting.bases_dir) if is_peers else storage.user_bases_dir()
     folder = feature_folders.folder_for(
@@ -57,17 +59,20 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding | None:
     def load() -> Encoder:
         encoder = new_encoder(base, setting.bases_dir)
         encoder.body.to(setting.device())
-        return encoder
+        return encoder.prepared_by(data.preparation)
 
     path = os.path.abspath(os.path.expanduser(source.partition(":")[2]))
-    records = json.dumps([path, job.data.image_white, text_columns(job.data.columns)])
+    records = json.dumps([path, data.image_white, base_columns(data.columns), *data.image_window])
     singly = job.privacy.active and base.kind != PICTURES
-    return Frozen(base, load, folder, records, setting.report, singly=singly)
+    is_whole = data.preparation >= WHOLE
+    return Frozen(base, load, folder, records, setting.report, singly=singly, is_whole=is_whole)
 
 
 def check_kind(base: Base, job: Job, source: str) -> None:
     """Raises LearnerError unless the base can read this data source."""
     kind = source.partition(":")[0]
+    if base.kind == PICTURES and picture_columns(job.data.columns):
+        return
     if base.kind != PICTURES and not text_columns(job.data.columns):
         raise LearnerError(
             "job",

@@ -33,10 +33,12 @@ from learner.errors import LearnerError
 from learner.job.bases import feature_folders
 
 if TYPE_CHECKING:
-    from gossipd.bases.encoder import Encoder
+    from gossipd.bases.encoder import Cut, Encoder
 
 # Its number rises when `seen`, `Encoder` or the values below give other bytes for a record.
 FILE = "features-1.db"
+# Keys of features that are made in another way begin with these. No text in UTF-8 has them.
+SINGLY, OF_WHOLE = b"\xff", b"\xfe"
 # Between two reports of progress, which is when the work can pause.
 PICTURES_AT_ONCE, CHARACTERS_AT_ONCE = 8, 8192
 # A value is the features and, for a picture, a digest of its pixels at this size: copies with other
@@ -71,13 +73,14 @@ class Frozen:
         report: Report,
         *,
         singly: bool = False,
+        is_whole: bool = False,
     ) -> None:
         """`folder` keeps the features. `source` is the same whenever the same records are read.
         `singly`: each text is encoded without the others. In a batch, the longest text decides the
-        padding of all, and that changes the features of some bases, such as ConvBERT."""
+        padding of all, and that changes the features of some bases, such as ConvBERT. `is_whole`:
+        the encoder reads whole records."""
         self._singly = singly
-        # Such features are stored apart from those of batches. No text in UTF-8 has this byte.
-        self._apart = b"\xff" * singly
+        self._apart = SINGLY * singly + OF_WHOLE * is_whole
         self._base, self._load, self._folder = base, load, folder
         self._source = _digest(self._apart + source.encode(errors="replace"))[:8]
         self._report = report
@@ -87,10 +90,10 @@ class Frozen:
         damaged: dict[Path, PictureDamaged] = {}
 
         def stamp(index: int) -> bytes:
-            return _stamp(files[index], look.white)
+            return _stamp(files[index], look)
 
         def key(index: int) -> bytes:
-            return _key(files[index], look.white)
+            return self._apart + _key(files[index], look)
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             marks: dict[int, bytes] = {}
@@ -98,7 +101,7 @@ class Frozen:
             def readable() -> Iterator[Any]:
                 for index in batch:
                     try:
-                        picture = seen(files[index], white=look.white)
+                        picture = look.seen(files[index])
                     except PictureDamaged as error:
                         damaged[files[index]] = PictureDamaged(str(error))  # without its frames
                         continue
@@ -114,6 +117,8 @@ class Frozen:
         return rows.inputs, marks
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
+        cuts: list[Cut] = []
+
         def key(index: int) -> bytes:
             return _digest(self._apart + texts[index].encode(errors="surrogatepass"))
 
@@ -124,6 +129,7 @@ class Frozen:
                 yield [index for index, _ in batch]
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
+            cuts.append(encoder.cut(texts[index] for index in batch))
             parts = [[index] for index in batch] if self._singly else [batch]
             features = [encoder.features(texts[index] for index in part) for part in parts]
             rows = self._checked(torch.cat(features))
@@ -132,6 +138,11 @@ class Frozen:
         # A longer text takes longer.
         costs = numpy.fromiter((len(text) + 16 for text in texts), numpy.int64, len(texts))
         rows, _ = self._rows(Kind(len(texts), key, key, batches, values), costs)
+        if count := sum(cut.texts for cut in cuts):
+            self.notes.append(
+                f"{count:,} of the new texts are cut after {cuts[0].limit:,} tokens; gossipd data"
+                " check says how much is not read"
+            )
         return map(rows.row, range(len(texts)))
 
     def _rows(self, kind: Kind, costs: Any = None) -> tuple[Rows, Any]:
@@ -234,7 +245,7 @@ class Unseen:
         marks = []
         for file in files:
             try:
-                marks.append(int.from_bytes(mark_of(seen(file, white=look.white))))
+                marks.append(int.from_bytes(mark_of(look.seen(file))))
             except PictureDamaged as error:
                 raise not_readable([(file, error)]) from None
         return torch.zeros(len(files), 1), numpy.array(marks, numpy.uint64)
@@ -247,7 +258,7 @@ def _pictures_at_once(indices: list[int]) -> Iterator[list[int]]:
     return (indices[at : at + PICTURES_AT_ONCE] for at in range(0, len(indices), PICTURES_AT_ONCE))
 
 
-def _stamp(file: Path, white: float) -> bytes:
+def _stamp(file: Path, look: Look) -> bytes:
     """Changes whenever the file does. Programs can set its mtime, but not its ctime."""
     try:
         facts = file.stat()
@@ -255,16 +266,16 @@ def _stamp(file: Path, white: float) -> bytes:
         return _digest(bytes(file))
     is_new = abs(time.time() - facts.st_ctime) < SETTLED_S
     times = facts.st_mtime_ns, facts.st_ctime_ns, time.time_ns() * is_new
-    return _digest(json.dumps([str(file), facts.st_size, *times, white]).encode())
+    return _digest(json.dumps([str(file), facts.st_size, *times, look.white, *look.window]).encode())
 
 
-def _key(file: Path, white: float) -> bytes:
+def _key(file: Path, look: Look) -> bytes:
     try:
         with file.open("rb") as opened:
             content = hashlib.file_digest(opened, "sha256").digest()
     except OSError:
         content = bytes(file)
-    return _digest(content + repr(float(white)).encode())
+    return _digest(content + " ".join(repr(float(one)) for one in (look.white, *look.window)).encode())
 
 
 def mark_of(picture: Any) -> bytes:

@@ -28,10 +28,11 @@ TEXTS_AT_ONCE = 1024
 class Prepared:
     """An `Encoding` that does not run the base."""
 
-    width, notes = tuned.TOKENS, ()
+    width = tuned.TOKENS
 
     def __init__(self, encoder: Encoder, report: Report) -> None:
         self._encoder, self._report = encoder, report
+        self.notes: list[str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         marks, damaged, began = numpy.zeros(len(files), numpy.uint64), [], time.monotonic()
@@ -40,15 +41,17 @@ class Prepared:
                 left_s = (time.monotonic() - began) * (len(files) / done - 1) if done else None
                 self._report(done, len(files), left_s)
             try:
-                marks[done] = int.from_bytes(mark_of(seen(file, white=look.white)))
+                marks[done] = int.from_bytes(mark_of(look.seen(file)))
             except PictureDamaged as error:
                 damaged.append((file, PictureDamaged(str(error))))  # without its frames
         if damaged:
             raise not_readable(damaged)
         self._report(len(files), len(files), 0.0)
-        return PreparedPictures(self._encoder, files, look.white), marks
+        return PreparedPictures(self._encoder, files, look), marks
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
+        if (cut := self._encoder.cut(texts, length=self.width)).texts:
+            self.notes.append(str(cut))
         for start in range(0, len(texts), TEXTS_AT_ONCE):
             yield from tuned.inputs(self._encoder, texts[start : start + TEXTS_AT_ONCE]).numpy()
 
@@ -58,8 +61,8 @@ class PreparedPictures:
 
     thread_safe = True
 
-    def __init__(self, encoder: Encoder, files: Sequence[Path], white: float) -> None:
-        self._encoder, self._files, self._white = encoder, files, white
+    def __init__(self, encoder: Encoder, files: Sequence[Path], look: Look) -> None:
+        self._encoder, self._files, self._look = encoder, files, look
         self.shape: tuple[int, ...] = (len(files), *self._prepared(0).shape[1:])
 
     def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
@@ -68,6 +71,6 @@ class PreparedPictures:
 
     def _prepared(self, index: int) -> Tensor:
         try:
-            return tuned.inputs(self._encoder, [seen(self._files[index], white=self._white)])
+            return tuned.inputs(self._encoder, [self._look.seen(self._files[index])])
         except PictureDamaged as error:
             raise not_readable([(self._files[index], error)]) from None

@@ -14,7 +14,7 @@ import numpy
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.words import buckets_of
-from learner.data.disk.encoding import Encoding
+from learner.data.disk.encoding import CellEncoding
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
 from learner.job.columns import Column
 
@@ -27,13 +27,13 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
     gaps = numpy.flatnonzero(numpy.isnan(values))
     if column.kind == "category":
         _write_category(x, column, values)
-    elif texts is not None:
+    elif texts is not None and column.kind == "text":
         _write_words(x, column, texts)
         x[gaps] = 0.0
     elif column.kind == "yes/no":
         x[:, 0] = numpy.where(values > 0, *rules.yes_and_no(as_rule(column)))
         x[gaps, 0] = 0.0
-    elif column.kind != "text":
+    elif column.kind not in rules.WRITTEN:
         x[:, 0] = _scaled(column, values)
         x[gaps, 0] = 0.0
     if column.flag:
@@ -57,8 +57,8 @@ def _write_words(x: Any, column: Column, cells: Cells) -> None:
         x[rows, numpy.fromiter(chain.from_iterable(of_row), numpy.int64)] = 1.0
 
 
-def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: Encoding) -> None:
-    """Fill the inputs of columns of text by a base: each has its x, `values` and `texts` as in
+def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellEncoding) -> None:
+    """Fill the inputs of texts or pictures by a base: each has its x, `values` and `texts` as in
     `write_inputs`. Each different text is encoded once, and those of similar length follow each
     other, so that batches need little padding."""
     places: dict[str, list[tuple[Any, Places]]] = {}

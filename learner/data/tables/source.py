@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 import numpy
@@ -12,8 +13,9 @@ import numpy
 from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.tasks import Task
-from learner.data.disk.encoding import Encoding
-from learner.data.tables import plain_numbers
+from learner.data.disk.encoding import CellEncoding, Encoding
+from learner.data.disk.left_out import FOR_SCRIPTS, by_suffix
+from learner.data.tables import picture_inputs, plain_numbers
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
@@ -46,16 +48,22 @@ class TableSamples:
 
 
 def by_columns(
-    source: str, columns: Mapping[str, Any], own: OwnTable, encoding: Encoding | None = None
+    source: str, columns: Mapping[str, Any], own: OwnTable, encoding: Encoding | None = None, data: Data | None = None
 ) -> TableSamples:
-    """The samples of a table that fits the job's `data.columns`. Raises LearnerError (data)."""
+    """The samples of a table that fits the job's `data.columns`. `data` says how pictures are
+    read. Raises LearnerError (data)."""
     wanted = meaning.read(columns)
     table = opened(source, own)
     found = fit(table, wanted, own)
     if found.problems:
         raise does_not_fit(source, found.problems, own)
+    of_cells: CellEncoding | None = encoding
+    if picture_inputs.columns_of(found):
+        if encoding is None or data is None:
+            raise LearnerError("job", "a column of pictures needs the job's base; use load_job")
+        of_cells = picture_inputs.encoded(found, data, own, encoding)
     try:
-        made = samples(found, encoding)
+        made = samples(found, of_cells)
     except ValueError as error:
         raise LearnerError("data", f"{source}: {error}", UNREADABLE) from None
     predicted = [column for column in wanted.values() if column.predict]
@@ -91,6 +99,8 @@ def opened(source: str, own: OwnTable) -> Table:
     except OSError as error:
         raise LearnerError("data", f"{source}: {error.strerror or error}", UNREADABLE) from error
     except Unclear as error:
+        if (what := by_suffix(Path(source))) in FOR_SCRIPTS:
+            raise LearnerError("data", f"{source}: such files are {what}", UNREADABLE) from error
         raise LearnerError("data", _with_place(f"{source}: {error}", own), UNREADABLE) from error
 
 

@@ -79,6 +79,19 @@ class Data:
         maximum=1e9,
         since=13,
     )
+    image_window: tuple[float, ...] = setting(
+        (),
+        "the centre and width, in HU, of the window for all owners' CT files, such as [40, 400];"
+        " default: each file's own",
+        since=19,
+    )
+    image_brightness: tuple[float, ...] = setting(
+        (),
+        "the typical mean brightness of a picture, from 0 to 1, and its spread; a peer whose"
+        " pictures are over three spreads away does not train until its owner confirms them",
+        since=19,
+        continues=True,
+    )
     image_colours: str = setting(
         "rgb",
         "what the model sees of images: rgb, or grey (one channel)",
@@ -108,6 +121,7 @@ class Data:
         minimum=0,
         maximum=preparations.NEWEST,
         since=18,
+        values_since={preparations.WHOLE: 19},
     )
 
     @property

@@ -1,0 +1,121 @@
+"""Compare the bit depth and the brightness of an owner's pictures with the job.
+
+The figures come from a sample. They decide only whether the peer trains, and never change a
+picture: so no record's inputs depend on another record.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy
+
+from gossipd.inputs.picture_files.formats import has_deep_colour
+from gossipd.inputs.pictures import WHITE, PictureDamaged, opened, pixels
+from gossipd.inputs.preparation import WHOLE
+from learner.errors import LearnerError
+from learner.job.columns import OwnTable
+from learner.job.settings import Data
+
+SAMPLED, FEWEST = 100, 5  # pictures; fewer say little of a site's brightness
+FAR = 3.0  # spreads
+DARK = 1 / 4  # of white: the brightest pixel of all pictures leaves two bits unused
+CLIPPED = 0.05  # of the pixels; a guess at more than markers and implants cover
+CONFIRMED = "brightness"  # in an owner's `data.factors`
+
+
+@dataclass(slots=True)
+class Survey:
+    """`means`: the brightness of each picture as the model sees it, from 0 to 1. Of each grey
+    picture with more than 8 bits: its highest value (`tops`), what counts as white (`whites`), and
+    the share of pixels that are `clipped`. `colour_tops`: of those in 16-bit colour, 0 to 1."""
+
+    means: list[float] = field(default_factory=list)
+    tops: list[float] = field(default_factory=list)
+    whites: list[float] = field(default_factory=list)
+    clipped: list[float] = field(default_factory=list)
+    colour_tops: list[float] = field(default_factory=list)
+
+    @property
+    def clipped_share(self) -> float:
+        """Of the pixels with more than 8 bits, those above white."""
+        return statistics.fmean(self.clipped or [0.0])
+
+    @property
+    def better_white(self) -> float:
+        """The value for `data.image_white` if the present one does not suit these pictures, or 0."""
+        top = max(self.tops, default=0.0)
+        if top <= 0 or (top > DARK * max(self.whites) and self.clipped_share <= CLIPPED):
+            return 0.0
+        likely = float(2 ** math.ceil(math.log2(top + 1)) - 1)
+        return likely * (likely != max(self.whites))
+
+
+def sample(files: Sequence[Path]) -> list[Path]:
+    """Pictures from all over the data, whatever their order."""
+    return sorted(files, key=str)[:: len(files) // SAMPLED + 1]
+
+
+def survey(files: Sequence[Path], white: float, window: Sequence[float]) -> Survey:
+    """Of a sample of the pictures. Damaged ones are named when they are read for the model."""
+    found = Survey()
+    for file in sample(files):
+        with contextlib.suppress(PictureDamaged), opened(file, white=white, window=window) as image:
+            image.draft(None, (64, 64))  # JPEG decodes a small copy much faster
+            if has_deep_colour(image):
+                found.colour_tops.append(float(numpy.asarray(image.convert("RGB")).max()) / 255)
+            elif image.mode in WHITE:
+                values = numpy.nan_to_num(numpy.asarray(image), posinf=0)
+                found.tops.append(float(values.max()))
+                found.whites.append(white or WHITE[image.mode])
+                found.clipped.append(float((values > found.whites[-1]).mean()))
+            small = pixels(image, size=16, white=white, colours="grey")
+            found.means.append(float(small.mean()) / 255)
+    return found
+
+
+def difference(found: Survey, usual: Sequence[float]) -> str:
+    """How the pictures differ from the job's, and the next step; or ''. `usual` is
+    `data.image_brightness`."""
+    if white := found.better_white:
+        effect = "too dark" if white < max(found.whites) else "partly all white"
+        return (
+            f"the pictures seem to have {math.log2(white + 1):.0f} bits, but white is"
+            f" {max(found.whites):g} in the job, so the model sees them {effect}; save them with 8"
+            f" bits, or ask the job's author for data.image_white = {white:g}"
+        )
+    if 0 < max(found.colour_tops, default=0) <= DARK:
+        return "the pictures in 16-bit colour are too dark, as white is 65535; save them with 8 bits"
+    if not usual or len(found.means) < FEWEST:
+        return ""
+    if abs((here := statistics.median(found.means)) - usual[0]) <= FAR * usual[1]:
+        return ""
+    return (
+        f"the pictures are much {'darker' if here < usual[0] else 'brighter'} than the job's: their"
+        f" brightness is {here:.2f} here, {usual[0]:g} ± {usual[1]:g} in the job; export them with"
+        " the same window and bit depth as the job's author, and not inverted"
+    )
+
+
+def is_enforced(data: Data, own: OwnTable) -> bool:
+    """Whether a `difference` keeps the peer from training. Earlier jobs train as they did."""
+    return data.preparation >= WHOLE and own.factors.get(CONFIRMED) != 1
+
+
+def with_way_out(why: str, own: OwnTable) -> str:
+    """A `difference`, and how the owner confirms the pictures."""
+    setting = f"write under [data.factors] in {own.file}: {CONFIRMED} = 1"
+    return f"{why}. If they are right as they are, {setting}"
+
+
+def refuse_unlike(files: Sequence[Path], data: Data, own: OwnTable) -> None:
+    """Raises LearnerError (data) if these pictures must not be trained on."""
+    if is_enforced(data, own):
+        found = survey(files, data.image_white, data.image_window)
+        if why := difference(found, data.image_brightness):
+            raise LearnerError("data", with_way_out(why, own))

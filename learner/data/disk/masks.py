@@ -1,0 +1,58 @@
+"""Recognise the masks of a segmentation, which a classifier would take for pictures of a class.
+
+A name alone does not tell: "mask" and "no mask" may be classes of photos. So the files must also
+be flat areas of a few colours, unlike the other pictures.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+import numpy
+
+from gossipd.inputs.pictures import PictureDamaged, seen
+from learner.data.disk.left_out import SCRIPT
+
+MASKS = f"masks of a segmentation, which needs {SCRIPT}"
+NAME = re.compile(
+    r"(?<![a-z])(mask(e|en)?|seg|segmentation(class)?|label|anno?|annotation|gt|gtfine|manual"
+    r"|ground.?truth|trimap|contour)s?(tr|ts)?(?![a-z])",
+    re.IGNORECASE,
+)
+ORIGINALS = re.compile(r"(jpeg|train.?)?(image|img|picture|photo|scan)s?(tr)?", re.IGNORECASE)
+SAMPLED = 9
+# In a mask, so few greys cover this share of the pixels; JPEG blurs the rest. Both are guesses.
+GREYS, COVERED = 16, 0.95
+
+
+def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) -> str:
+    """Why the pictures below `root` cannot be classified, or ''. The names of `classes` that a
+    person has confirmed are not doubted."""
+    named, others, folders = list[Path](), list[Path](), set[str]()
+    for file in files:
+        parts = [part for part in file.parts[len(root.parts) :] if part not in classes]
+        is_named = NAME.search("/".join(parts)) is not None
+        (named if is_named else others).append(file)
+        folders.update(() if is_named else parts[:-1])
+    if not named or not others:
+        return ""
+    is_pair = any(map(ORIGINALS.fullmatch, folders)) and NAME.fullmatch(named[0].parent.name)
+    if not is_pair and (not are_flat(named) or are_flat(others)):
+        return ""
+    return (
+        f"{len(named):,} of the pictures seem to be {MASKS}. To classify the others, move the masks"
+        " out of this folder; if they are a class, name it with gossipd init --classes"
+    )
+
+
+def are_flat(files: Sequence[Path]) -> bool:
+    """Whether most of these pictures look like masks."""
+    some, flat = files[:: len(files) // SAMPLED + 1], 0
+    for file in some:
+        with contextlib.suppress(PictureDamaged):  # named when it is read for the model
+            counts = numpy.sort(seen(file).convert("L").histogram())
+            flat += bool(counts[-GREYS:].sum() >= COVERED * counts.sum())
+    return 2 * flat > len(some)

@@ -1,0 +1,106 @@
+"""Several labels in one cell, as in `Effusion|Mass`.
+
+The job has a predicted yes/no column for each label, whose `listed_in` names the column with the
+lists. An owner may have either that column, or one for each label.
+
+An empty cell is a list without labels, unless the job has a label for that, such as "No Finding":
+then it is a missing value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from gossipd.inputs.columns import NONE, is_missing, matched, one_line
+from learner.data.account import Account, Lost
+from learner.data.tables.converting import Problem
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.notation import Unclear, named
+from learner.data.tables.files.reading import Table
+from learner.job import reasons
+from learner.job.columns import Column, OwnTable
+from learner.schema import toml_value
+
+SEPARATOR = re.compile(r"[|;]")
+NOTHING = re.compile(r"no[ _-]?findings?|normal|healthy|negative")
+EMPTY_LISTS = ("", NONE, "nil", "-")
+ROWS_A_LABEL = 3  # on average; what is rarer is free text, which must not get into a job
+
+
+def split_for_draft(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
+    """Replace a column of lists by one for each label, and return the labels; [] for another
+    column. `others` are the labels of other owners. Raises Unclear."""
+    cells = table.columns[name]
+    if not any(map(SEPARATOR.search, cells.texts)):
+        return []
+    counts = _counts(cells)
+    labels = {label.casefold(): label for label, _ in reversed(counts.most_common())}
+    # In classes such as "ill; sent home", no part occurs in two different cells.
+    do_combine = sum(len(_labels(text)) for text in cells.counts) > len(labels)
+    if not do_combine or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
+        return []
+    found = sorted((labels | {one.casefold(): one for one in others}).values())
+    if taken := matched(found, table.columns.keys() - {name}):
+        raise Unclear(f"{named([*taken])} is a label in {name}, and a column; rename the column")
+    how = f"a list, split into {len(found)} labels; --kind category takes each cell as one class"
+    account.add(Lost.RETYPED, how, name=name)
+    _split(table, name, {label: label for label in found}, account)
+    return found
+
+
+def split_for_job(
+    table: Table, columns: Mapping[str, Column], own: OwnTable, account: Account
+) -> list[Problem]:
+    """Replace the table's lists by the job's columns of labels. Returns what does not fit."""
+    problems = []
+    for name in sorted({column.listed_in for column in columns.values()} - {""}):
+        here = own.names.get(name) or matched([name], table.columns).get(name, "")
+        if here not in table.columns:
+            continue
+        labels = [label for label, column in columns.items() if column.listed_in == name]
+        words = {label: str(own.values.get(name, {}).get(label, label)) for label in labels}
+        known, counts = {word.casefold() for word in words.values()}, _counts(table.columns[here])
+        others = [label for label in counts if label.casefold() not in known]
+        if others and name not in own.values:
+            text = (
+                f"{here} has labels that are not in the job ({named(others)}); ask its author to add"
+                f" them, or write under [data.values]: {toml_value(name)} = {{}} to ignore them,"
+                f' or {{{toml_value(labels[0])} = "…"}} with your words'
+            )
+            problems.append(Problem(labels[0], text, reasons.VALUES))
+        for label in others:
+            account.add(Lost.UNREAD, "a label that the job has not", name=label, count=counts[label])
+        _split(table, here, words, account)
+    return problems
+
+
+def _split(table: Table, name: str, words: Mapping[str, str], account: Account) -> None:
+    """`words`: how the table writes each label."""
+    cells = table.columns[name].as_texts
+    lists = {text: {one.casefold() for one in _labels(text)} for text in cells.texts}
+    known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
+    if known == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
+        known.discard("")
+    elif count := cells.counts.get("", 0):
+        why = "an empty cell counts as no label; write NA where the labels are not known"
+        account.add(Lost.MERGED, why, name=name, count=count)
+    table.columns = {other: one for other, one in table.columns.items() if other != name}
+    for label, word in words.items():
+        answers = dict.fromkeys(lists, "")
+        answers |= {text: "yes" if word.casefold() in lists[text] else "no" for text in known}
+        table.columns[label] = cells.with_texts(answers.__getitem__)
+
+
+def _labels(text: str) -> list[str]:
+    parts = map(one_line, SEPARATOR.split(text))
+    return [part for part in parts if not is_missing(part) and part.lower() not in EMPTY_LISTS]
+
+
+def _counts(cells: Cells) -> Counter[str]:
+    """The rows of each label, as it is written."""
+    found = Counter[str]()
+    for text, count in cells.counts.items():
+        found.update(dict.fromkeys(_labels(text), count))
+    return found

@@ -1,0 +1,119 @@
+"""Find the files that a table's column of pictures names, and recognise such a column.
+
+A cell is a path, absolute or from the table's folder. It may also be a file's name, with or
+without its ending, if exactly one picture up to DEPTH folders below the table has that name.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import unicodedata
+from collections import Counter
+from pathlib import Path
+
+from gossipd.inputs.columns import NONE, is_missing
+from gossipd.inputs.picture_files.formats import SUFFIXES
+from learner.data.disk import masks
+from learner.data.disk.left_out import FOR_SCRIPTS, by_suffix
+from learner.data.disk.listing import is_picture
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.notation import MOSTLY
+from learner.data.tables.files.reading import Table, missing
+from learner.job.columns import Column
+
+DEPTH = 2
+SAMPLED = 50  # cells that tell what a column is
+# Cells without an ending are looked up only under such headings; numbers only under the first.
+OF_FILES = re.compile(r"image|img|picture|photo|foto|bild|scan|file|datei|path|dicom", re.I)
+OF_IDS = re.compile(r"id(?![a-z])|name", re.I)
+WHERE = (
+    "write paths from the table's folder, or put the table beside the pictures. Code that a job"
+    " brings needs their folder in learner.code_reads"
+)
+NOT_FOUND = "many of the pictures that it names are not found; write paths from the table's folder"
+
+
+class Finder:
+    """For the table in one folder."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def path(self, cell: str) -> str:
+        """The absolute path of the file that a cell names, or ''."""
+        written = cell.strip().replace("\\", "/")
+        if not _has_value(written) or "\0" in written:
+            return ""
+        places = [self._folder / os.path.expanduser(written)]
+        if written.startswith(f"{self._folder.name}/"):
+            places.append(self._folder.parent / written)
+        for place in places:
+            if os.path.isfile(place):
+                return str(place)
+        return self._by_name.get(unicodedata.normalize("NFC", written), "")
+
+    @functools.cached_property
+    def _by_name(self) -> dict[str, str]:
+        """The pictures by each end of their paths; '' if several have it."""
+        found: dict[str, str] = {}
+        for folder, inner, files in os.walk(self._folder, followlinks=True):
+            parts = Path(folder).relative_to(self._folder).parts
+            inner[:] = [name for name in inner if name[0] != "." and len(parts) < DEPTH]
+            for file in (file for file in files if file.lower().endswith(SUFFIXES)):
+                for start in range(len(parts) + 1):
+                    end = unicodedata.normalize("NFC", "/".join([*parts[start:], file]))
+                    for name in (end, end.rpartition(".")[0]):
+                        found[name] = "" if name in found else os.path.join(folder, file)
+        return found
+
+
+def located(table: Table, cells: Cells) -> tuple[Cells, str, bool]:
+    """The cells as absolute paths, '' without a file; what to say of the files that are not found,
+    or ''; and whether those are too many. It quotes no path, which may name a patient."""
+    paths = cells.written.with_texts(Finder(table.folder).path)
+    is_named = ~missing(cells)
+    if not (lost := paths.rows_with([""]) & is_named).any():
+        return paths, "", False
+    said = (
+        f"{lost.sum():,} of {is_named.sum():,} pictures are not found, or several files have their"
+        f" name ({table.places(lost)}); {WHERE}"
+    )
+    return paths, said, bool(lost.sum() > (1 - MOSTLY) * is_named.sum())
+
+
+def files_in(paths: Cells) -> list[Path]:
+    """The different files of a `located` column."""
+    return [Path(text) for text in paths.counts if text]
+
+
+def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, str] | None:
+    """The column for a job and a comment, if the cells of this column name files."""
+    cells, is_called_so = table.columns[name], OF_FILES.search(name) is not None
+    if cells.numbers is not None and (is_predicted or not is_called_so):
+        return None
+    texts = cells.texts or cells.written.texts
+    some = [text.strip() for text in texts[:: len(texts) // SAMPLED + 1] if _has_value(text)]
+    if not some:
+        return None
+    why, count = Counter(by_suffix(Path(text)) for text in some).most_common(1)[0]
+    if why in FOR_SCRIPTS and 2 * count > len(some) and not any("@" in text for text in some):
+        return Column("left out"), why
+    have_endings = 2 * sum(text.lower().endswith(SUFFIXES) for text in some) > len(some)
+    may_be_names = (is_called_so or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
+    if not have_endings and (is_predicted or not may_be_names):
+        return None
+    if is_predicted:
+        return Column("left out"), f"it names pictures, such as the {masks.MASKS}"
+    paths, _, are_many_lost = located(table, cells)
+    files = files_in(paths)
+    if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
+        return (Column("left out"), NOT_FOUND) if have_endings or len(files) > SAMPLED else None
+    if masks.NAME.search(f"{name} {some[0]}") and masks.are_flat(files):
+        return Column("left out"), masks.MASKS
+    return Column("picture", flag="" in paths.counts), "files, found from the table's folder"
+
+
+def _has_value(text: str) -> bool:
+    return not is_missing(text) and text.lower() != NONE
