@@ -25,6 +25,7 @@ from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchv
 from gossipd.inputs.pictures import PictureDamaged, pixels
 from gossipd.inputs.preparation import NEWEST, UNNAMED
 from gossipd.inputs.rows import is_frame, rows_of
+from gossipd.inputs.value_labels import class_named, without_labels
 from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
 from gossipd.tasks.scoring import Scoring
@@ -102,7 +103,7 @@ class Model:
             raise ValueError(
                 "the model needs a row: a dictionary of column names and values, or pandas' rows"
             )
-        return rows
+        return [without_labels(columns, row) for row in rows]
 
     def _encoded_texts(
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]
@@ -272,6 +273,7 @@ class Model:
         if event and not task.has_classes:
             raise ValueError("only one of two classes can be the event; the model has no classes")
         names = [*self.answers(torch.zeros(1, width))[0]]
+        event = class_named(self.facts.get("columns") or {}, event)
         scoring = Scoring.of(task, classes=names, event=event or self.facts.get("event", ""))
         if threshold is None:
             return scoring

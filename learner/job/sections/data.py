@@ -31,7 +31,7 @@ class Data:
         f"what the model predicts for a sample: {', '.join(_PREDICTED[:-1])} or {_PREDICTED[-1]}",
         choices=tasks.TASKS.keys(),
         since=12,
-        values_since={"survival": 18},
+        values_since={"survival": 18, "amount": 19},
     )
     download: bool = setting(
         False, "allow torchvision to download a data set that is not on disk", continues=True
