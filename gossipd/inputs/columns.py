@@ -28,6 +28,7 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.units import BRACKETS, remark_in
 from gossipd.inputs.words import bucket, buckets_of
 
@@ -110,8 +111,11 @@ def yes_or_no(text: str) -> float | None:
     return 1.0 if word in YES else -1.0 if word in NO else None
 
 
-def folded(value: str) -> str:
-    """Equal for 'Home' and 'home ', and for 1 and 1.0, but not for '<5' and '>5'."""
+def folded(value: str, *, exact: bool = False) -> str:
+    """Equal for 'Home' and 'home ', and for 1 and 1.0, but not for '<5' and '>5'. With `exact`,
+    capitals and zeros count: Aa is not AA, and 345.10 is not 345.1."""
+    if exact:
+        return unicodedata.normalize("NFKC", value).strip()
     text = unicodedata.normalize("NFKC", value).casefold().strip()
     if text.isdecimal() and len(text.lstrip("0")) > EXACT_DIGITS:  # a long code
         return text.lstrip("0")
@@ -292,7 +296,9 @@ def doubts(columns: Columns, row: Mapping[str, Any]) -> Iterator[str]:
         seen = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
             values = column.get("values", ())
-            is_other = not is_missing(text) and folded(text) not in _places(tuple(values))
+            is_other = not _is_unknown(text, column) and _place(text, column) is None
+            if column.get("exact") and isinstance(cell, float) and not is_missing(text):
+                yield f"{name} has codes whose zeros count; give them as texts, not as numbers"
             if is_other and column.get("buckets", 0) < MANY_BUCKETS:
                 yield f"{name} is none of the job's values: {', '.join(values):.300}"
         elif abs(seen[0]) > UNUSUAL:
@@ -330,18 +336,23 @@ def _has_value(text: str) -> bool:
     return not is_missing(text) and text.lower() != NONE
 
 
+def _is_unknown(text: str, column: Mapping[str, Any]) -> bool:
+    if column.get("missing_words") and is_missing_word(text, column.get("kind", "number")):
+        return True
+    return is_missing(text)
+
+
 def _cell_inputs(
     name: str, column: Mapping[str, Any], text: str, features: Features | None = None
 ) -> list[float]:
     kind, found = column.get("kind", "number"), [0.0] * inputs_of(column)
-    has_value = _has_value(text)
+    has_value = _has_value(text) and not _is_unknown(text, column)
     if kind == "category":
         values, shares = column.get("values", ()), column.get("shares", {})
-        word = folded(text)
-        listed = _places(tuple(values)).get(word)
+        word, listed = folded(text, exact=column.get("exact", False)), _place(text, column)
         for place, value in enumerate(values):
             found[place] = float(place == listed) - shares.get(value, 0.0)
-        has_value = listed is not None or not is_missing(text)
+        has_value = listed is not None or not _is_unknown(text, column)
         if has_value and listed is None and column.get("buckets"):
             found[len(values) + bucket(word, column["buckets"])] = 1.0
     elif has_value and features is not None:
@@ -356,9 +367,14 @@ def _cell_inputs(
     return found
 
 
+def _place(text: str, column: Mapping[str, Any]) -> int | None:
+    exact = column.get("exact", False)
+    return _places(tuple(column.get("values", ())), exact).get(folded(text, exact=exact))
+
+
 @functools.lru_cache(maxsize=256)
-def _places(values: tuple[str, ...]) -> dict[str, int]:
-    return {folded(value): place for place, value in enumerate(values)}
+def _places(values: tuple[str, ...], exact: bool) -> dict[str, int]:
+    return {folded(value, exact=exact): place for place, value in enumerate(values)}
 
 
 def _one_input(name: str, column: Mapping[str, Any], text: str) -> float:
