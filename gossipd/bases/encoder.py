@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -47,12 +47,16 @@ class Encoder:
     pictures and cuts texts as the base's library does, unless it is `prepared_by` version 4."""
 
     def __init__(
-        self, folder: Path, kind: str, body: Body, prepare: picture_bodies.Views | text_bodies.Tokenizer
+        self,
+        folder: Path,
+        kind: str,
+        body: Body,
+        prepare: picture_bodies.Views | text_bodies.Tokenizer,
     ) -> None:
         from PIL import Image
 
         self.folder, self.kind, self.body, self._prepare = folder, kind, body.eval(), prepare
-        self._is_whole = False
+        self.is_whole = False
         example = Image.new("RGB", (64, 48), "grey") if kind == PICTURES else "an example"
         with torch.no_grad():
             features = self.body(self.prepare([example]))
@@ -89,14 +93,14 @@ class Encoder:
     def prepared_by(self, preparation: int) -> Encoder:
         """The same base, with the same body, for this version of the preparation."""
         other = copy.copy(self)
-        other._is_whole = preparation >= WHOLE
+        other.is_whole = preparation >= WHOLE
         return other
 
     def cut(self, texts: Iterable[str], *, length: int | None = None) -> Cut:
         """What `features` does not read of these texts; with a `length`, what `prepare` does
         not."""
         limit = min(length or TEXT_TOKENS, self._tokenizer.limit)
-        limit = TEXT_TOKENS if self._is_whole and not length else limit
+        limit = TEXT_TOKENS if self.is_whole and not length else limit
         lengths = [*map(self._tokenizer.length, texts)]
         beyond = [one - limit for one in lengths if one > limit]
         return Cut(limit, len(beyond), sum(beyond) / max(1, sum(beyond) + limit * len(beyond)))
@@ -120,7 +124,7 @@ class Encoder:
         else:
             texts = iter(records)
             while some := [*itertools.islice(texts, TEXTS_SORTED_AT_ONCE)]:
-                if self._is_whole:
+                if self.is_whole:
                     parts.append(self._of_windows(some))
                 else:
                     parts.append(self._of_texts(self.prepare(some)))
@@ -133,7 +137,7 @@ class Encoder:
 
     def _picture(self, picture: Any) -> Tensor:
         assert isinstance(self._prepare, picture_bodies.Views)
-        return (self._prepare.whole if self._is_whole else self._prepare.published)(picture)
+        return (self._prepare.whole if self.is_whole else self._prepare.published)(picture)
 
     def _of_windows(self, texts: Sequence[str]) -> Tensor:
         """The mean of the features of each text's windows, at the usual length."""

@@ -164,7 +164,9 @@ def _downloaded(
             hub.listing(base.name, base.revision, say=say)  # fails in seconds, unlike a download
             if say is not None:
                 say(f"downloading the base {base} from {hub.address()}")
-            return {one: hub.download(base.name, base.revision, one.name, say=say) for one in lacking}
+            return {
+                one: hub.download(base.name, base.revision, one.name, say=say) for one in lacking
+            }
         except BaseError as error:
             reason, cause = f"cannot be downloaded ({error})", error
     others = [

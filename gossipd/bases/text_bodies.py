@@ -9,8 +9,8 @@ from __future__ import annotations
 import math
 import re
 import sys
-from itertools import pairwise
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 

@@ -103,7 +103,11 @@ def changes_in_version_3(file: Path) -> bool:
 
 @contextmanager
 def opened(
-    file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = (), preparation: int = NEWEST
+    file: Path | str | Any,
+    *,
+    white: float = 0.0,
+    window: Sequence[float] = (),
+    preparation: int = NEWEST,
 ) -> Iterator[Image]:
     """The picture in a file, or an opened one, before its pixels are read; DICOM is read at once.
     Raises PictureDamaged, also for what fails in the block, and its subclass PictureRefused."""

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import numpy
 
 from gossipd.inputs.columns import base_columns
-from gossipd.inputs.preparation import UNNAMED
-from learner.data.disk import array_headers, folders
 from learner.data.account import Account
+from learner.data.disk import array_headers, folders
 from learner.drafts import picture_settings, pictures_report, unread
 from learner.job.columns import OwnTable, read
 from learner.job.settings import Job
@@ -83,7 +82,7 @@ def _folder_for(job: Job, source: str, own: OwnTable) -> tuple[bool, list[str]]:
     path = Path(source.partition(":")[2]).expanduser()
     look, account = folders.Look.of(job.data), Account()
     found = folders.contents(path, look.preparation, look.white)
-    found.left_out.add_to(account, path)
+    pictures_report.add_skipped(account, found, path)
     fits, remarks = _pictures(job, found.paths, path, own, account)
     if fits:
         counted = {f"  {note}" for note in found.left_out.notes()}

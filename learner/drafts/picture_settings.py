@@ -16,8 +16,8 @@ from pathlib import Path
 from gossipd.inputs.picture_files import dicom, formats
 from learner.data.account import Account, Lost
 from learner.data.disk import brightness
-from learner.data.disk.picture_groups import telling
 from learner.data.disk.listing import ids_of
+from learner.data.disk.picture_groups import telling
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.settings import Data
@@ -38,7 +38,8 @@ def drafted(files: Sequence[Path], least: int, account: Account) -> str:
     if white := found.better_white:
         found = brightness.survey(files, white, window)
     lines.append(
-        f"image_white = {white:.0f}  # the number of white in images of more than 8 bits, such as 4095"
+        f"image_white = {white:.0f}  # the number of white in images of more than 8 bits,"
+        " such as 4095"
     )
     if why := brightness.difference(found, ()):
         raise LearnerError("data", why)

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Sequence
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from gossipd.inputs.picture_files.formats import has_deep_colour
 from gossipd.inputs.pictures import WHITE, PictureDamaged, opened, pixels
+from learner.data.account import Account, Lost
 from learner.data.disk import folders, masks
-from learner.data.account import Account
-from learner.data.account import Lost
 from learner.data.disk.brightness import sample
+from learner.data.disk.left_out import FILE, IN_PART
 from learner.data.disk.listing import is_picture
-from learner.data.tables.files.notation import named
 from learner.data.disk.picture_groups import proposal
+from learner.data.tables.files.notation import named
 from learner.drafts.class_folders import REMEDY, of_patients
 
 SHOWN = 20  # forms, and damaged files
@@ -59,7 +59,7 @@ def describe(path: Path) -> tuple[bool, list[str]]:
         lines.append(f"{likely}: data.{likely.setting} in the job holds out each as a whole")
     of_masks = masks.in_folder(path, found.paths)
     lines += [*_on_white(brightest), *filter(None, [of_masks])]
-    found.left_out.add_to(account := Account(), path)
+    add_skipped(account := Account(), found, path)
     head = f"{path.name}: images: {shown}"
     lines = [head, *(f"  {line}" for line in lines), *_named(broken, path)]
     return not (broken or of_masks), [*lines, *(f"  {line}" for line in account.lines())]
@@ -85,6 +85,13 @@ def refusal(files: Sequence[Path]) -> str:
         except PictureDamaged as error:
             return f"{file.name}: {error}"
     return ""
+
+
+def add_skipped(account: Account, found: folders.Contents, folder: Path) -> None:
+    """Add the files of a folder that are not used."""
+    for what, fate, reason, count in found.left_out.reasons(folder):
+        kind = Lost.UNREAD if fate == IN_PART else Lost.FILES
+        account.add(kind, reason, name=f"{what}s" * (what != FILE), count=count)
 
 
 def add_unnamed(account: Account, files: Sequence[Path]) -> None:

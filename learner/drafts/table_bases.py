@@ -36,7 +36,9 @@ def choose(
 ) -> Choice:
     """`wish` is that of --base. Changes the columns of `drafted` that the base reads. Raises
     Unclear, LearnerError."""
-    inputs = [n for n, one in drafted.items() if not (one.column.predict or one.column.kind in UNSEEN)]
+    inputs = [
+        n for n, one in drafted.items() if not (one.column.predict or one.column.kind in UNSEEN)
+    ]
     pictures = [name for name in inputs if drafted[name].column.kind == "picture"]
     if wish == bases.NO_BASE:
         if pictures == inputs:
@@ -61,7 +63,7 @@ def choose(
         base = bases.chosen(wish or bases.FOR_PICTURES.name, PICTURES, None, say)
     elif not read and wish != bases.DEFAULT:
         raise Unclear(
-            "no column has free text for a base to read, or the paths of pictures; leave out --base."
+            "no column has free text for a base to read, or paths of pictures; leave out --base."
             ' For texts of one or two words, then write kind = "text" and model.base into the job'
         )
     elif base := bases.chosen(wish, TEXTS, bases.default_for_texts(cells), say):

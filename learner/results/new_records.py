@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import numpy
 import torch
@@ -24,12 +24,12 @@ from gossipd import Model
 from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns, usual
 from gossipd.inputs.preparation import AS_SEEN, WHOLE
-from learner.data.tables import picture_inputs
 from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays, brightness
 from learner.data.disk.encoding import CellEncoding
 from learner.data.disk.listing import is_picture, listed
 from learner.data.disk.readers import select
+from learner.data.tables import picture_inputs
 from learner.data.tables.converting import Problem
 from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.events import happened, time_and_event

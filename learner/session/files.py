@@ -10,9 +10,9 @@ from typing import Any
 
 import torch
 
-from learner.data.dataset import Dataset
 from gossipd.bases.pin import NEEDS_UPGRADE
 from gossipd.inputs.preparation import WHOLE
+from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
 from learner.metadata.checkpoint_facts import FREEZING, Facts
@@ -194,7 +194,9 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     if job.data.source == "none":
         return found
     if job.model.base:
-        found["base"] = job.model.pinned | ({NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {})
+        found["base"] = job.model.pinned | (
+            {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}
+        )
         found["model"]["trained"] = job.model.trained
     found |= {
         "target": job.data.target,

@@ -21,7 +21,15 @@ from daemon.job.state.messages import TrainState
 from daemon.job.training.checkpoint_folders import SavedRun, earlier_runs
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
-from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, UNNAMED, VERSIONS, WHOLE
+from gossipd.inputs.preparation import (
+    AS_SEEN,
+    AS_STORED,
+    BY_RECORD,
+    SAME_INPUTS,
+    UNNAMED,
+    VERSIONS,
+    WHOLE,
+)
 from learner.job import reasons
 from learner.metadata.checkpoint_facts import NoCheckpoint, read_meaning
 from learner.protocol.messages import Configured

@@ -212,7 +212,9 @@ def _in_8_bits(stored: Values, brightness: Callable[[Values], Values]) -> Values
     )
 
 
-def _brightness(data: Any, stored: Values, white: float, window: Sequence[float]) -> Callable[[Values], Values]:
+def _brightness(
+    data: Any, stored: Values, white: float, window: Sequence[float]
+) -> Callable[[Values], Values]:
     """The function from stored grey values to 0 (black) to 1. pydicom's own steps do not end in a
     known range, and wrap around in tables of 8 bits."""
     scale = _having(data, "PixelValueTransformationSequence")

@@ -48,7 +48,7 @@ class Survey:
 
     @property
     def better_white(self) -> float:
-        """The value for `data.image_white` if the present one does not suit these pictures, or 0."""
+        """A `data.image_white`, if the present one does not suit these pictures, or 0."""
         top = max(self.tops, default=0.0)
         if top <= 0 or (top > DARK * max(self.whites) and self.clipped_share <= CLIPPED):
             return 0.0
@@ -90,7 +90,9 @@ def difference(found: Survey, usual: Sequence[float]) -> str:
             f" bits, or ask the job's author for data.image_white = {white:g}"
         )
     if 0 < max(found.colour_tops, default=0) <= DARK:
-        return "the pictures in 16-bit colour are too dark, as white is 65535; save them with 8 bits"
+        return (
+            "the pictures in 16-bit colour are too dark, as white is 65535; save them with 8 bits"
+        )
     if not usual or len(found.means) < FEWEST:
         return ""
     if abs((here := statistics.median(found.means)) - usual[0]) <= FAR * usual[1]:

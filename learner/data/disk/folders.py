@@ -128,7 +128,9 @@ class Look:
     def of(cls, data: Data) -> Look:
         """As a job says."""
         version = data.preparation or UNNAMED
-        return cls(data.image_size, data.image_white, data.image_colours, version, data.image_window)
+        return cls(
+            data.image_size, data.image_white, data.image_colours, version, data.image_window
+        )
 
     def seen(self, file: Path) -> Image:
         """The picture at its full size, for a base. Raises PictureDamaged."""

@@ -7,9 +7,8 @@ shows any, for the owner's terminal.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
-
-from learner.data.account import Account, Lost
 
 FILE, FOLDER, LINK = "file", "folder", "link"
 NOT_USED, IN_PART = "not used", "read only in part"
@@ -88,13 +87,11 @@ class LeftOut:
             lines.append(f"{note} ({self._names(key, folder)})")
         return lines
 
-    def add_to(self, account: Account, folder: Path) -> None:
-        """The same as losses."""
+    def reasons(self, folder: Path) -> Iterator[tuple[str, str, str, int]]:
+        """What is left out, its fate, the reason with the first paths, and the count."""
         for key, count in self._counts.most_common():
             what, fate, reason = key
-            kind = Lost.UNREAD if fate == IN_PART else Lost.FILES
-            name = f"{what}s" * (what != FILE)
-            account.add(kind, f"{reason} ({self._names(key, folder)})", name=name, count=count)
+            yield what, fate, f"{reason} ({self._names(key, folder)})", count
 
     def _names(self, key: tuple[str, str, str], folder: Path) -> str:
         names = [str(path.relative_to(folder)) for path in self._first[key]]

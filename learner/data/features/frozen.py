@@ -24,7 +24,7 @@ import numpy
 import torch
 
 from gossipd.bases.pin import Base
-from gossipd.inputs.pictures import PictureDamaged, seen
+from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Inputs
 from learner.data.features.rows import Rows
@@ -266,7 +266,9 @@ def _stamp(file: Path, look: Look) -> bytes:
         return _digest(bytes(file))
     is_new = abs(time.time() - facts.st_ctime) < SETTLED_S
     times = facts.st_mtime_ns, facts.st_ctime_ns, time.time_ns() * is_new
-    return _digest(json.dumps([str(file), facts.st_size, *times, look.white, *look.window]).encode())
+    return _digest(
+        json.dumps([str(file), facts.st_size, *times, look.white, *look.window]).encode()
+    )
 
 
 def _key(file: Path, look: Look) -> bytes:
@@ -275,7 +277,9 @@ def _key(file: Path, look: Look) -> bytes:
             content = hashlib.file_digest(opened, "sha256").digest()
     except OSError:
         content = bytes(file)
-    return _digest(content + " ".join(repr(float(one)) for one in (look.white, *look.window)).encode())
+    return _digest(
+        content + " ".join(repr(float(one)) for one in (look.white, *look.window)).encode()
+    )
 
 
 def mark_of(picture: Any) -> bytes:

@@ -17,7 +17,7 @@ from torch import Tensor
 
 from gossipd.bases import tuned
 from gossipd.bases.encoder import Encoder
-from gossipd.inputs.pictures import PictureDamaged, seen
+from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Epoch, Inputs
 from learner.data.features.frozen import PICTURES_AT_ONCE, Report, mark_of

@@ -29,9 +29,9 @@ EMPTY_LISTS = ("", NONE, "nil", "-")
 ROWS_A_LABEL = 3  # on average; what is rarer is free text, which must not get into a job
 
 
-def split_for_draft(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
-    """Replace a column of lists by one for each label, and return the labels; [] for another
-    column. `others` are the labels of other owners. Raises Unclear."""
+def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
+    """The labels in a column of lists, and the `others` of other owners; [] for another column.
+    Raises Unclear."""
     cells = table.columns[name]
     if not any(map(SEPARATOR.search, cells.texts)):
         return []
@@ -46,7 +46,6 @@ def split_for_draft(table: Table, name: str, others: Sequence[str], account: Acc
         raise Unclear(f"{named([*taken])} is a label in {name}, and a column; rename the column")
     how = f"a list, split into {len(found)} labels; --kind category takes each cell as one class"
     account.add(Lost.RETYPED, how, name=name)
-    _split(table, name, {label: label for label in found}, account)
     return found
 
 
@@ -65,13 +64,15 @@ def split_for_job(
         others = [label for label in counts if label.casefold() not in known]
         if others and name not in own.values:
             text = (
-                f"{here} has labels that are not in the job ({named(others)}); ask its author to add"
+                f"{here} has labels that the job has not ({named(others)}); ask its author to add"
                 f" them, or write under [data.values]: {toml_value(name)} = {{}} to ignore them,"
                 f' or {{{toml_value(labels[0])} = "…"}} with your words'
             )
             problems.append(Problem(labels[0], text, reasons.VALUES))
         for label in others:
-            account.add(Lost.UNREAD, "a label that the job has not", name=label, count=counts[label])
+            account.add(
+                Lost.UNREAD, "a label that the job has not", name=label, count=counts[label]
+            )
         _split(table, here, words, account)
     return problems
 

@@ -6,7 +6,6 @@ the same pictures are held out whatever the files are called.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy
 
-from gossipd.inputs.picture_files import dicom, formats
 from learner.data.disk import brightness
 from learner.data.disk.encoding import Encoding
 from learner.data.disk.folders import Look

@@ -48,7 +48,11 @@ class TableSamples:
 
 
 def by_columns(
-    source: str, columns: Mapping[str, Any], own: OwnTable, encoding: Encoding | None = None, data: Data | None = None
+    source: str,
+    columns: Mapping[str, Any],
+    own: OwnTable,
+    encoding: Encoding | None = None,
+    data: Data | None = None,
 ) -> TableSamples:
     """The samples of a table that fits the job's `data.columns`. `data` says how pictures are
     read. Raises LearnerError (data)."""
