@@ -41,6 +41,12 @@ def class_named(columns: Columns, word: str) -> str:
     return values_by_label(predicted).get(folded(word), word)
 
 
+def class_labels(columns: Columns) -> Mapping[str, str]:
+    """The labels of the values of the predicted column, if there is one such column."""
+    predicted = [column for column in columns.values() if column.get("predict")]
+    return predicted[0].get("labels", {}) if len(predicted) == 1 else {}
+
+
 def with_label(value: str, labels: Mapping[str, str]) -> str:
     """'1 (male)', or '1' if it has no label."""
     return f"{value} ({labels[value]})" if value in labels else value

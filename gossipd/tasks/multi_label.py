@@ -55,6 +55,9 @@ class MultiLabel(Task):
     def decision_at(self, answer: Answer, scoring: Scoring) -> list[str]:
         return [name for name, probability in answer.items() if probability > scoring.threshold]
 
+    def truth_text(self, truth: Mapping[str, float]) -> str:
+        return ", ".join(name for name, value in truth.items() if value > 0) or "none"
+
     def compared(
         self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:

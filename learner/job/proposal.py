@@ -41,6 +41,8 @@ class Proposal:
 
     matches: tuple[Match, ...] = ()
     spare: tuple[str, ...] = ()
+    keeps_matching: bool = True
+    """Whether it adds to the owner's matching; if not, that is for another table."""
 
     @property
     def matching(self) -> Matching:

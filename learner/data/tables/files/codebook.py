@@ -1,0 +1,33 @@
+"""What an owner's files say of the meaning of a table's columns."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from gossipd.inputs.columns import one_line
+
+MOST_CHARACTERS = 200  # a form may have a page of instructions in a label
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """`labels` are by code. `is_choice`: the cells have codes, which are no amounts."""
+
+    description: str = ""
+    labels: Mapping[str, str] = field(default_factory=dict)
+    is_choice: bool = False
+
+    @classmethod
+    def of(cls, description: str, labels: Mapping[str, str], *, is_choice: bool = False) -> Entry:
+        """With texts that a job may have: short and printable."""
+        short = {code: text for code, label in labels.items() if (text := _short(label))}
+        return cls(_short(description), short, is_choice)
+
+
+Codebook = Mapping[str, Entry]  # by heading
+
+
+def _short(text: str) -> str:
+    text = one_line(text)
+    return text if len(text) <= MOST_CHARACTERS else f"{text[: MOST_CHARACTERS - 1]}…"

@@ -1,0 +1,32 @@
+"""Read a column whose cells have the job's labels in place of its values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from gossipd.inputs.columns import folded, is_missing, number
+from gossipd.inputs.value_labels import values_by_label
+from learner.data.tables.encoding import as_rule
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.notation import MOSTLY
+from learner.job.columns import Column
+
+
+def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells | None:
+    """The cells with the job's values; None if they do not have its labels. The labels in a file of
+    SPSS or Stata count more than its codes, and the owner's own words more than both."""
+    texts, own = cells if cells.labelled is None else cells.labelled, {*map(folded, own_words)}
+    if not column.labels or texts.numbers is not None or (own and cells.legend):
+        return None
+    values = {
+        word: one for word, one in values_by_label(as_rule(column)).items() if word not in own
+    }
+    words = {
+        text: rows
+        for text, rows in texts.counts.items()
+        if folded(text) in values or not (is_missing(text) or number(text) is not None)
+    }
+    known = sum(rows for text, rows in words.items() if folded(text) in values)
+    if not known or (cells.legend and known < MOSTLY * sum(words.values())):
+        return None
+    return texts.with_texts(lambda text: values.get(folded(text), text))

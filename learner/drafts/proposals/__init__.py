@@ -1,0 +1,104 @@
+"""Propose how an owner's table corresponds to a job: its names, values and units.
+
+Rules kept here:
+- nothing is converted on a proposal: the owner accepts it first;
+- what the owner has set is never proposed otherwise;
+- what follows from no equal name, label or unit is a guess, and is marked with its evidence;
+- of two candidates that fit about equally, neither is proposed;
+- an outcome is never matched by its shares or numbers alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from gossipd.inputs.columns import matched, usual
+from gossipd.inputs.value_labels import with_label
+from learner.data.tables.encoding import as_rule
+from learner.data.tables.files.codebook import Codebook, Entry
+from learner.data.tables.files.notation import named
+from learner.data.tables.files.reading import NO_NAME, Table
+from learner.data.tables.own_codes import as_meant
+from learner.data.tables.source import opened
+from learner.drafts.codebook import codebook_of, listed_values
+from learner.drafts.proposals.candidates import MOST_VALUES, Candidate
+from learner.drafts.proposals.names import proposed_names
+from learner.drafts.proposals.units import proposed_factor
+from learner.drafts.proposals.values import proposed_values
+from learner.job.columns import Column, OwnTable, read
+from learner.job.proposal import Match, Proposal
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.questions import ProposeMatching
+
+SHOWN_VALUES = 10
+
+
+def answer(question: ProposeMatching) -> Proposal:
+    """Raises LearnerError if the table or its codebook cannot be read."""
+    job = job_from_json(question.job, source="the job", limit=MAX_WHOLE_JOB_BYTES)
+    own = OwnTable(**question.own)
+    table = opened(question.source.partition(":")[2], own)
+    return propose(table, read(job.data.columns), own, codebook_of(table, own))
+
+
+def propose(
+    table: Table, columns: Mapping[str, Column], own: OwnTable, codebook: Codebook
+) -> Proposal:
+    """What to add to the owner's settings. It changes none of its arguments."""
+    earlier, own = own.matching.get("names", {}), own.for_table(table.columns)
+    candidates = {
+        heading: Candidate(heading, cells, codebook.get(heading, Entry()))
+        for heading, cells in as_meant(table.columns, own).items()
+        if table.unclear.get(heading) != NO_NAME
+    }
+    pairs = {name: own.names[name] for name in columns if name in own.names}
+    free = [heading for heading in candidates if heading not in pairs.values()]
+    pairs |= matched([name for name in columns if name not in pairs], free)
+    sources = {n for one in columns.values() for n in (one.censored_at, one.since, one.listed_in)}
+    used = {
+        name: column
+        for name, column in columns.items()
+        if (column.kind != "left out" or name in sources)
+        and not column.listed_in
+        and name not in own.unmeasured
+    }
+    taken = {*pairs.values(), *sources}
+    spare = {heading: one for heading, one in candidates.items() if heading not in taken}
+    renamed = proposed_names({n: one for n, one in used.items() if n not in pairs}, spare)
+
+    matches = []
+    for name, column in used.items():
+        heading, by_name = renamed.get(name, (pairs.get(name, ""), ""))
+        if (here := candidates.get(heading)) is None:
+            matches.append(Match(name, _meaning(column)))
+            continue
+        spare.pop(heading, None)
+        is_set = name in own.values or name in own.factors
+        values, by_value = ({}, "") if is_set else proposed_values(column, here)
+        factor, by_unit = (None, "") if is_set or values else proposed_factor(name, column, here)
+        guesses = tuple(filter(None, (by_name, by_value, by_unit)))
+        both = name, _meaning(column), heading, _own_meaning(here)
+        matches.append(Match(*both, name in renamed, values, factor, guesses))
+    return Proposal(tuple(matches), tuple(spare), earlier.items() <= own.names.items())
+
+
+def _meaning(column: Column) -> str:
+    values = _listed(listed_values(column) or [*column.labels], column.labels)
+    if not values and column.kind == "number" and column.spread:
+        values = usual(as_rule(column)).removeprefix("the job's ")
+    return ": ".join(filter(None, [column.description, values or column.kind]))
+
+
+def _own_meaning(here: Candidate) -> str:
+    if len(here.numbers) and not 0 < len(here.shares) <= SHOWN_VALUES:
+        values = f"{here.numbers.mean():.3g} ± {float(f'{here.numbers.std():.2g}'):g}"
+    elif here.is_empty:
+        values = "empty"
+    else:
+        values = _listed(sorted(here.shares), here.entry.labels) or f"over {MOST_VALUES} texts"
+    return ": ".join(filter(None, [here.entry.description, values]))
+
+
+def _listed(values: Sequence[str], labels: Mapping[str, str]) -> str:
+    shown = [with_label(value, labels) for value in values[:SHOWN_VALUES]]
+    return ", ".join(shown + ["…"] * (len(values) > SHOWN_VALUES))
