@@ -3,6 +3,8 @@
 Rules kept here:
 - a draft fits its own table. An input that does not is left out, and its comment says so;
 - if a predicted column does not fit, or no input is left, there is no draft;
+- nor is there one if a loss depends on the outcome (`losses.Stop`);
+- a calendar date is an input only if the founder asks: new records lie beyond all known dates;
 - comments quote no cell, because the job's file may be handed to others.
 """
 
@@ -14,16 +16,19 @@ from dataclasses import replace
 
 import numpy
 
-from gossipd.inputs.columns import UNSEEN, one_line
+from gossipd.inputs.columns import UNSEEN, matched, one_line
+from learner.data.account import Account, Lost
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import NO_NAME, Table
-from learner.data.tables.matching import fit
+from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.drafts.choices import CODES, Choices, column_flag
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.outcomes import draft_with_time, with_warnings
 from learner.job.columns import Column, OwnTable, tasks_for
 
 MOST_NAMED = 30
+A_DATE = "a calendar date misleads on later records; to use it, give --column NAME=date"
 
 
 def drafted_columns(
@@ -36,12 +41,17 @@ def drafted_columns(
     time: str = "",
     events: Sequence[str] = (),
     classes: Sequence[str] = (),
+    choices: Choices | None = None,
+    account: Account | None = None,
 ) -> dict[str, Draft]:
-    """A job's columns by name; the arguments are those of `draft_job`. Raises Unclear or
-    ValueError."""
+    """A job's columns by name; the arguments are those of `draft_job`. What the job loses of the
+    table is added to `account`. Raises Unclear or ValueError."""
     names = [" ".join(name.split()) for name in table.columns if table.unclear.get(name) != NO_NAME]
     there_are = f"there are {named(names, MOST_NAMED)}"
-    if not predict:
+    choices = choices or Choices()
+    if not time and choices != Choices(choices.kinds):
+        raise Unclear("--censored-at, --since and --no-censoring need --time")
+    if not predict and not time:
         raise Unclear(
             "say which column the model is to predict:"
             f" --predict {shlex.quote(names[-1])} ({there_are})"
@@ -51,20 +61,76 @@ def drafted_columns(
     if unknown := unknown_columns(table.columns, own):
         raise Unclear(f"{unknown[0]} names no column; {there_are}")
     predict = [_heading(table, typed, there_are) for typed in predict]
+    choices = replace(
+        choices,
+        kinds={_heading(table, typed, there_are): one for typed, one in choices.kinds.items()},
+        censored_at=choices.censored_at and _heading(table, choices.censored_at, there_are),
+        since=choices.since and _heading(table, choices.since, there_are),
+    )
+    for name, chosen in choices.kinds.items():
+        if name in predict and chosen not in ("category", CODES, *["number"] * (not time)):
+            raise Unclear(f"{column_flag(name, chosen)}: that cannot be predicted; leave it out")
+        if name in table.unclear and chosen != "left out":
+            raise Unclear(f"{name}: {table.unclear[name]}")
     meant = replace(table, columns=as_meant(table.columns, own))
     if time:
         time = _heading(table, time, there_are)
-        drafted = draft_with_time(meant, predict, time, events, fewest=least)
+        drafted = draft_with_time(meant, predict, time, events, fewest=least, choices=choices)
     else:
-        drafted = draft(meant, predict, kind, fewest=least, classes=classes)
+        drafted = draft(meant, predict, kind, fewest=least, classes=classes, chosen=choices.kinds)
     tasks_for({name: one.column for name, one in drafted.items()})
-    return with_warnings(meant, _fitting(table, drafted, own))
+    drafted = _without_dates(drafted, choices)
+    found = _tried(table, drafted, own)
+    drafted = _fitting(found, drafted, len(table))
+    if account is not None:
+        account.losses += _explained(found, drafted).losses
+    return with_warnings(meant, drafted, found.values)
+
+
+def account_of(table: Table, drafted: Mapping[str, Draft]) -> Account:
+    """What these columns would lose of a table, before an outcome is chosen."""
+    drafted = _without_dates(drafted, Choices())
+    return _explained(_tried(table, drafted, OwnTable()), drafted)
+
+
+def _without_dates(drafted: Mapping[str, Draft], choices: Choices) -> dict[str, Draft]:
+    return {
+        name: Draft(Column("left out"), A_DATE, one.heading)
+        if one.column.kind == "date" and one.heading not in choices.kinds
+        else one
+        for name, one in drafted.items()
+    }
+
+
+def _tried(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> Fit:
+    columns = {name: one.column for name, one in drafted.items()}
+    # A copy, because `fit` takes the cells out of its table.
+    return fit(replace(table, columns=dict(table.columns)), columns, own, is_split=False)
+
+
+def _explained(found: Fit, drafted: Mapping[str, Draft]) -> Account:
+    """The account of a `Fit`, with the draft's own reasons for its columns."""
+    times = {
+        name for one in drafted.values() for name in (one.column.censored_at, one.column.since)
+    }
+    account, unread = Account(), set()
+    for name, one in drafted.items():
+        if (one.column.kind == "left out" and name not in times) or not one.column.spread:
+            account.add(Lost.COLUMNS, one.why, name=name)
+            unread |= {name, one.heading}
+        elif one.is_retyped:
+            account.add(Lost.RETYPED, f"a {one.column.kind}, because {one.why}", name=name)
+    account.losses += [loss for loss in found.account.losses if loss.name not in unread]
+    return account
 
 
 def _heading(table: Table, typed: str, there_are: str) -> str:
-    """The column that the owner means; a heading may be wrapped in its cell."""
+    """The column that the owner means; a heading may be wrapped in its cell, or typed in
+    other capitals."""
     alike = [name for name in table.columns if one_line(name) == one_line(typed)]
-    if not alike:
+    if not alike and len(alike := [n for n in table.columns if _lower(n) == _lower(typed)]) > 1:
+        raise Unclear(f"{typed} may be {' or '.join(alike)}; write it with the same capitals")
+    if not (alike := alike or [*matched([typed], table.columns).values()]):
         raise Unclear(f"there is no column {typed or repr(typed)}; {there_are}")
     heading = typed if typed in alike else alike[0]
     if table.unclear.get(heading) == NO_NAME:
@@ -72,11 +138,16 @@ def _heading(table: Table, typed: str, there_are: str) -> str:
     return heading
 
 
-def _fitting(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> dict[str, Draft]:
+def _lower(name: str) -> str:
+    return one_line(name).casefold()
+
+
+def _fitting(found: Fit, drafted: Mapping[str, Draft], rows: int) -> dict[str, Draft]:
     """The draft without the inputs that the table itself does not fit. Raises Unclear."""
-    columns = {name: one.column for name, one in drafted.items()}
-    # A copy, because `fit` takes the cells out of its table.
-    found = fit(replace(table, columns=dict(table.columns)), columns, own, is_split=False)
+    if found.stops:
+        raise Unclear(
+            "\n".join(f"{s.column}: {s.text}; {s.flag}" for s in found.stops[:MOST_NAMED])
+        )
     kept = dict(drafted)
     for problem in found.problems:
         one = drafted[problem.column]
@@ -89,13 +160,12 @@ def _fitting(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> dict[
             raise Unclear(str(problem))
         why = f'your cells do not fit kind = "{one.column.kind}"; set it, and data check says why'
         kept[problem.column] = Draft(Column("left out"), why, one.heading)
-    targets = [name for name, column in columns.items() if column.predict]
+    targets = [name for name, column in found.columns.items() if column.predict]
     if numpy.isnan([found.values[name] for name in targets]).any(0).all():
         raise Unclear(f"no row has a value for each of {named(targets)}")
     others = {name: one for name, one in kept.items() if not one.column.predict}
     if all(
-        one.column.kind in UNSEEN or found.missing.get(name) == len(table)
-        for name, one in others.items()
+        one.column.kind in UNSEEN or found.missing.get(name) == rows for name, one in others.items()
     ):
         reasons = "; ".join(f"{name}: {one.why}" for name, one in [*others.items()][:3])
         raise Unclear("there is no column to predict from" + f" ({reasons})" * bool(others))

@@ -19,10 +19,11 @@ from typing import Any
 
 import numpy
 
-from gossipd.inputs.columns import UNSEEN, days, is_missing, number
-from learner.data.tables.events import time_and_event
+from gossipd.inputs.columns import UNSEEN, days, number
+from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Cells, Numbers, Places
 from learner.data.tables.groups import ids_in
+from learner.drafts.meanings import with_values, words_of
 from learner.job.columns import Column
 
 MOST_ROWS = 20_000  # that are looked at
@@ -49,20 +50,24 @@ AN_EVENT = re.compile(
 LATER = 'if it is not known when a prediction is needed, set kind = "left out"'
 
 
-def giveaways(columns: Mapping[str, Column], cells: Mapping[str, Cells]) -> dict[str, str]:
+def giveaways(
+    columns: Mapping[str, Column], cells: Mapping[str, Cells], targets: Mapping[str, Numbers]
+) -> dict[str, str]:
     """A warning for each input that seems to give the outcome away. `cells` has the founder's
-    cells of each of the drafted `columns`."""
+    cells of the inputs, and `targets` the values of the predicted `columns`, as in a `Fit`."""
     rows = _rows(columns, cells)
     outcomes = {name: column for name, column in columns.items() if column.predict}
-    known = {name: _values(column, cells[name].only(rows)) for name, column in outcomes.items()}
+    known = [(name, targets[name][rows]) for name in outcomes]
+    # With several codes for the event or for censoring, a copy of the event tells none of them.
+    known += [(n, happened(outcomes[n], values)) for n, values in known if outcomes[n].events]
     found = {}
     for name, column in columns.items():
         if column.predict or column.kind in UNSEEN:
             continue
         values = _values(column, cells[name].only(rows))
         signs = [
-            _sign(values, known[outcome], outcome, is_amount=predicted.kind == "number")
-            for outcome, predicted in outcomes.items()
+            _sign(values, target, outcome, is_amount=outcomes[outcome].kind == "number")
+            for outcome, target in known
         ]
         warning = _as_follow_up(name, column, values, outcomes) or next(filter(None, signs), "")
         if warning:
@@ -96,7 +101,8 @@ def _values(column: Column, cells: Cells) -> Numbers:
             days(text) if column.kind == "date" else number(text, column.unit) for text in texts
         ]
     else:
-        read = [None if is_missing(text) else place for place, text in enumerate(texts)]
+        known = with_values(dict.fromkeys(texts, 1))
+        read = [place if text in known else None for place, text in enumerate(texts)]
     return numpy.array(read, numpy.float64)[places]
 
 
@@ -110,7 +116,8 @@ def _sign(values: Numbers, outcome: Numbers, name: str, *, is_amount: bool) -> s
     if not is_amount and any(_marks(classes[rows], counts) for rows in (is_empty, ~is_empty)):
         return f"whether it is empty nearly tells {name}; {LATER}"
     ordered = classes[values.argsort(kind="stable")]
-    if _determined(ordered, counts, is_amount=is_amount) >= DETERMINES:
+    is_copy = not is_amount and _is_recoded(values, classes, counts)
+    if is_copy or _determined(ordered, counts, is_amount=is_amount) >= DETERMINES:
         return f"it alone nearly tells {name}; {LATER}"
     return ""
 
@@ -126,6 +133,16 @@ def _marks(some: Places, counts: Any) -> bool:
     covers = COVERS if share <= 0.5 else PURE
     is_pure = count >= PURE * len(some) and count >= covers * counts[most]
     return bool(is_pure and share < PURE and share**count < CHANCE)
+
+
+def _is_recoded(values: Numbers, classes: Places, counts: Any) -> bool:
+    """Whether each of an input's few values has one class, beyond chance. ξ misses that if the
+    classes alternate in the order of the values."""
+    _, first, places = numpy.unique(values, return_index=True, return_inverse=True)
+    if len(first) * FEWEST_OF_CLASS > len(values) or (classes != classes[first][places]).any():
+        return False
+    chances = numpy.log(counts[classes] / len(classes))
+    return bool(chances.sum() - chances[first].sum() < numpy.log(CHANCE) - len(first))
 
 
 def _determined(ordered: Places, counts: Any, *, is_amount: bool) -> float:
@@ -147,7 +164,7 @@ def _as_follow_up(
     name: str, column: Column, values: Numbers, outcomes: Mapping[str, Column]
 ) -> str:
     """The warning for a column that seems to be how long a record was followed, or ''."""
-    words = _words(name)
+    words = words_of(name)
     if time_and_event(outcomes):
         is_one = column.kind in ("number", "date") and FOLLOW_UP.search(words)
         return f"it looks like another time of follow-up; {LATER}" if is_one else ""
@@ -165,8 +182,3 @@ def _as_follow_up(
         f"it looks like the time of follow-up, which gives {outcome} away. To predict the time to"
         f' the event, draft again with --time {shlex.quote(name)}; or set kind = "left out"'
     )
-
-
-def _words(name: str) -> str:
-    """'os months' for 'OS_MONTHS' and 'osMonths'."""
-    return " ".join(re.findall(r"[^\W_]+", re.sub(r"([a-z])([A-Z])", r"\1 \2", name).lower()))

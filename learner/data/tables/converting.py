@@ -13,6 +13,7 @@ import math
 import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import partial
 
 import numpy
 
@@ -138,17 +139,18 @@ class Conversion:
 
     def _category(self, cells: Cells) -> Numbers:
         column, words = self.column, self.own.values.get(self.name, {})
-        places = {rules.folded(value): float(place) for place, value in enumerate(column.values)}
-        if unknown := [value for value in words if rules.folded(value) not in places]:
+        folded = partial(rules.folded, exact=column.exact)
+        places = {folded(value): float(place) for place, value in enumerate(column.values)}
+        if unknown := [value for value in words if folded(value) not in places]:
             self._note(f"data.values has {named(unknown)} on the left, which the job has not")
         places |= {
-            rules.folded(str(here)): places[rules.folded(value)]
+            folded(str(here)): places[folded(value)]
             for value, here in words.items()
             if value not in unknown
         }
 
         def place(text: str) -> float:
-            if (known := places.get(word := rules.folded(text))) is not None:
+            if (known := places.get(word := folded(text))) is not None:
                 return known
             if rules.is_missing(text):
                 return math.nan
@@ -156,7 +158,7 @@ class Conversion:
 
         found = {text: place(text) for text in cells.as_texts.texts}
         counts = {text: rows for text, rows in cells.counts.items() if not math.isnan(found[text])}
-        others = {text: rows for text, rows in counts.items() if rules.folded(text) not in places}
+        others = {text: rows for text, rows in counts.items() if folded(text) not in places}
         if others:
             seen = {found[text] for text in counts}
             absent = [value for at, value in enumerate(column.values) if at not in seen]

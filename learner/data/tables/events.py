@@ -3,6 +3,10 @@
     "days" = {kind = "number", typical = 900, spread = 700, predict = true}
     "state" = {kind = "category", values = ["alive", "dead"], predict = true, events = ["dead"]}
 
+With `censored_at`, rows without the event have their time in that column; if both columns have one,
+the later counts. A row with the event never takes it from there: a last visit is no day of death.
+With `since`, the times are dates, and count in days from the date in that column.
+
 A time of 0 is a time. A negative one is none: its row is left out with a note.
 """
 
@@ -12,7 +16,8 @@ from collections.abc import Mapping
 
 import numpy
 
-from learner.data.tables.files.cells import Numbers
+from gossipd.inputs.columns import days, number
+from learner.data.tables.files.cells import Cells, Mask, Numbers
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import Table
 from learner.job.columns import Column
@@ -23,6 +28,28 @@ def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:
     names = [name for name, column in columns.items() if column.predict]
     names.sort(key=lambda name: bool(columns[name].events))
     return (names[0], names[1]) if len(names) == 2 and columns[names[1]].events else None
+
+
+def followed(
+    name: str, column: Column, cells: Mapping[str, Cells], has_event: Numbers
+) -> tuple[Numbers, dict[str, Mask]]:
+    """The times of the column `name`, and the rows without one by what they lack. `cells` has that
+    column, its `since`, and perhaps its `censored_at`. `has_event` is as `happened` returns it."""
+
+    def read(source: str) -> Numbers:
+        convert = days if column.since else lambda text: number(text, column.unit)
+        return cells[source].converted(convert)
+
+    times, lacking = read(name), {}
+    no = "no date in" if column.since else "no"
+    if column.censored_at in cells:
+        times = numpy.where(has_event == 1, times, numpy.fmax(times, read(column.censored_at)))
+        lacking[f"{no} {column.censored_at}"] = numpy.isnan(times) & (has_event == 0)
+    lacking[f"{no} {name}"] = numpy.isnan(times)
+    if column.since:
+        starts = read(column.since)
+        times, lacking = times - starts, {f"{no} {column.since}": numpy.isnan(starts), **lacking}
+    return times, lacking
 
 
 def without_negative(times: Numbers, table: Table) -> tuple[Numbers, str, bool]:

@@ -8,7 +8,7 @@ import numpy
 
 from gossipd.inputs.columns import folded, is_missing, number, yes_or_no
 from learner.data.tables.files.cells import Cells, joined
-from learner.data.tables.files.notation import MOSTLY
+from learner.data.tables.files.notation import MOSTLY, tidy
 from learner.job.columns import Column
 
 SQL_NULL = "\\N"  # a job of an earlier release may have it among the values of a category
@@ -21,11 +21,18 @@ def for_draft(cells: Cells) -> Cells:
     return cells if (cells.numbers > numpy.floor(cells.numbers)).any() else cells.written
 
 
+def as_codes(cells: Cells) -> Cells:
+    """The cells for a category with `exact`: as they are written, or their labels."""
+    return cells if cells.legend else cells.written.with_texts(tidy)
+
+
 def for_column(cells: Cells, column: Column, own_words: Iterable[str] = ()) -> tuple[Cells, str]:
     """The cells for a column of the job, and a note or ''. `own_words`: the owner's for its
     values."""
     if cells.legend:
         return _labels_or_codes(cells, column, own_words)
+    if column.exact:
+        return as_codes(cells), ""
     if cells.numbers is None:
         return cells, ""
     if column.kind == "text":

@@ -6,6 +6,7 @@ Rules kept here:
 - a column that is missing, has another unit or other classes is a problem: this peer does not
   train. An empty input column, or a few cells that cannot be read, are missing values, and are
   reported (`converting`);
+- every row, cell and column is used, or is in the account (`losses`);
 - other owners learn which column does not fit, and nothing from its cells.
 """
 
@@ -20,19 +21,19 @@ import numpy
 
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import beyond_memory
-from learner.data.account import Account
+from learner.data.account import Account, Lost
 from learner.data.disk.encoding import Encoding
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
 from learner.data.held_out.records import Records, with_groups
-from learner.data.tables import events, groups
+from learner.data.tables import events, groups, losses
 from learner.data.tables.converting import Conversion, Problem
 from learner.data.tables.encoding import as_rule, write_encoded, write_inputs
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.forms import for_column
-from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.data.tables.own_codes import as_meant, unknown_columns, without_words
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.columns import Column, OwnTable
@@ -58,6 +59,7 @@ class Fit:
     missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
     group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
     account: Account = field(default_factory=Account)
+    stops: list[losses.Stop] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +80,11 @@ def fit(
     own: OwnTable | None = None,
     *,
     is_split: bool = True,
+    is_strict: bool = False,
 ) -> Fit:
     """How the table fits the columns. It takes the cells out of the table, to need less memory.
-    Groups matter only if it `is_split` for training."""
+    Groups matter only if it `is_split` for training. Stops are problems if it `is_strict`, and else
+    notes: jobs of earlier releases train in spite of them."""
     own = own or OwnTable()
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     found = Fit(columns)
@@ -93,12 +97,23 @@ def fit(
     if unknown := [n for n in own.unmeasured if n not in wanted or wanted[n].predict]:
         found.notes.append(f"data.unmeasured has {named(unknown)}, which the job has not as input")
     table.columns = as_meant(table.columns, own)
-    for name, column in wanted.items():
+    losses.count_reading(found.account, table)
+    time = (events.time_and_event(columns) or ("",))[0]
+    sources = (time, columns[time].censored_at, columns[time].since) if time else ()
+    times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in names}
+    lacking: dict[str, Mask] = {}
+    # The time comes last, because the event tells which column has it.
+    for name, column in sorted(wanted.items(), key=lambda item: item[0] == time):
         here = pairs.get(name, "")
         if name in own.unmeasured and not column.predict:
             _without(found, table, name, "is in data.unmeasured")
         elif here not in names and not column.spread and name not in own.names:
             _without(found, table, name, ABSENT)
+        elif here not in names and column.uncensored and name not in own.names:
+            found.values[name] = numpy.full(
+                len(table), column.classes.index(column.events[0]), float
+            )
+            found.notes += [f"{name}: {ABSENT}, so every row counts as an event"] * is_split
         elif here not in names and len(found.problems) >= MOST_HINTS:
             found.problems.append(Problem(name, ABSENT, reasons.NO_COLUMN))
         elif here not in names:
@@ -112,21 +127,71 @@ def fit(
             found.problems.append(Problem(name, f"{here!r} is used twice", reasons.UNCLEAR))
         elif here in table.unclear:
             found.problems.append(Problem(name, table.unclear[here], reasons.UNCLEAR))
+        elif name == time:
+            lacking = _read_time(found, table, times, pairs, own)
         else:
             _read(found, table, name, column, here, own)
     inputs = [name for name, column in wanted.items() if not column.predict]
     if is_split and inputs and all(found.missing.get(name) == len(table) for name in inputs):
         text = "has no values here, nor has any other input"
         found.problems.append(Problem(inputs[0], text, reasons.EMPTY))
-    if (pair := events.time_and_event(columns)) and (time := pair[0]) in found.values:
-        found.values[time], said, are_many = events.without_negative(found.values[time], table)
-        if are_many:
-            found.problems.append(Problem(time, said, reasons.KIND))
-        elif said:
-            found.notes.append(f"{time}: {said}")
     used = set(pairs.values())
     found.unused = [name for name in names if name not in used]
+    _count_losses(found, [n for n in columns if pairs.get(n) in names and n not in times], lacking)
+    for stop in found.stops if is_split else ():
+        problem = Problem(stop.column, f"{stop.text}; {stop.setting}", reasons.UNCLEAR)
+        if is_strict:
+            found.problems.append(problem)
+        else:
+            found.notes.append(str(problem))
     return found
+
+
+def _count_losses(found: Fit, present: list[str], lacking: Mapping[str, Mask]) -> None:
+    """Add whole columns and rows to the account. The table has the job's columns `present`."""
+    for name in present:
+        if found.columns[name].kind == "left out":
+            found.account.add(Lost.COLUMNS, "left out in the job", name=name)
+    for name in found.unused:
+        found.account.add(Lost.COLUMNS, "not in the job", name=name)
+    found.stops += losses.count_rows(found.account, found.columns, found.values, lacking)
+
+
+def _read_time(
+    found: Fit, table: Table, cells: Mapping[str, Cells], pairs: Mapping[str, str], own: OwnTable
+) -> dict[str, Mask]:
+    """Read the time to an event from `cells`, which are by the job's names. Returns the rows
+    without a time, by their reason."""
+    name, event = events.time_and_event(found.columns) or ("", "")
+    column = found.columns[name]
+    lacking: dict[str, Mask] = {}
+    for other in filter(None, (column.censored_at, column.since)):
+        if question := table.unclear.get(pairs.get(other, "")):
+            found.problems.append(Problem(name, f"needs {other}: {question}", reasons.UNCLEAR))
+            return {}
+        # Without `censored_at`, an owner may have all times in one column.
+        if other not in cells and (other == column.since or other in own.names):
+            problem = _absent(other, own.names.get(other, ""), table, pairs)
+            found.problems.append(Problem(name, f"needs {problem}", problem.code))
+            return {}
+    if column.censored_at or column.since:
+        if event not in found.values:
+            return {}
+        has_event = events.happened(found.columns[event], found.values[event])
+        times, lacking = events.followed(name, column, cells, has_event)
+        if numpy.isnan(times).all():
+            why = " or ".join(reason for reason, rows in lacking.items() if rows.any())
+            found.problems.append(Problem(name, f"every row has {why}", reasons.EMPTY))
+            return {}
+        table.columns[pairs[name]] = Cells(times)
+    _read(found, table, name, column, pairs[name], own)
+    lacking["a negative time"] = found.values[name] < 0
+    found.values[name], said, are_many = events.without_negative(found.values[name], table)
+    if are_many:
+        found.problems.append(Problem(name, said, reasons.KIND))
+    elif said:
+        found.notes.append(f"{name}: {said}")
+    return lacking
 
 
 def _read_group(found: Fit, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
@@ -182,11 +247,15 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
 def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: OwnTable) -> None:
     """Convert one column and note what is wrong with it."""
     words = [*map(str, own.values.get(name, {}).values())]
-    cells, note = for_column(table.columns.pop(here), column, words)
+    given, note = for_column(table.columns.pop(here), column, words)
     found.notes += [f"{name}: {note}"] * bool(note)
+    cells = without_words(given, column, words)
     empty = missing(cells)
     conversion = Conversion(table, name, here, column, own)
     found.values[name] = values = conversion.values(cells, empty)
+    losses.count_cells(found.account, name, column, given, values)
+    if column.predict and (column.events or not events.time_and_event(found.columns)):
+        found.stops += losses.unread_class(name, column, given, values)
     if column.kind == "text":
         found.texts[name] = cells.as_texts
     if column.kind == "category":  # "none" may be one of its values
@@ -212,6 +281,7 @@ def _without(found: Fit, table: Table, name: str, why: str) -> None:
     """Take a column as missing in every row."""
     found.values[name] = numpy.full(len(table), numpy.nan)
     found.missing[name] = len(table)
+    found.account.add(Lost.COLUMNS, why, name=name)
     if found.columns[name].kind == "text":
         found.texts[name] = Cells(None, ("",), numpy.zeros(len(table), numpy.int64))
     found.notes.append(f"{name}: {why}; {WITHOUT}")

@@ -11,10 +11,13 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import ORIGIN, folded, matched, number
+from gossipd.inputs.missing_words import is_missing_word
 from learner.data.tables.files.cells import Cells, Mask, Numbers, of_places
-from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, OwnTable
+from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
+# Marks of missing values that may also mean a finding: no complication, a negative test.
+NO_FINDING = frozenset({"nil", "none", "-", "--", "–", "—"})
 
 
 def by_column(setting: Mapping[str, Any], names: Iterable[str], own: OwnTable) -> dict[str, Any]:
@@ -55,6 +58,8 @@ def _rows_with(cells: Cells, codes: set[str]) -> Mask:
         rows = cells.rows_with(text for text in cells.texts if folded(text) in codes)
     else:
         rows = numpy.isin(cells.numbers, [n for code in codes if (n := number(code)) is not None])
+        if codes & NO_FINDING and numpy.isnan(cells.numbers).any():
+            rows |= _rows_with(cells.written, codes & NO_FINDING)
     other = cells.coded if cells.labelled is None else cells.labelled
     return rows if other is None else rows | _rows_with(other, codes)
 
@@ -73,6 +78,19 @@ def _emptied(cells: Cells, rows: Mask) -> Cells:
     assert cells.places is not None
     texts = cells.texts if "" in cells.texts else (*cells.texts, "")
     return replace(forms, texts=texts, places=numpy.where(rows, texts.index(""), cells.places))
+
+
+def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells:
+    """The column without the cells that its `missing_words` stands for. The job's values and the
+    owner's words for them stay, and so do words that replace all numbers, such as low and high."""
+    if not column.missing_words:
+        return cells
+    kept = {folded(word, exact=column.exact) for word in (*column.values, *own_words)}
+    words = [text for text in cells.texts if is_missing_word(text, column.kind)]
+    if len(words) == len(cells.texts):
+        words = [text for text in words if is_missing_word(text)]
+    words = [text for text in words if folded(text, exact=column.exact) not in kept]
+    return _emptied(cells, cells.rows_with(words)) if words else cells
 
 
 def counted_days(numbers: Numbers, count: str) -> Numbers:

@@ -6,8 +6,9 @@ import numpy
 import pytest
 
 from learner.data.tables.source import opened
-from learner.drafts.drafting import draft
-from learner.drafts.outcomes import WARNING, draft_with_time, with_warnings
+from learner.drafts.choices import Choices
+from learner.drafts.columns import drafted_columns
+from learner.drafts.outcomes import WARNING
 from learner.job.columns import OwnTable
 
 ROWS = 300
@@ -25,12 +26,11 @@ def warnings(tmp_path):
         rows = [columns, *zip(*columns.values(), strict=True)]
         (tmp_path / "t.csv").write_text("\n".join(",".join(map(str, row)) for row in rows))
         table = opened(str(tmp_path / "t.csv"), OwnTable())
-        found = (
-            draft_with_time(table, [predict], time, (), fewest=10)
-            if time
-            else draft(table, [predict])
+        dates = {name: "date" for name, cells in columns.items() if {*cells} & {*DATES}}
+        found = drafted_columns(
+            table, [predict], "", OwnTable(), least=10, time=time, choices=Choices(dates)
         )
-        whys = {name: one.why for name, one in with_warnings(table, found).items()}
+        whys = {name: one.why for name, one in found.items()}
         return {name: why for name, why in whys.items() if why.startswith(WARNING)}
 
     return of

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 from gossipd.inputs.columns import NONE, NUMBER, is_missing
 from gossipd.inputs.limits import amount
+from gossipd.inputs.missing_words import is_missing_word
 from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import Unclear, decimal_mark, named, tidy
 from learner.data.tables.files.packing import Packed
@@ -183,8 +184,9 @@ def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
 
 def _header(rows: Sequence[Row]) -> tuple[int, tuple[str, ...]]:
     """The place of the row with the column names, and a name for each column. Raises Unclear."""
-    width = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
-    for place, row in enumerate(rows[:MOST_TITLES]):
+    first = _comments(rows)
+    width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
+    for place, row in enumerate(rows[first : first + MOST_TITLES], first):
         names, body = [tidy(cell) for cell in row.cells], rows[place + 1 :]
         following = [other.cells for other in body if len(other.cells) == width]
         are_names = not _has_numbers(names) and bool(body) and _has_numbers(body[0].cells)
@@ -215,6 +217,27 @@ def _header(rows: Sequence[Row]) -> tuple[int, tuple[str, ...]]:
                 )
         return place, tuple(names)
     raise Unclear("there is no line with a name for each column; write one above the rows")
+
+
+def _comments(rows: Sequence[Row]) -> int:
+    """How many rows above the column names begin with #. The names may begin with # too (numpy,
+    VCF), or follow such rows of the same width (cBioPortal)."""
+    count = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
+    if not count or _has_numbers(rows[count].cells):
+        widths = [len(row.cells) for row in rows[: count + 1]]
+        return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
+    names = [tidy(cell) for cell in rows[count].cells]
+    wide = [n for n in range(count) if len(rows[n].cells) == len(names)]
+    below = [row.cells for row in rows[count + 1 :][:MOST_TITLES] if len(row.cells) == len(names)]
+    if not wide or not below:
+        return count if below else 0
+    columns = [[tidy(cell) for cell in cells] for cells in zip(*below, strict=True)]
+    is_record = any(
+        is_missing(name) or is_missing_word(name) or name in cells
+        for name, cells in zip(names, columns, strict=True)
+    )
+    are_names = not is_record and (len(wide) > 1 or any(map(_has_numbers, columns)))
+    return count if are_names else wide[0]
 
 
 @dataclass(frozen=True, slots=True)

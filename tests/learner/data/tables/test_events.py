@@ -64,7 +64,7 @@ def test_the_draft_asks_if_the_words_do_not_tell_the_event(written, name, words)
 
 
 def test_dates_are_no_times(written):
-    with pytest.raises(LearnerError, match="as numbers, not dates"):
+    with pytest.raises(LearnerError, match="--since COLUMN"):
         drafted(written(days=[f"2020-01-{1 + day % 28:02}" for day in DAYS]))
 
 

@@ -1,0 +1,236 @@
+"""Count what a table loses on its way to the model, and find the losses that stop a job.
+
+Rules kept here:
+- losses are found by comparing the cells with the values that were made of them, so a new rule of
+  reading cannot drop a cell unnoticed;
+- a dropped row is counted once, under its outcome and its first reason;
+- a loss that depends on the outcome biases every answer of the model, so it is a `Stop`.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+import numpy
+
+from gossipd.inputs import columns as rules
+from learner.data.account import Account, Lost
+from learner.data.tables.encoding import logarithms
+from learner.data.tables.events import time_and_event
+from learner.data.tables.files.cells import Cells, Mask, Numbers
+from learner.data.tables.files.notation import MOSTLY, named
+from learner.data.tables.files.reading import NO_NAME, Table
+from learner.data.tables.own_codes import NO_FINDING
+from learner.drafts.choices import column_flag
+from learner.job.columns import Column
+from learner.schema import toml_value
+
+EMPTY = "empty, or marked as missing"
+
+
+@dataclass(frozen=True, slots=True)
+class Stop:
+    """A loss that needs the owner's answer: a `flag` of init, or a partner's `setting`."""
+
+    column: str
+    text: str
+    flag: str
+    setting: str
+
+
+def count_reading(account: Account, table: Table) -> None:
+    """Add the lines and columns of the file that are no part of the table."""
+    for note in table.notes:
+        if "left out" in note:
+            account.add(Lost.ROWS, note)
+    for name, question in table.unclear.items():
+        if question == NO_NAME:
+            account.add(Lost.COLUMNS, "no name in the file", name=name)
+
+
+def count_cells(account: Account, name: str, column: Column, cells: Cells, values: Numbers) -> None:
+    """Add the cells of a column that got no value, or the value of other cells. `values` are as in
+    `matching.Fit`."""
+    gaps = numpy.isnan(values)
+    words = {
+        text: count
+        for text, count in (cells.only(gaps).counts if gaps.any() else {}).items()
+        if not rules.is_missing(text) or text.lower() in NO_FINDING
+    }
+    empty = int(gaps.sum()) - sum(words.values())
+    if words:
+        often = sorted(words, key=lambda text: (-words[text], text))
+        account.add(Lost.CELLS, named(often), name=name, count=sum(words.values()))
+    if not column.predict and (gaps.all() or not column.spread):
+        why = "empty in every row" if gaps.all() else "the job has no typical and spread for it"
+        account.add(Lost.COLUMNS, why, name=name)
+        return
+    if empty and not column.predict:  # those of an outcome count as rows
+        account.add(Lost.CELLS, EMPTY, name=name, count=empty)
+    if column.kind == "category":
+        _count_merged(account, name, column, cells, values)
+    elif column.kind in rules.SCALED:
+        _count_limited(account, name, column, cells, values)
+
+
+def _count_merged(
+    account: Account, name: str, column: Column, cells: Cells, places: Numbers
+) -> None:
+    if others := int(((places < 0) | (places >= len(column.values))).sum()):
+        why = "values that the job does not list share inputs"
+        account.add(Lost.MERGED, why, name=name, count=others)
+    may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
+    same = cells.written if may_hide_zeros else cells.as_texts
+    of_text = numpy.full(len(same.texts), numpy.nan)
+    of_text[same.places] = places
+    spellings: dict[float, list[str]] = {}
+    for text, place in zip(same.texts, of_text.tolist(), strict=True):
+        if 0 <= place < len(column.values):
+            spellings.setdefault(place, []).append(text)
+    if merged := [" = ".join(sorted(texts)) for texts in spellings.values() if len(texts) > 1]:
+        hint = f"; init {column_flag(name, 'codes')} keeps them apart" * (not column.exact)
+        account.add(Lost.MERGED, named(merged) + hint, name=name)
+
+
+def has_fractions(numbers: Numbers) -> bool:
+    """Whether some of the numbers are not whole."""
+    return bool((numbers > numpy.floor(numbers)).any())
+
+
+def _count_limited(
+    account: Account, name: str, column: Column, cells: Cells, values: Numbers
+) -> None:
+    limits = [text for text in cells.texts if text.startswith(tuple(rules.LIMITS))]
+    if limits and (count := int((cells.rows_with(limits) & ~numpy.isnan(values)).sum())):
+        account.add(Lost.MERGED, "a number after < or > is read without it", name=name, count=count)
+    if column.predict:
+        return
+    seen, reach = logarithms(values, column.log_around), rules.LIMIT * column.spread
+    if count := int(((seen < column.typical - reach) | (seen > column.typical + reach)).sum()):
+        why = f"clipped to {rules.LIMIT:g} spreads from the typical number"
+        account.add(Lost.MERGED, why, name=name, count=count)
+
+
+def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> Iterator[Stop]:
+    """A stop if many rows of an outcome are dropped for a word that may mean "no finding"."""
+    gaps, few = numpy.isnan(values), (1 - MOSTLY) * len(values)
+    if gaps.sum() <= few or (column.kind == "yes/no" and (values < 0).any()):
+        return
+    counts = (cells if cells.numbers is None else cells.written).only(gaps).counts
+    words = [text for text in counts if text.lower() in NO_FINDING]
+    if (count := sum(counts[word] for word in words)) <= few:
+        return
+    as_flag, as_setting = _as_missing(name, words)
+    flag = f"if it is a class, add --classes={shlex.quote(words[0])}"
+    setting = "if it is one of the job's classes, say which under [data.values]"
+    if column.kind == "number":
+        flag = setting = "if it means 0, write 0 into these cells"
+    yield Stop(
+        name,
+        f"{count:,} rows with {named(words)} would be left out",
+        f"{flag}; if it means unknown, {as_flag}",
+        f"{setting}; if it means unknown, {as_setting}",
+    )
+
+
+def _as_missing(name: str, words: list[str]) -> tuple[str, str]:
+    """The flag and the setting that declare these words to be missing values."""
+    return (
+        f"add --missing {shlex.quote(name + '=' + ','.join(words))}",
+        f"write under [data.missing]: {toml_value(name)} = {toml_value(words)}",
+    )
+
+
+def count_rows(
+    account: Account,
+    columns: Mapping[str, Column],
+    values: Mapping[str, Numbers],
+    reasons: Mapping[str, Mask],
+) -> list[Stop]:
+    """Add the rows that lack something to predict, and return the stops that follow. `reasons`
+    tells of some of them what they have instead, such as 'a negative time'."""
+    targets = [name for name, column in columns.items() if column.predict]
+    if not targets or not values.keys() >= set(targets):
+        return []
+    lacking = {f"no {name}": numpy.isnan(values[name]) for name in targets}
+    dropped = numpy.logical_or.reduce([*lacking.values()])
+    if not dropped.any():
+        return []
+    causes: dict[str, Mask] = {}
+    rest = dropped
+    for reason, rows in (*reasons.items(), *lacking.items()):
+        if (rows & rest).any():
+            causes[reason] = causes.get(reason, False) | (rows & rest)
+            rest = rest & ~rows
+    outcome = next((name for name in targets if columns[name].classes), targets[0])
+    for reason, rows in causes.items():
+        counts = _by_class(columns[outcome], values[outcome][rows])
+        for value, count in counts.items():
+            account.add(Lost.ROWS, reason, name=f"{outcome} = {value}", count=count)
+        if count := int(rows.sum()) - sum(counts.values()):
+            account.add(Lost.ROWS, reason, count=count)
+    if dropped.all():
+        return []
+    stops = [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]
+    return stops or [*_emptied_inputs(columns, values, dropped)]
+
+
+def _by_class(column: Column, values: Numbers) -> dict[str, int]:
+    """How many of the values are each class that occurs."""
+    if not column.classes:
+        return {}
+    places = values[~numpy.isnan(values)] > 0 if column.kind == "yes/no" else values[values >= 0]
+    counts = numpy.bincount(places.astype(numpy.int64)).tolist()
+    return {column.classes[place]: count for place, count in enumerate(counts) if count}
+
+
+def _lost_classes(
+    name: str,
+    columns: Mapping[str, Column],
+    values: Mapping[str, Numbers],
+    causes: Mapping[str, Mask],
+) -> Iterator[Stop]:
+    """The classes that lose all their rows, or nearly all while the others keep most."""
+    column, pair = columns[name], time_and_event(columns)
+    total = _by_class(column, values[name])
+    lost = {reason: _by_class(column, values[name][rows]) for reason, rows in causes.items()}
+    all_lost = sum(sum(counts.values()) for counts in lost.values())
+    for value, rows in total.items():
+        count = sum(counts.get(value, 0) for counts in lost.values())
+        do_others_stay = 2 * (all_lost - count) < sum(total.values()) - rows
+        if count < rows and not (count >= MOSTLY * rows and do_others_stay):
+            continue
+        why = " or ".join(reason for reason, counts in lost.items() if value in counts)
+        text = f"{count:,} of the {rows:,} rows with {value} would be left out: they have {why}"
+        flag = setting = "fill these cells"
+        if pair is None:
+            flag += ", or give one --predict"
+        elif value not in column.events:
+            text += ". Without censored rows, all risks are too high"
+            if other := columns[pair[0]].censored_at:
+                setting += f', or write under [data.names]: {toml_value(other)} = "…"'
+            else:
+                flag = "name the column with their times: --censored-at COLUMN"
+        elif not columns[pair[0]].censored_at:
+            flag = f"give their column as --time, and add --censored-at {shlex.quote(pair[0])}"
+        if len(column.classes) > 2:
+            as_flag, as_setting = _as_missing(name, [value])
+            flag += f"; to do without them, {as_flag}"
+            setting += f"; to do without them, {as_setting}"
+        yield Stop(name, text, flag, setting)
+
+
+def _emptied_inputs(
+    columns: Mapping[str, Column], values: Mapping[str, Numbers], dropped: Mask
+) -> Iterator[Stop]:
+    for name, some in values.items():
+        gaps = numpy.isnan(some)
+        if not columns[name].predict and (gaps | dropped).all() and not gaps.all():
+            yield Stop(
+                name,
+                "is empty in every usable row, and has values only in rows that are left out",
+                f"to do without it, add {column_flag(name, 'left out')}",
+                f"to do without it, write under [data]: unmeasured = {toml_value([name])}",
+            )

@@ -1,0 +1,277 @@
+"""Tables as hospitals export them: what the draft makes of them, and what it says is lost."""
+
+import csv
+import datetime
+import random
+import tomllib
+from collections import Counter
+
+import numpy
+import pytest
+
+from gossipd.inputs.columns import UNSEEN, read_columns, row_inputs
+from learner.data.account import Account, Lost
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import read
+from learner.data.tables.matching import fit, inputs, samples
+from learner.drafts.choices import Choices
+from learner.drafts.columns import drafted_columns
+from learner.drafts.drafting import as_toml
+from learner.job import columns
+from learner.job.columns import Column, OwnTable
+
+ROWS = 120
+DAYS = [10 + n * 37 % 900 for n in range(ROWS)]
+AMOUNTS = [f"{20 + n * 13 % 97 / 10:.1f}" for n in range(ROWS)]
+
+
+def cycle(*cells):
+    return [cells[n % len(cells)] for n in range(ROWS)]
+
+
+def every(step, cell, others):
+    return [other if n % step else cell for n, other in enumerate(others)]
+
+
+def date(days):
+    return str(datetime.date(2019, 1, 1) + datetime.timedelta(days))
+
+
+class Site:
+    """A table with `age`, `y` and more columns, and the job that was last drafted from it."""
+
+    def __init__(self, path):
+        self.path = path
+
+    def write(self, **cells):
+        self.cells = {"age": [30 + n * 7 % 53 for n in range(ROWS)], "y": cycle(0, 1), **cells}
+        with self.path.open("w", newline="") as file:
+            csv.writer(file).writerows([self.cells, *zip(*self.cells.values(), strict=True)])
+        return self
+
+    def draft(
+        self, predict=("y",), kind="", *, time="", events=(), classes=(), missing=(), **choices
+    ):
+        self.account, own = Account(), OwnTable(missing=dict(missing))
+        wishes = {"time": time, "events": events, "classes": classes, "choices": Choices(**choices)}
+        self.drafts = drafted_columns(
+            read(str(self.path)), predict, kind, own, least=10, account=self.account, **wishes
+        )
+        self.rules = tomllib.loads(as_toml(self.drafts))["data"]["columns"]
+        self.job, self.said = columns.read(self.rules), "\n".join(self.account.lines())
+        return self.job
+
+    def fit(self, **own):
+        return fit(read(str(self.path)), self.job, OwnTable(**own), is_strict=True)
+
+    def reads_single_rows_alike(self):
+        names = read_columns(self.rules)
+        rows = [{name: self.cells[name][n] for name in names} for n in range(ROWS)]
+        x = inputs(self.fit(), numpy.ones(ROWS, bool))
+        return numpy.allclose(x, [row_inputs(self.rules, row) for row in rows], atol=1e-5)
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Site(tmp_path / "ward.csv")
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        ("Nil", "Minor", "Major"),
+        ("-", "+", "++"),
+        ("-", "+"),
+        ("–", "1+", "2+"),
+        ("AA", "Aa", "aa"),
+        ("038.9", "38.9", "345.1", "345.10", "428.0", "V30.00"),
+        ("345.1", "345.10", "428.0"),
+        ("8507", "8532", "44814653"),
+    ],
+)
+def test_different_values_stay_apart_as_classes_and_as_inputs(site, values):
+    job = site.write(diagnosis=cycle(*values)).draft(["DIAGNOSIS"])
+    assert [job["diagnosis"].values[y] for y in samples(site.fit()).y] == cycle(*values)
+    assert set(site.draft()["diagnosis"].values) == set(values)
+    assert site.reads_single_rows_alike()
+
+
+def test_a_partner_with_only_numeric_codes_reads_them_as_written(site):
+    job = site.write(y=cycle("345.1", "345.10", "V30.00")).draft()
+    y = samples(site.write(y=cycle("345.10", "345.1")).fit()).y
+    assert [job["y"].values[place] for place in y] == site.cells["y"]
+
+
+def test_merged_spellings_are_said_with_the_flag_that_keeps_them_apart(site):
+    assert len(site.write(x=cycle("M", "m", "W")).draft()["x"].values) == 2
+    assert "x: M = m; init --column x=codes" in site.said
+    assert len(site.draft(kinds={"X": "codes"})["x"].values) == 3
+    assert site.said == "nothing is left out"
+
+
+@pytest.mark.parametrize("values", [("-", "Minor", "Major"), ("Nil", "1", "2"), ("None", "1", "2")])
+def test_a_frequent_mark_in_the_outcome_is_asked_about(site, values):
+    with pytest.raises(Unclear, match=f"40 rows with {values[0]} .*--classes.*--missing"):
+        site.write(y=cycle(*values)).draft()
+    site.draft(classes=values[:1])
+    assert numpy.bincount(samples(site.fit()).y).tolist() == [40, 40, 40]
+    assert len(site.draft(missing={"y": values[:1]})["y"].values) == 2
+    assert "rows not used: 40: no y" in site.said
+    assert "[data.missing]" in site.fit().problems[0].text
+
+
+@pytest.mark.parametrize("word", ["UNK", "not done", "[Not Available]", "haemolysed"])
+def test_words_in_a_measurement_are_missing_values_everywhere(site, word):
+    assert site.write(x=every(3, word, AMOUNTS)).draft()["x"].kind == "number"
+    assert f"x (40): {word}" in site.said
+    assert site.reads_single_rows_alike()
+    assert not site.write(x=every(2, "NASK", AMOUNTS)).fit().problems
+    assert site.write(x=cycle("low", "high")).fit().problems
+
+
+def test_an_unknown_outcome_is_no_class_unless_the_founder_says_so(site):
+    assert site.write(y=cycle("home", "ward", "UNK")).draft()["y"].values == ("home", "ward")
+    assert "y (40): UNK" in site.said
+    assert "UNK" in site.draft(classes=["UNK"])["y"].values
+
+
+@pytest.mark.parametrize("units", [("kg/m2",), ("kg", ""), ("mL/min/1.73m2",)])
+def test_numbers_with_one_unit_are_numbers(site, units):
+    cells = [f"{amount} {unit}" for amount, unit in zip(AMOUNTS, cycle(*units), strict=True)]
+    assert site.write(x=every(5, "UNK", cells)).draft()["x"].unit == units[0]
+    assert site.reads_single_rows_alike()
+
+
+@pytest.mark.parametrize("different", [4, 100])
+def test_numbers_with_several_units_are_named(site, different):
+    site.write(x=[f"{60 + n % different} {('kg', 'lb')[n % 2]}" for n in range(ROWS)]).draft()
+    assert "several units" in site.said
+
+
+def test_a_date_is_an_input_only_if_the_founder_asks(site):
+    assert site.write(seen=[*map(date, DAYS)]).draft()["seen"].kind == "left out"
+    assert "seen: a calendar date" in site.said
+    assert site.draft(kinds={"seen": "date"})["seen"].kind == "date"
+
+
+def test_the_living_have_their_times_in_another_column(site):
+    last = [day - 5 * (n % 2) for n, day in enumerate(DAYS)]
+    death = [*every(2, "'--", DAYS)[:-1], ""]
+    site.write(y=cycle("Alive", "Dead"), death=death, last=last)
+    with pytest.raises(Unclear, match=r"60 of the 60 rows with Alive .*--censored-at"):
+        site.draft(time="death")
+    site.draft(time="death", censored_at="last")
+    assert site.said.splitlines()[1:] == ["  rows not used: y = Dead (1): no death"]
+    expected = [[day, n % 2] for n, day in enumerate(DAYS[:-1])]
+    assert samples(site.fit()).y.tolist() == expected
+    site.write(y=cycle("Alive", "Dead"), death=death, zuletzt=last)
+    assert '[data.names]: "last"' in site.fit().problems[0].text
+    assert samples(site.fit(names={"last": "zuletzt"})).y.tolist() == expected
+
+
+def test_a_time_between_two_dates_names_the_date_that_rows_lack(site):
+    ends = [date(n + day) for n, day in enumerate(DAYS)]
+    site.write(start=["", "UNK", *map(date, range(2, ROWS))], end=ends)
+    assert site.draft(time="end", since="start")["end"].unit == "days"
+    assert "y = no (1), y = yes (1): no date in start" in site.said
+    assert samples(site.fit()).y[:, 0].tolist() == DAYS[2:]
+    assert "needs start" in site.write(end=ends).fit().problems[0].text
+
+
+def test_a_founder_without_censoring_can_have_a_partner_with_it(site):
+    with pytest.raises(Unclear, match="--no-censoring"):
+        site.write(days=DAYS, y=cycle(1)).draft(time="days")
+    site.draft([], time="days", no_censoring=True)
+    assert samples(site.fit()).y.tolist() == [[day, 1] for day in DAYS]
+    assert samples(site.write(days=DAYS, event=cycle(0, 1)).fit()).y[:, 1].tolist() == cycle(0, 1)
+
+
+@pytest.mark.parametrize("copy", [cycle("died", "seen"), cycle(*range(20))])
+def test_a_copy_of_the_event_is_noticed_among_many_status_codes(site, copy):
+    site.write(y=cycle(0, 1, 0, 2, 0, 3), days=DAYS, x=copy).draft(time="days", events=["0"])
+    assert "nearly tells y" in site.drafts["x"].why
+
+
+def test_an_input_with_values_only_in_dropped_rows_stops_the_draft(site):
+    with pytest.raises(Unclear, match=r"empty in every usable row.*--column 'x=left out'"):
+        site.write(y=cycle(0, 1, ""), x=cycle("", "", 7.5)).draft()
+    assert site.draft(kinds={"x": "left out"})["x"].kind == "left out"
+
+
+def test_a_job_without_the_new_keys_reads_as_before(site):
+    site.write(y=cycle("Nil", "Minor", "Major"), x=cycle("345.1", "345.10"))
+    job = {
+        "x": Column("category", values=("345.1",)),
+        "y": Column("category", values=("Major", "Minor"), predict=True),
+    }
+    found = fit(read(str(site.path)), job)
+    assert not found.problems
+    assert "345.1 = 345.10" in found.account.of(Lost.MERGED)[0].reason
+    assert samples(found).x.tolist() == [[1]] * 80
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        "#Patient,Age,Sex\n#Its id,In years,Sex\n#STRING,NUMBER,STRING\n#1,1,1\nid,age,sex",
+        "# exported by a, b, c\nid,age,sex",
+        "# one, two\n" * 60 + "id,age,sex",
+        "##format=4,2\n##source=a,b\n#id,age,sex",
+        "#id,age,sex\np,UNK,m",
+    ],
+)
+def test_the_names_are_found_among_lines_that_begin_with_a_hash(site, head):
+    site.path.write_text(head + "".join(f"\np{n},{40 + n},{'mf'[n % 2]}" for n in range(9)))
+    assert [*read(str(site.path)).columns] == ["id", "age", "sex"]
+
+
+POOLS = (
+    AMOUNTS,
+    [f"{amount} kg" for amount in AMOUNTS],
+    [*map(date, DAYS)],
+    ["5 mg", "1 g", "20 mg"],
+    ["yes", "no"],
+    ["Nil", "Minor", "Major", "major"],
+    ["-", "+", "++"],
+    ["AA", "Aa", "aa"],
+    ["345.1", "345.10", "V30.00"],
+    [*"aaaabbbb" * 5, *"cdefgh"],
+)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_what_goes_in_is_used_or_is_in_the_account(site, seed):
+    chance = random.Random(seed)
+
+    def drawn(pool, marks):
+        mark, share = chance.choice(marks), chance.choice([0, 0.03, 0.2])
+        return [mark if chance.random() < share else chance.choice(pool) for _ in range(ROWS)]
+
+    marks = ["", "NA", "UNK", "not done", "-", "see note", "#REF!", "7 or 8"]
+    cells = {f"x{n}": drawn(chance.choice(POOLS), marks) for n in range(5)}
+    time = "days" * (seed % 2)
+    y = drawn(["alive", "dead"] if time else chance.choice(POOLS[4:]), marks[:4])
+    job = site.write(y=y, days=drawn(DAYS, marks[:5]), **cells).draft(time=time)
+    found = site.fit()
+    assert not found.problems
+    for account in (site.account, found.account):
+        unused = {name for name in site.cells if job[name].kind in UNSEEN}
+        assert {loss.name for loss in account.of(Lost.COLUMNS)} == unused
+        for name in site.cells.keys() - unused:
+            values = found.values[name]
+            pairs = {
+                pair for pair in zip(site.cells[name], values, strict=True) if pair[1] == pair[1]
+            }
+            if len(pairs) > len({value for _, value in pairs}):
+                assert name in {loss.name for loss in account.of(Lost.MERGED)}
+            lost = sum(loss.count for loss in account.of(Lost.CELLS) if loss.name == name)
+            assert job[name].predict or numpy.isfinite(values).sum() + lost == ROWS
+    assert site.account.of(Lost.ROWS) == found.account.of(Lost.ROWS)
+    dropped, made = Counter(), samples(found)
+    for loss in site.account.of(Lost.ROWS):
+        dropped[loss.name] += loss.count
+    assert len(made.y) + dropped.total() == ROWS
+    if time:
+        assert made.y[:, 1].sum() + dropped["y = dead"] == y.count("dead")
+    else:
+        assert dropped.total() == sum(cell in marks[:4] for cell in y)
