@@ -81,6 +81,7 @@ class DraftJob(Question[str]):
     secure_aggregation: bool = False
     sites: list[str] = field(default_factory=list)
     epsilon: float = 0.0
+    choices: Table = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ import os
 import re
 import sys
 from collections.abc import Iterable
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from cli.peer.data import add_codebook, add_notation, look, own_table
 from gossipd.bases.pin import is_folder
 from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.drafts.choices import KINDS, Choices
 from learner.questions import DraftJob
 
 MOST_RECORDS = 10**12  # as training.rows
@@ -77,6 +79,32 @@ def add_command(commands: Any) -> None:
         default=[],
         metavar="VALUE",
         help="with --time, the value that means the event, if its word does not say so; repeatable",
+    )
+    init.add_argument(
+        "--censored-at",
+        default="",
+        metavar="COLUMN",
+        help="with --time, the column that has the times of the rows without the event",
+    )
+    init.add_argument(
+        "--since",
+        default="",
+        metavar="COLUMN",
+        help="if --time has dates, the column with the date on which follow-up starts",
+    )
+    init.add_argument(
+        "--no-censoring",
+        action="store_true",
+        help="with --time and instead of --predict: the event happened in every row",
+    )
+    init.add_argument(
+        "--column",
+        action="append",
+        default=[],
+        type=_column,
+        metavar="NAME=KIND",
+        help=f"the kind of a column: {', '.join(KINDS)}. Codes are a category in which capitals and"
+        " zeros count. A date is an input only with this flag; repeatable",
     )
     init.add_argument(
         "--owners",
@@ -143,6 +171,13 @@ def _count(text: str) -> int:
     return int(text)
 
 
+def _column(text: str) -> tuple[str, str]:
+    name, _, kind = text.rpartition("=")
+    if not name or kind not in KINDS:
+        raise argparse.ArgumentTypeError(f"write NAME= and one of: {', '.join(KINDS)}")
+    return name, kind
+
+
 def _epsilon(text: str) -> float:
     try:
         epsilon = float(text)
@@ -183,6 +218,10 @@ def _init(arguments: argparse.Namespace) -> int:
     start = f"to start with them: gossipd start --config {config} --job {job}"
     if arguments.event and not arguments.time:
         sys.exit("gossipd: --event needs --time; for two classes, set data.event in job.toml")
+    if (arguments.censored_at or arguments.since or arguments.no_censoring) and not arguments.time:
+        sys.exit("gossipd: --censored-at, --since and --no-censoring need --time")
+    if arguments.column and arguments.data is None:
+        sys.exit("gossipd: --column needs --data")
     if arguments.time and (arguments.data is None or arguments.kind):
         sys.exit("gossipd: --time needs --data and --predict, and no --kind")
     if arguments.sites:
@@ -263,6 +302,8 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     flags = "predict", "kind", "owners", "rows", "time", "classes", "base", "secure_aggregation"
     wishes = {name: getattr(arguments, name) for name in flags} | {"events": arguments.event}
     wishes |= {"sites": arguments.sites, "epsilon": arguments.epsilon}
+    times = arguments.censored_at, arguments.since, arguments.no_censoring
+    wishes["choices"] = asdict(Choices(dict(arguments.column), *times))
     text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))
     if text is None:
         return {}

@@ -11,6 +11,7 @@ from gossipd.printable import escaping, printable
 from learner.data.tables.matching import fit
 from learner.data.tables.source import does_not_fit, opened
 from learner.drafts.check import check
+from learner.drafts.choices import Choices
 from learner.drafts.drafted_job import draft_job
 from learner.drafts.drafting import figures
 from learner.job import columns
@@ -41,6 +42,7 @@ def drafted(question: DraftJob) -> str:
             time=question.time,
             events=question.events,
             classes=question.classes,
+            choices=Choices(**question.choices),
             base=question.base,
             secure_aggregation=question.secure_aggregation,
             sites=question.sites,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -18,8 +17,3 @@ class Choices:
     censored_at: str = ""
     since: str = ""
     no_censoring: bool = False
-
-
-def column_flag(name: str, kind: str) -> str:
-    """The flag that gives a column this kind, as it is typed."""
-    return f"--column {shlex.quote(f'{name}={kind}')}"

@@ -20,9 +20,11 @@ from gossipd.inputs.columns import UNSEEN, matched, one_line
 from learner.data.account import Account, Lost
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import NO_NAME, Table
+from learner.data.tables.label_lists import labels_of
+from learner.data.tables.losses import column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, unknown_columns
-from learner.drafts.choices import CODES, Choices, column_flag
+from learner.drafts.choices import CODES, Choices
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.outcomes import draft_with_time, with_warnings
 from learner.job.columns import Column, OwnTable, tasks_for
@@ -48,9 +50,7 @@ def drafted_columns(
     table is added to `account`. Raises Unclear or ValueError."""
     names = [" ".join(name.split()) for name in table.columns if table.unclear.get(name) != NO_NAME]
     there_are = f"there are {named(names, MOST_NAMED)}"
-    choices = choices or Choices()
-    if not time and choices != Choices(choices.kinds):
-        raise Unclear("--censored-at, --since and --no-censoring need --time")
+    choices, account = choices or Choices(), account or Account()
     if not predict and not time:
         raise Unclear(
             "say which column the model is to predict:"
@@ -61,36 +61,62 @@ def drafted_columns(
     if unknown := unknown_columns(table.columns, own):
         raise Unclear(f"{unknown[0]} names no column; {there_are}")
     predict = [_heading(table, typed, there_are) for typed in predict]
-    choices = replace(
-        choices,
-        kinds={_heading(table, typed, there_are): one for typed, one in choices.kinds.items()},
-        censored_at=choices.censored_at and _heading(table, choices.censored_at, there_are),
-        since=choices.since and _heading(table, choices.since, there_are),
-    )
+    choices = _by_headings(table, choices, there_are)
     for name, chosen in choices.kinds.items():
         if name in predict and chosen not in ("category", CODES, *["number"] * (not time)):
             raise Unclear(f"{column_flag(name, chosen)}: that cannot be predicted; leave it out")
-        if name in table.unclear and chosen != "left out":
-            raise Unclear(f"{name}: {table.unclear[name]}")
     meant = replace(table, columns=as_meant(table.columns, own))
+    may_be_list = len(predict) == 1 and not kind and predict[0] not in choices.kinds
     if time:
         time = _heading(table, time, there_are)
         drafted = draft_with_time(meant, predict, time, events, fewest=least, choices=choices)
+    elif may_be_list and (labels := labels_of(meant, predict[0], classes, account)):
+        drafted = _with_labels(meant, predict[0], labels, least, choices)
     else:
         drafted = draft(meant, predict, kind, fewest=least, classes=classes, chosen=choices.kinds)
     tasks_for({name: one.column for name, one in drafted.items()})
     drafted = _without_dates(drafted, choices)
     found = _tried(table, drafted, own)
     drafted = _fitting(found, drafted, len(table))
-    if account is not None:
-        account.losses += _explained(found, drafted).losses
+    account.losses += _explained(found, drafted).losses
     return with_warnings(meant, drafted, found.values)
+
+
+def _by_headings(table: Table, choices: Choices, there_are: str) -> Choices:
+    """The choices with the table's names for those that were typed. Raises Unclear."""
+    kinds = {_heading(table, typed, there_are): kind for typed, kind in choices.kinds.items()}
+    for name, kind in kinds.items():
+        if name in table.unclear and kind != "left out":
+            raise Unclear(f"{name}: {table.unclear[name]}")
+    return replace(
+        choices,
+        kinds=kinds,
+        censored_at=choices.censored_at and _heading(table, choices.censored_at, there_are),
+        since=choices.since and _heading(table, choices.since, there_are),
+    )
+
+
+def _with_labels(
+    table: Table, listed_in: str, labels: Sequence[str], least: int, choices: Choices
+) -> dict[str, Draft]:
+    """The columns of a job that predicts each of the labels in a column of lists."""
+    others = {name: cells for name, cells in table.columns.items() if name != listed_in}
+    inputs = draft(replace(table, columns=others), (), fewest=least, chosen=choices.kinds)
+    column = Column("yes/no", predict=True, listed_in=one_line(listed_in))
+    return inputs | {label: Draft(column, heading=label) for label in labels}
 
 
 def account_of(table: Table, drafted: Mapping[str, Draft]) -> Account:
     """What these columns would lose of a table, before an outcome is chosen."""
     drafted = _without_dates(drafted, Choices())
     return _explained(_tried(table, drafted, OwnTable()), drafted)
+
+
+def class_counts(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> list[int]:
+    """The rows of each class of the one predicted column, if the table has any."""
+    outcome = {name: one for name, one in drafted.items() if one.column.predict}
+    (values,) = _tried(table, outcome, own).values.values()
+    return [*map(int, numpy.unique(values[~numpy.isnan(values)], return_counts=True)[1])]
 
 
 def _without_dates(drafted: Mapping[str, Draft], choices: Choices) -> dict[str, Draft]:

@@ -6,17 +6,18 @@ import re
 import tomllib
 import unicodedata
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from gossipd.bases.pin import PICTURES, TEXTS, Base
+from gossipd.bases.pin import PICTURES, Base
 from gossipd.bases.storage import Say
-from gossipd.inputs.columns import UNSEEN, is_missing
 from gossipd.inputs.networks import count_weights
 from gossipd.inputs.preparation import NEWEST
 from gossipd.tasks import Task
 from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.data.account import Account
 from learner.drafts import bases
+from learner.drafts.choices import Choices
 from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
 from learner.drafts.private import PrivateDraft
 from learner.errors import LearnerError
@@ -86,11 +87,14 @@ PRIVATE = Network("linear", "few weights, because each gets noise")
 
 @dataclass(frozen=True, slots=True)
 class Wishes:
-    """The owner's flags that matter for both tables and pictures; see `draft_job`."""
+    """The owner's flags that matter for both tables and pictures; see `draft_job`. The
+    `account` collects what the job leaves out."""
 
     classes: Sequence[str]
     base: str
     say: Say
+    least: int
+    account: Account
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +136,7 @@ def draft_job(
     time: str = "",
     events: Sequence[str] = (),
     classes: Sequence[str] = (),
+    choices: Choices | None = None,
     base: str = bases.NO_BASE,
     secure_aggregation: bool = False,
     sites: Sequence[str] = (),
@@ -144,7 +149,7 @@ def draft_job(
     other owners may have. `base` is a name, a folder's path, or `bases.DEFAULT`; each may be
     downloaded. With a roster of `sites`, training goes on while `owners` of them are there. With
     an `epsilon`, the job has differential privacy, and guesses `rows` that are 0. `say` gets lines
-    for the owner alone. Raises LearnerError."""
+    for the owner alone, and last the account of what is left out. Raises LearnerError."""
     if epsilon and time:
         raise LearnerError(
             "job",
@@ -152,16 +157,18 @@ def draft_job(
             " other; leave out --time, and predict whether the event came by a fixed time",
         )
     form, _, path = source.partition(":")
-    wishes = Wishes(classes, base, say)
+    wishes = Wishes(classes, base, say, least, Account())
     if form == "csv":
-        rest, weights = _of_table(path, predict, kind, own, least, time, events, wishes)
+        rest, weights = _of_table(path, predict, kind, own, time, events, choices, wishes)
     elif form != "folder":
         raise LearnerError(
             "data",
-            f"{source}: a job can be drafted from a table or a folder of images; check the path",
+            f"{source}: a job can be drafted from a table or a folder of images; check the path."
+            " Volumes, sound and other files need a training script (docs/scripts.md)",
         )
-    elif time:
-        raise LearnerError("data", f"{source}: --time is for tables; leave it out")
+    elif time or choices not in (None, Choices()):
+        flag = "--time" if time else "--column"
+        raise LearnerError("data", f"{source}: {flag} is for tables; leave it out")
     else:
         rest, weights = _of_images(Path(path).expanduser(), wishes)
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
@@ -177,6 +184,8 @@ def draft_job(
         privacy, training = private.privacy() + privacy, training + private.length()
     else:
         training = WEIGHTING + training + _length(rows, owners, exchange)
+    for line in wishes.account.lines():
+        say(line)
     head = f"{START}name = {name}\n\n{study}" + f"[privacy]\n{privacy}\n" * bool(privacy)
     return f"{head}{training}\n{exchange.section}{rest.text(private)}"
 
@@ -222,65 +231,65 @@ def _of_table(
     predict: Sequence[str],
     kind: str,
     own: OwnTable,
-    least: int,
     time: str,
     events: Sequence[str],
+    choices: Choices | None,
     wishes: Wishes,
 ) -> tuple[Sections, int]:
     """The job from [model] on, and about how many weights its model has."""
     from learner.data.tables.files.notation import Unclear
     from learner.data.tables.source import opened
-    from learner.drafts.columns import drafted_columns
-    from learner.drafts.drafting import HASHED, as_toml
+    from learner.drafts import table_bases
+    from learner.drafts.columns import class_counts, drafted_columns
+    from learner.drafts.drafting import as_toml
 
-    table = opened(path, own)
+    table, least, account = opened(path, own), wishes.least, wishes.account
     try:
         drafted = drafted_columns(
-            table, predict, kind, own, least=least, time=time, events=events, classes=wishes.classes
+            table,
+            predict,
+            kind,
+            own,
+            least=least,
+            time=time,
+            events=events,
+            classes=wishes.classes,
+            choices=choices,
+            account=account,
         )
         task = tasks_for({name: one.column for name, one in drafted.items()})[0]
+        choice = table_bases.choose(
+            table, drafted, wishes.base, least=least, say=wishes.say, account=account
+        )
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
-    inputs = [one for one in drafted.values() if not one.column.predict]
-    inputs = [one for one in inputs if one.column.kind not in UNSEEN]
-    texts = {one.heading: table.columns[one.heading] for one in inputs if one.column.kind == "text"}
-    if not texts and wishes.base not in (bases.DEFAULT, bases.NO_BASE):
-        raise LearnerError(
-            "data",
-            f"{path}: no column has free text for a base to read; leave out --base. For texts of"
-            ' one or two words, then write kind = "text" and model.base into the job',
-        )
-    base = bases.chosen(wishes.base, TEXTS, bases.default_for_texts(texts), wishes.say)
-    for name, one in drafted.items():
-        if base and one.heading in texts:
-            why = one.why.replace(HASHED, "the base's features take the place of the buckets")
-            drafted[name] = replace(one, column=replace(one.column, buckets=base.width), why=why)
     # The loss of several columns is their mean, so each weighs less against the penalty.
     shared_by = 1 if task.has_events else sum(one.column.predict for one in drafted.values())
-    network = HEAD if base and len(texts) == len(inputs) else TABLE
-    data = f"{PREPARATION}\n{COLUMNS}{as_toml(drafted)}"
+    network = HEAD if choice.reads_all else TABLE
+    data = f"{PREPARATION}{choice.settings}\n{COLUMNS}{as_toml(drafted)}"
     predicted = [one.column for one in drafted.values() if one.column.predict]
     outputs = max(len(predicted), len(predicted[0].classes))
     columns = {name: asdict(one.column) for name, one in drafted.items()}
     weights = weights_for_table(network.name, columns, outputs)
     counts = [len(table)]
     if task.has_classes:
-        (cells,) = (table.columns[one.heading] for one in drafted.values() if one.column.predict)
-        counts = [count for text, count in cells.counts.items() if not is_missing(text)] or counts
-    return Sections(network, base, wishes.base, task, shared_by, data, counts), weights
+        counts = class_counts(table, drafted, own)
+    return Sections(network, choice.base, wishes.base, task, shared_by, data, counts), weights
 
 
 def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
     """As `_of_table`."""
-    from learner.data.disk import folders
+    from learner.data.disk import folders, masks
     from learner.data.disk.picture_groups import proposal
-    from learner.drafts import class_folders
+    from learner.drafts import class_folders, picture_settings, pictures_report
 
     found = folders.contents(path)
     filled = [(name, files) for _, name, files in found if files]
     if not filled:
         raise found.refusal(f"{path}: there is no folder with images of a class")
     confirmed = _all_classes([], wishes.classes)
+    if why := masks.in_folder(path, found.paths, confirmed):
+        raise LearnerError("data", f"{path}: {why}")
     if why := class_folders.of_patients(found, confirmed):
         raise LearnerError(
             "data",
@@ -297,7 +306,8 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
         raise found.refusal(
             f"{path}: all images are of one class; name those of the other owners with --classes"
         )
-    for line in (*found.left_out.with_names(path), *folders.groups_in(found.files, ()).notes):
+    pictures_report.add_skipped(wishes.account, found, path)
+    for line in folders.groups_in(found.files, ()).notes:
         wishes.say(line.strip())
     lines = [
         'source = "own"  # each owner\'s images',
@@ -311,9 +321,7 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
         size, colours = _form(some)
         lines += [f"image_size = {size}", f'image_colours = "{colours}"  # rgb or grey']
         lines.append('augment = ["shift"]  # add "flip" if left and right mean the same')
-    lines.append(
-        "image_white = 0  # the number of white in images of more than 8 bits, such as 4095\n"
-    )
+    lines.append(picture_settings.drafted(found.paths, wishes.least, wishes.account))
     network, shape = (HEAD, (base.width,)) if base else (SMALL, (3, MOST_PIXELS, MOST_PIXELS))
     weights = count_weights(network.name, shape, len(classes), {})
     return Sections(network, base, wishes.base, Data().task, 1, "\n".join(lines)), weights

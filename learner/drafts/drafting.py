@@ -26,7 +26,7 @@ from gossipd.inputs.columns import (
 from gossipd.inputs.units import unit_in
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.held_out.digests import Digests
-from learner.data.tables import suspicions
+from learner.data.tables import picture_paths, suspicions
 from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Mask, number_text
 from learner.data.tables.files.notation import Unclear, named
@@ -73,13 +73,20 @@ def draft(
             f"there is no column {named(unknown)}; there are {named([*table.columns], 30)}"
         )
     found, chosen = [], chosen or {}
-    ids = _identifiers(table, [*predict, *chosen])
+    files = {
+        name: Draft(*one)
+        for name in table.columns.keys() - chosen.keys()
+        if (one := picture_paths.recognised(table, name, is_predicted=name in predict))
+    }
+    ids = _identifiers(table, [*predict, *chosen, *files])
     group = ids_in(table.columns[next(iter(ids))]) if ids else None
     for name, cells in table.columns.items():
         if table.unclear.get(name) == NO_NAME:
             continue
         if question := table.unclear.get(name, "" if one_line(name) else "its name is invisible"):
             drafted = Draft(Column("left out"), question)
+        elif name in files:
+            drafted = files[name]
         elif name in predict:
             wish = chosen.get(name, "category" if classes else kind)
             drafted = as_predicted(name, cells, wish, classes)

@@ -62,7 +62,7 @@ def giveaways(
     known += [(n, happened(outcomes[n], values)) for n, values in known if outcomes[n].events]
     found = {}
     for name, column in columns.items():
-        if column.predict or column.kind in UNSEEN:
+        if column.predict or column.kind in (*UNSEEN, "picture"):
             continue
         values = _values(column, cells[name].only(rows))
         signs = [

@@ -35,9 +35,9 @@ from learner.data.tables.files.notation import MOSTLY, Unclear, named
 from learner.data.tables.files.reading import missing
 from learner.data.tables.forms import as_codes
 from learner.data.tables.groups import RECORD, WHO
-from learner.data.tables.losses import has_fractions
+from learner.data.tables.losses import column_flag, has_fractions
 from learner.drafts import meanings
-from learner.drafts.choices import CODES, column_flag
+from learner.drafts.choices import CODES
 from learner.job.columns import Column
 from learner.job.scales import rounded
 

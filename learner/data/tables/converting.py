@@ -70,7 +70,7 @@ class Conversion:
             return self._category(cells)
         if empty.all():
             return numpy.full(len(empty), numpy.nan)
-        if self.column.kind == "text":
+        if self.column.kind in rules.WRITTEN:
             return self._text(cells, empty)
         if self.own.values.get(self.name):
             cells = self._in_jobs_words(cells)

@@ -23,7 +23,6 @@ from learner.data.tables.files.cells import Cells, Mask, Numbers
 from learner.data.tables.files.notation import MOSTLY, named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.own_codes import NO_FINDING
-from learner.drafts.choices import column_flag
 from learner.job.columns import Column
 from learner.schema import toml_value
 
@@ -38,6 +37,11 @@ class Stop:
     text: str
     flag: str
     setting: str
+
+
+def column_flag(name: str, kind: str) -> str:
+    """The flag that gives a column this kind, as it is typed."""
+    return f"--column {shlex.quote(f'{name}={kind}')}"
 
 
 def count_reading(account: Account, table: Table) -> None:

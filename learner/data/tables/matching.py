@@ -22,11 +22,11 @@ import numpy
 from gossipd.inputs import columns as rules
 from gossipd.inputs.limits import beyond_memory
 from learner.data.account import Account, Lost
-from learner.data.disk.encoding import Encoding
+from learner.data.disk.encoding import CellEncoding
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests
 from learner.data.held_out.records import Records, with_groups
-from learner.data.tables import events, groups, losses
+from learner.data.tables import events, groups, label_lists, losses, picture_paths
 from learner.data.tables.converting import Conversion, Problem
 from learner.data.tables.encoding import as_rule, write_encoded, write_inputs
 from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
@@ -58,6 +58,7 @@ class Fit:
     unused: list[str] = field(default_factory=list)
     missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
     group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
+    keys: Digests | None = None  # of the rows, if their pictures tell them apart
     account: Account = field(default_factory=Account)
     stops: list[losses.Stop] = field(default_factory=list)
 
@@ -86,8 +87,9 @@ def fit(
     Groups matter only if it `is_split` for training. Stops are problems if it `is_strict`, and else
     notes: jobs of earlier releases train in spite of them."""
     own = own or OwnTable()
-    names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     found = Fit(columns)
+    found.problems += label_lists.split_for_job(table, columns, own, found.account)
+    names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
     pairs = rules.matched([name for name in columns if name not in own.names], table.columns)
     pairs |= {name: own.names[name] for name in columns if name in own.names}
@@ -187,11 +189,16 @@ def _read_time(
     _read(found, table, name, column, pairs[name], own)
     lacking["a negative time"] = found.values[name] < 0
     found.values[name], said, are_many = events.without_negative(found.values[name], table)
+    _report(found, name, said, are_many)
+    return lacking
+
+
+def _report(found: Fit, name: str, said: str, are_many: bool) -> None:
+    """Many wrong cells are a problem, and a few are a note."""
     if are_many:
         found.problems.append(Problem(name, said, reasons.KIND))
     elif said:
         found.notes.append(f"{name}: {said}")
-    return lacking
 
 
 def _read_group(found: Fit, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
@@ -250,13 +257,16 @@ def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: O
     given, note = for_column(table.columns.pop(here), column, words)
     found.notes += [f"{name}: {note}"] * bool(note)
     cells = without_words(given, column, words)
+    if column.kind == "picture":
+        cells, said, are_many = picture_paths.located(table, given)
+        _report(found, name, said, are_many)
     empty = missing(cells)
     conversion = Conversion(table, name, here, column, own)
     found.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(found.account, name, column, given, values)
     if column.predict and (column.events or not events.time_and_event(found.columns)):
         found.stops += losses.unread_class(name, column, given, values)
-    if column.kind == "text":
+    if column.kind in rules.WRITTEN:
         found.texts[name] = cells.as_texts
     if column.kind == "category":  # "none" may be one of its values
         empty = numpy.isnan(values)
@@ -282,12 +292,12 @@ def _without(found: Fit, table: Table, name: str, why: str) -> None:
     found.values[name] = numpy.full(len(table), numpy.nan)
     found.missing[name] = len(table)
     found.account.add(Lost.COLUMNS, why, name=name)
-    if found.columns[name].kind == "text":
+    if found.columns[name].kind in rules.WRITTEN:
         found.texts[name] = Cells(None, ("",), numpy.zeros(len(table), numpy.int64))
     found.notes.append(f"{name}: {why}; {WITHOUT}")
 
 
-def samples(found: Fit, encoding: Encoding | None = None) -> Samples:
+def samples(found: Fit, encoding: CellEncoding | None = None) -> Samples:
     """The model's inputs and what it is to predict, without rows that lack the latter. It takes the
     values out of `found`. Raises ValueError if no row is left."""
     targets = [name for name, column in found.columns.items() if column.predict]
@@ -304,6 +314,8 @@ def samples(found: Fit, encoding: Encoding | None = None) -> Samples:
         digests.of_columns(read)[rows],
         digests.of_columns({name: found.values[name] for name in targets})[rows],
     )
+    if found.keys is not None:
+        records = replace(records, keys=found.keys[rows], has_halves=False)
     if found.group is not None:
         name, ids, has_id = found.group
         records = with_groups(records, ids[rows], has_id[rows], name)
@@ -313,7 +325,7 @@ def samples(found: Fit, encoding: Encoding | None = None) -> Samples:
     return Samples(inputs(found, usable, encoding), y, records, empty, left)
 
 
-def inputs(found: Fit, usable: Mask, encoding: Encoding | None = None) -> Any:
+def inputs(found: Fit, usable: Mask, encoding: CellEncoding | None = None) -> Any:
     """The model's inputs for the `usable` rows, float32 [n, inputs]; a base's `encoding` makes
     those of texts. It takes the values out of `found`. Raises LearnerError (data)."""
     tables: rules.Columns = {name: as_rule(column) for name, column in found.columns.items()}
@@ -330,13 +342,14 @@ def inputs(found: Fit, usable: Mask, encoding: Encoding | None = None) -> Any:
     # A column is in one piece: writing every 20th number of a large table takes much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
     begin, are_all, encoded = 0, bool(usable.all()), []
+    by_base = [] if encoding is None else rules.base_columns(tables)
     for name in rules.read_columns(tables):
         column, values = found.columns[name], found.values.pop(name)
         values = values if are_all else values[usable]
         end = begin + rules.inputs_of(tables[name])
-        texts = found.texts.pop(name).only(usable) if column.kind == "text" else None
-        write_inputs(x[:, begin:end], column, values, texts if encoding is None else None)
-        if texts is not None:
+        texts = found.texts.pop(name).only(usable) if column.kind in rules.WRITTEN else None
+        write_inputs(x[:, begin:end], column, values, None if name in by_base else texts)
+        if texts is not None and name in by_base:
             encoded.append((x[:, begin:end], values, texts))
         begin = end
     if encoding is not None:

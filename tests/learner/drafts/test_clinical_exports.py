@@ -217,7 +217,7 @@ def test_a_job_without_the_new_keys_reads_as_before(site):
         "# exported by a, b, c\nid,age,sex",
         "# one, two\n" * 60 + "id,age,sex",
         "##format=4,2\n##source=a,b\n#id,age,sex",
-        "#id,age,sex\np,UNK,m",
+        "#id,age,sex\np,UNK,m\nq,UNK,f",
     ],
 )
 def test_the_names_are_found_among_lines_that_begin_with_a_hash(site, head):

@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import numpy
@@ -77,6 +78,7 @@ class Table:
     unclear: dict[str, str]
     rows: Places
     _lines: Callable[[Sequence[int]], list[int]] = field(repr=False)
+    folder: Path = Path()  # of the file
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -102,7 +104,8 @@ def read(source: str, own: OwnTable | None = None) -> Table:
     archive. Raises Unclear, OSError."""
     own = own or OwnTable()
     try:
-        return _finished(_contents(packing.located(source), own), own)
+        packed = packing.located(source)
+        return replace(_finished(_contents(packed, own), own), folder=packed.path.absolute().parent)
     except MemoryError:
         raise Unclear(f"does not fit into the memory; {sizes.SMALLER}") from None
 
