@@ -24,7 +24,9 @@ from learner.data.tables.label_lists import labels_of
 from learner.data.tables.losses import column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.drafts.amounts import with_amounts
 from learner.drafts.choices import CODES, Choices
+from learner.drafts.codebook import categories, codebook_of, described, event_values
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.outcomes import draft_with_time, with_warnings
 from learner.job.columns import Column, OwnTable, tasks_for
@@ -67,7 +69,10 @@ def drafted_columns(
             raise Unclear(f"{column_flag(name, chosen)}: that cannot be predicted; leave it out")
     meant = replace(table, columns=as_meant(table.columns, own))
     may_be_list = len(predict) == 1 and not kind and predict[0] not in choices.kinds
+    codebook = codebook_of(table, own)
+    choices = replace(choices, kinds={**categories(codebook, meant, predict), **choices.kinds})
     if time:
+        events = event_values(codebook, meant, predict, events)
         time = _heading(table, time, there_are)
         drafted = draft_with_time(meant, predict, time, events, fewest=least, choices=choices)
     elif may_be_list and (labels := labels_of(meant, predict[0], classes, account)):
@@ -79,6 +84,7 @@ def drafted_columns(
     found = _tried(table, drafted, own)
     drafted = _fitting(found, drafted, len(table))
     account.losses += _explained(found, drafted).losses
+    drafted = described(with_amounts(drafted, found.values), codebook, meant)
     return with_warnings(meant, drafted, found.values)
 
 

@@ -240,6 +240,7 @@ def _of_table(
     from learner.data.tables.files.notation import Unclear
     from learner.data.tables.source import opened
     from learner.drafts import table_bases
+    from learner.drafts.codebook import event_setting
     from learner.drafts.columns import class_counts, drafted_columns
     from learner.drafts.drafting import as_toml
 
@@ -266,8 +267,9 @@ def _of_table(
     # The loss of several columns is their mean, so each weighs less against the penalty.
     shared_by = 1 if task.has_events else sum(one.column.predict for one in drafted.values())
     network = HEAD if choice.reads_all else TABLE
-    data = f"{PREPARATION}{choice.settings}\n{COLUMNS}{as_toml(drafted)}"
     predicted = [one.column for one in drafted.values() if one.column.predict]
+    settings = PREPARATION + event_setting(predicted) + choice.settings
+    data = f"{settings}\n{COLUMNS}{as_toml(drafted)}"
     outputs = max(len(predicted), len(predicted[0].classes))
     columns = {name: asdict(one.column) for name, one in drafted.items()}
     weights = weights_for_table(network.name, columns, outputs)

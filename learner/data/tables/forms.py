@@ -9,6 +9,7 @@ import numpy
 from gossipd.inputs.columns import folded, is_missing, number, yes_or_no
 from learner.data.tables.files.cells import Cells, joined
 from learner.data.tables.files.notation import MOSTLY, tidy
+from learner.data.tables.value_labels import by_labels
 from learner.job.columns import Column
 
 SQL_NULL = "\\N"  # a job of an earlier release may have it among the values of a category
@@ -29,6 +30,8 @@ def as_codes(cells: Cells) -> Cells:
 def for_column(cells: Cells, column: Column, own_words: Iterable[str] = ()) -> tuple[Cells, str]:
     """The cells for a column of the job, and a note or ''. `own_words`: the owner's for its
     values."""
+    if (labelled := by_labels(cells, column, own_words)) is not None:
+        return labelled, ""
     if cells.legend:
         return _labels_or_codes(cells, column, own_words)
     if column.exact:

@@ -87,9 +87,12 @@ def fit(
     Groups matter only if it `is_split` for training. Stops are problems if it `is_strict`, and else
     notes: jobs of earlier releases train in spite of them."""
     own = own or OwnTable()
+    renamed, own = own.matching.get("names", {}), own.for_table(table.columns)
     found = Fit(columns)
     found.problems += label_lists.split_for_job(table, columns, own, found.account)
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
+    if not renamed.items() <= own.names.items():
+        found.notes.append(f"your matching is not used: there is no {named([*renamed.values()])}")
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
     pairs = rules.matched([name for name in columns if name not in own.names], table.columns)
     pairs |= {name: own.names[name] for name in columns if name in own.names}
@@ -283,6 +286,13 @@ def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: O
         )
     elif count > len(empty) / 2:
         found.notes.append(f"{name}: {count} of {len(empty)} values are missing")
+    if column.never_negative and (values < 0).any():
+        text = (
+            f"has negative numbers ({table.places(values < 0)}); if they mean unknown, write under"
+            f" [data.missing]: {toml_value(name)} = […]; else ask the job's author to remove"
+            " never_negative"
+        )
+        found.problems.append(Problem(name, text, reasons.KIND))
     found.problems += conversion.problems
     found.notes += conversion.notes
 
@@ -370,6 +380,8 @@ def _targets(found: Fit, names: list[str], usable: Mask) -> Any:
     for place, column in enumerate(columns):
         if column.kind == "yes/no":
             y[:, place] = y[:, place] > 0
+        elif column.never_negative:
+            y[:, place] /= column.spread
         elif column.kind == "number":
             y[:, place] = (y[:, place] - column.typical) / column.spread
     is_class = len(names) == 1 and columns[0].kind != "number"

@@ -17,6 +17,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import is_missing
+from learner.data.tables.files.codebook import Entry
 
 Numbers = numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]]
 Places = numpy.ndarray[tuple[int], numpy.dtype[numpy.int64]]
@@ -136,6 +137,7 @@ class Contents:
     separator: str = ""
     mark: str | None = None
     lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
+    codebook: dict[str, Entry] = field(default_factory=dict)
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
         """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""

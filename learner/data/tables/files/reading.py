@@ -42,6 +42,7 @@ from learner.data.tables.files.cells import (
     joined,
     number_text,
 )
+from learner.data.tables.files.codebook import Codebook
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     Unclear,
@@ -79,6 +80,7 @@ class Table:
     rows: Places
     _lines: Callable[[Sequence[int]], list[int]] = field(repr=False)
     folder: Path = Path()  # of the file
+    codebook: Codebook = field(default_factory=dict)
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -194,7 +196,7 @@ def _finished(contents: Contents, own: OwnTable) -> Table:
         written = column.read_again or partial(joined, column, typed)
         found[name] = replace(joined(plain, typed), read_again=written)
     everything = numpy.arange(len(next(iter(found.values()))))
-    table = Table(found, notes, unclear, everything, contents.lines)
+    table = Table(found, notes, unclear, everything, contents.lines, codebook=contents.codebook)
     is_left_out = _superfluous(table) if len(table) else numpy.empty(0, numpy.bool_)
     if is_left_out.all():
         raise Unclear("there is no row below the column names")
