@@ -17,7 +17,7 @@ from cli.peer.data import add_codebook, add_notation, look, own_table
 from gossipd.bases.pin import is_folder
 from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
-from learner.drafts.choices import KINDS, Choices
+from learner.job.choices import KINDS, Choices
 from learner.questions import DraftJob
 
 MOST_RECORDS = 10**12  # as training.rows

@@ -11,10 +11,10 @@ from gossipd.printable import escaping, printable
 from learner.data.tables.matching import fit
 from learner.data.tables.source import does_not_fit, opened
 from learner.drafts.check import check
-from learner.drafts.choices import Choices
 from learner.drafts.drafted_job import draft_job
 from learner.drafts.drafting import figures
 from learner.job import columns
+from learner.job.choices import Choices
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job

@@ -25,10 +25,10 @@ from learner.data.tables.losses import column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.drafts.amounts import with_amounts
-from learner.drafts.choices import CODES, Choices
 from learner.drafts.codebook import categories, codebook_of, described, event_values
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.outcomes import draft_with_time, with_warnings
+from learner.job.choices import CODES, Choices
 from learner.job.columns import Column, OwnTable, tasks_for
 
 MOST_NAMED = 30

@@ -17,10 +17,10 @@ from gossipd.tasks import Task
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.account import Account
 from learner.drafts import bases
-from learner.drafts.choices import Choices
 from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
 from learner.drafts.private import PrivateDraft
 from learner.errors import LearnerError
+from learner.job.choices import Choices
 from learner.job.columns import OwnTable, tasks_for
 from learner.job.round_length import round_length
 from learner.job.settings import Data, Optimizer, Training

@@ -37,7 +37,7 @@ from learner.data.tables.forms import as_codes
 from learner.data.tables.groups import RECORD, WHO
 from learner.data.tables.losses import column_flag, has_fractions
 from learner.drafts import meanings
-from learner.drafts.choices import CODES
+from learner.job.choices import CODES
 from learner.job.columns import Column
 from learner.job.scales import rounded
 

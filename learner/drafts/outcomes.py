@@ -22,10 +22,10 @@ from learner.data.tables.files.cells import Cells, Numbers
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.matching import fit
-from learner.drafts.choices import Choices
 from learner.drafts.drafting import Draft, by_name, draft
 from learner.drafts.giveaways import giveaways
 from learner.drafts.meanings import with_values
+from learner.job.choices import Choices
 from learner.job.columns import Column
 
 WARNING = "WARNING: "  # in a column's comment

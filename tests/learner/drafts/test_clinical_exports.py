@@ -14,10 +14,10 @@ from learner.data.account import Account, Lost
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, inputs, samples
-from learner.drafts.choices import Choices
 from learner.drafts.columns import drafted_columns
 from learner.drafts.drafting import as_toml
 from learner.job import columns
+from learner.job.choices import Choices
 from learner.job.columns import Column, OwnTable
 
 ROWS = 120

@@ -6,9 +6,9 @@ import numpy
 import pytest
 
 from learner.data.tables.source import opened
-from learner.drafts.choices import Choices
 from learner.drafts.columns import drafted_columns
 from learner.drafts.outcomes import WARNING
+from learner.job.choices import Choices
 from learner.job.columns import OwnTable
 
 ROWS = 300
