@@ -378,7 +378,8 @@ def _config_of(config: Config, job: str, terms: Terms) -> Config:
     folder = config.data_dir / "jobs" / job
     if terms.joined:
         folder.mkdir(parents=True, exist_ok=True)
-    data = DataSettings(source=terms.data) if terms.data else config.data
+    other = DataSettings(source=terms.data, matchings=config.data.matchings)
+    data = other if terms.data else config.data
     learner = replace(
         config.learner, enabled=terms.joined and config.learner.enabled, script=terms.script
     )

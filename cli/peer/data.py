@@ -6,11 +6,15 @@ import argparse
 import os
 import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.arguments import described, job_of
 from gossipd.printable import printable, printable_lines
-from learner.questions import Answer, CheckData, Question
+from learner.questions import Answer, CheckData, Checked, ProposeMatching, Question
+
+if TYPE_CHECKING:
+    from daemon.config.remembered import Start
+    from learner.job.settings import Job
 
 
 def add_command(commands: Any) -> None:
@@ -23,6 +27,7 @@ def add_command(commands: Any) -> None:
         "show what the model will see of a table or a folder of images",
         "gossipd data check ward.csv", "gossipd data check ward.xlsx --job job.toml",
         "gossipd data check ward.csv --join TICKET",
+        "gossipd data check ward.csv --job job.toml --match age=Alter --accept",
     ))  # fmt: skip
     check.set_defaults(run=_check)
     check.add_argument("source", help="a file, a folder, or a data source such as npz:scans.npz")
@@ -40,6 +45,30 @@ def add_command(commands: Any) -> None:
         type=Path,
         help="gossipd.toml with your own words for columns and values, if it is not the daemon's",
     )
+    check.add_argument(
+        "--data-dir", help="the daemon's folder, which remembers where its gossipd.toml is"
+    )
+    check.add_argument(
+        "--match",
+        action="append",
+        default=[],
+        metavar="COLUMN[:VALUE]=YOURS",
+        help="your name for a column of the job, as in age=Alter, or for one of its values, as in"
+        " sex:female=2; repeatable",
+    )
+    check.add_argument(
+        "--factor",
+        action="append",
+        default=[],
+        metavar="COLUMN=NUMBER",
+        help="what gives your numbers the job's unit, as in weight=0.001; repeatable",
+    )
+    check.add_argument(
+        "--accept",
+        action="store_true",
+        help="write the proposed matching, with its guesses, into gossipd.toml without a question",
+    )
+    add_codebook(check)
     add_notation(check)
 
 
@@ -97,13 +126,19 @@ def _count_of_dates(text: str) -> tuple[str, str]:
     return name, count
 
 
-def own_table(arguments: argparse.Namespace) -> dict[str, Any]:
-    """What the flags and the configuration say of the owner's table. Raises SchemaError."""
-    own: dict[str, Any] = {}
-    if hasattr(arguments, "config"):
-        from daemon.config.loading import load_config
+def next_start(arguments: argparse.Namespace) -> Start:
+    """The configuration that `gossipd start` would read. Raises SchemaError."""
+    from daemon.config.remembered import recall
 
-        own = load_config(arguments.config, flags={}, environ=os.environ).own_table
+    flags = {"node.data_dir": str(arguments.data_dir)} if arguments.data_dir else {}
+    return recall(arguments.config, flags=flags, environ=os.environ)
+
+
+def own_table(
+    arguments: argparse.Namespace, configured: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """What the flags and the configuration say of the owner's table."""
+    own = dict(configured or {})
     chosen = {key: getattr(arguments, key, "") for key in ("decimal", "dates", "codebook")}
     for name, codes in arguments.missing:
         known = own.get("missing", {})
@@ -131,7 +166,11 @@ def look(question: Question[Answer]) -> Answer | None:
 
 def show_check(question: CheckData) -> int:
     """Print what a model will see of the data. Returns the exit code."""
-    if (checked := look(question)) is None:
+    return _shown(look(question))
+
+
+def _shown(checked: Checked | None) -> int:
+    if checked is None:
         return 1
     print("\n".join(map(printable, checked.lines)))
     return 0 if checked.fits else 1
@@ -142,20 +181,75 @@ def _check(arguments: argparse.Namespace) -> int:
 
     is_invited = arguments.join is not None
     is_file = arguments.job is not None and not is_invited
-    job = job_of(Path(arguments.job)).to_json() if is_file else ""
+    job = job_of(Path(arguments.job)) if is_file else None
     source = source_of(arguments.source)
     if wrong := check_source(source):
         is_there = Path(arguments.source).expanduser().exists()
         hint = "; write csv:PATH, npz:PATH or folder:PATH" if is_there else "; check the path"
         print(f"gossipd: {wrong}{hint}", file=sys.stderr)
         return 2
-    own = own_table(arguments)
+    start = next_start(arguments)
     if is_invited:
-        return _check_invited(arguments, source, own)
-    return show_check(CheckData(source, job, own))
+        return _check_invited(arguments, source, start)
+    return _compare(arguments, source, job, start)
 
 
-def _check_invited(arguments: argparse.Namespace, source: str, own: dict[str, Any]) -> int:
+def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start: Start) -> int:
+    """Check the data, with the job if there is one. Returns the exit code."""
+    kind, _, path = source.partition(":")
+    folders = (Path(), Path(path).expanduser().parent) if not arguments.config else ()
+    beside = {os.path.realpath(folder / "gossipd.toml") for folder in folders}
+    for file in sorted(filter(os.path.isfile, beside - {os.path.realpath(start.config.file)})):
+        note = f"{file} is not read, but {start.config.file}; to use it, give --config {file}"
+        print(f"gossipd: {printable(note)} here and at gossipd start", file=sys.stderr)
+    if job is not None and job.data.columns and kind == "csv":
+        return _match(arguments, source, job, start)
+    if arguments.accept or arguments.match or arguments.factor or arguments.codebook:
+        flags = "--match, --factor, --accept and --codebook"
+        print(f"gossipd: {flags} need a table, and a job with columns: --job", file=sys.stderr)
+        return 2
+    own = own_table(arguments, start.config.own_table(job.name if job else ""))
+    return show_check(CheckData(source, job.to_json() if job else "", own))
+
+
+def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
+    """Check a table with the proposed matching. It fits only once that is accepted."""
+    from cli.peer.matching import FORMS, accept, corrected, side_by_side
+    from learner.job.proposal import merged
+
+    own, text = own_table(arguments, start.config.own_table(job.name)), job.to_json()
+    stored, columns = merged(own["matching"]), job.data.columns
+    if not stored and (others := ", ".join(start.config.data.matchings)):
+        print(printable(f"your matching for {others} does not hold for the job {job.name}"))
+    own["matching"] = corrected(stored, columns, arguments.match, arguments.factor)
+    if (proposal := look(ProposeMatching(source, text, own))) is None:
+        return 1
+    if not proposal.keeps_matching:
+        own["matching"] = corrected({}, columns, arguments.match, arguments.factor)
+        if own["matching"].get("names"):
+            names = ", ".join(own["matching"]["names"].values())
+            print(printable(f"gossipd: --match: the table has no column {names}"), file=sys.stderr)
+            return 2
+        print(
+            printable(f"your matching for {job.name} is for another table; a new one replaces it")
+        )
+    own["matching"] = matching = merged(proposal.matching, own["matching"])
+    if (checked := look(CheckData(source, text, own))) is None:
+        return 1
+    is_new = bool(matching) and matching != stored
+    has_codebook = any(one.get("description") or one.get("labels") for one in columns.values())
+    if is_new or has_codebook or arguments.codebook or not checked.fits:
+        print("\n".join(map(printable, side_by_side(proposal))))
+        print(f"to correct this: {FORMS}\n" + "\nwith this matching:" * is_new)
+    status = _shown(checked)
+    if is_new:
+        return status if accept(arguments, start, job.name, matching) else 1
+    if arguments.accept:
+        print("nothing new is proposed, so nothing was written")
+    return status
+
+
+def _check_invited(arguments: argparse.Namespace, source: str, start: Start) -> int:
     """Compare the data with the job that the inviting member shows."""
     from cli.peer.invited_job import invited_job  # only --join needs the network
     from gossipd.bases.libraries import lacking
@@ -181,4 +275,4 @@ def _check_invited(arguments: argparse.Namespace, source: str, own: dict[str, An
     if job.trains_script:
         print("gossipd: no check: in this job, your script reads the data", file=sys.stderr)
         return 1
-    return show_check(CheckData(source, job.to_json(), own))
+    return _compare(arguments, source, job, start)

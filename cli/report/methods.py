@@ -11,6 +11,7 @@ from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import duration, moment, number
 from gossipd.bases.pin import PICTURES, Base
+from gossipd.inputs.value_labels import with_label
 from learner.job.algorithms import traits_of
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
@@ -237,7 +238,7 @@ def columns(facts: Facts) -> list[Block]:
 
 def _values(column: dict[str, Any]) -> str | None:
     if column.get("values"):
-        return ", ".join(map(str, column["values"]))
+        return ", ".join(with_label(str(one), column.get("labels", {})) for one in column["values"])
     if column.get("log_around"):
         return f"skewed, usually about {number(column['log_around'])}; its logarithm is used"
     if "typical" in column and column.get("spread") != 0:

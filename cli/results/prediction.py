@@ -6,17 +6,19 @@ import contextlib
 import csv
 import functools
 import io
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
-from cli.peer.data import add_notation, own_table
+from cli.peer.data import add_notation, next_start, own_table
 from cli.printable import printable
 from cli.tables import number, pairs, percent, table
 from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 from gossipd.inputs.columns import NUMBER, UNSEEN
+from gossipd.inputs.value_labels import class_labels, with_label
 from gossipd.tasks import Task, task_named
 from gossipd.tasks.metrics import shown, title_of
 
@@ -102,12 +104,26 @@ def _predict(target: Target, arguments: Arguments) -> None:
             if arguments.output and given and arguments.output.samefile(given):
                 raise ControlError(USAGE, f"--output would replace {given}; name another file")
     try:
-        own, base = own_table(arguments), _base_folder(arguments)
+        own, base = _own_table(arguments), _base_folder(arguments)
         network = chosen_network(arguments, base)
     except SchemaError as error:
         raise ControlError(USAGE, str(error)) from None
     ask = functools.partial(_answers, arguments, own, network, base)
     present(ask, answers, arguments, doing="predicting")
+
+
+def _own_table(arguments: Arguments) -> dict[str, Any]:
+    """What the owner says of the table, with the matching for the model's job, which may be in the
+    file of the daemon's last start. Raises SchemaError."""
+    from cli.results.model_code import facts_in  # imported here: few commands need them
+    from daemon.config.loading import load_config
+
+    job = facts_in(arguments.file).get("job")
+    name = str(job.get("name", "")) if isinstance(job, dict) else ""
+    own = load_config(arguments.config, flags={}, environ=os.environ).own_table(name)
+    if name and not arguments.config:
+        own["matching"] = next_start(arguments).config.data.matchings.get(name, own["matching"])
+    return own_table(arguments, own)
 
 
 def _base_folder(arguments: Arguments) -> str:
@@ -217,14 +233,15 @@ def answers(found: dict[str, Any]) -> str:
     rows, task = found["rows"], task_named(found["target"])
     first, has_right = rows[0], any(row["right"] for row in rows)
     head = ["RECORD", *(name.upper() for name in first["kept"])]
+    event, labels = found.get("event", ""), found.get("labels", {})
     if task.has_classes:
-        head += ["ANSWER", "PROBABILITY"]
+        head += ["ANSWER", f"RISK OF {with_label(event, labels)}" if event else "PROBABILITY"]
     else:
         units = found["units"]
         head += [f"{name} ({units[name]})" if units.get(name) else name for name in first["values"]]
     head += ["LABELS"] * _has_labels(first)
-    head += ["RIGHT"] if has_right else []
-    lines = [_line(row, task, has_right=has_right) for row in rows[:SHOWN]]
+    head += ["OBSERVED"] if has_right else []
+    lines = [_line(row, task, event, labels, has_right=has_right) for row in rows[:SHOWN]]
     text = table(head, lines)
     if len(rows) > SHOWN:
         text += f"\n… and {len(rows) - SHOWN} more"
@@ -237,11 +254,15 @@ def answers(found: dict[str, Any]) -> str:
     return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(said)]))
 
 
+def _event(found: dict[str, Any]) -> str:
+    return with_label(found["event"], found.get("labels", {}))
+
+
 def _cut_off(found: dict[str, Any]) -> list[str]:
     """What a threshold has done."""
     if (threshold := found.get("threshold")) is None:
         return []
-    what = f"the answer is {found['event']}" if found["event"] else "a label applies"
+    what = f"the answer is {_event(found)}" if found["event"] else "a label applies"
     return [f"{what} if its probability is above {100 * threshold:g} %"]
 
 
@@ -251,7 +272,7 @@ def _metrics(found: dict[str, Any]) -> str:
     unit = units.pop() if len(units) == 1 else ""
     rows = [
         (
-            title_of(name, found["event"]),
+            title_of(name, _event(found)),
             *(shown(name, both[of], unit) for of in ("model", "constant")),
         )
         for name, both in found.get("metrics", {}).items()
@@ -259,11 +280,14 @@ def _metrics(found: dict[str, Any]) -> str:
     return table(("FIGURE", "MODEL", "CONSTANT ANSWER"), rows) if rows else ""
 
 
-def _line(row: dict[str, Any], task: Task, *, has_right: bool) -> list[Any]:
+def _line(
+    row: dict[str, Any], task: Task, event: str, labels: dict[str, str], *, has_right: bool
+) -> list[Any]:
     cells = [row["record"], *row["kept"].values()]
     values, right = row["values"], row["right"]
     if task.has_classes:
-        cells += [row["answer"], percent(values[row["answer"]])]
+        cells += [with_label(row["answer"], labels), percent(values[event or row["answer"]])]
+        right = right and with_label(right, labels)
     else:
         cells += (
             percent(v) if task.is_probability(name) else number(v) for name, v in values.items()
@@ -314,7 +338,10 @@ def about(facts: dict[str, Any]) -> str:
         *others,
         ("on held-out", figures.get("records")),
         ("predicts", ", ".join([*predicted, *facts.get("predicts", ())])),
-        ("classes", ", ".join(facts.get("classes", ()))),
+        (
+            "classes",
+            ", ".join(with_label(one, class_labels(columns)) for one in facts.get("classes", ())),
+        ),
         ("from columns", ", ".join(read)),
         ("input", " × ".join(map(str, facts.get("shape", ())))),
         ("made by", ", ".join(f"{k} {v}" for k, v in (facts.get("versions") or {}).items())),

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import os
 import re
+from dataclasses import replace
 
-from daemon.config.settings import Config, ControlSettings
+from daemon.config.settings import Config, ControlSettings, DataSettings
 from learner.job.byzantine.attacks import parse_attack
 from learner.job.columns import check_own
 from learner.job.data_sources import DOWNLOAD, check_source, source_of
+from learner.job.proposal import PARTS
 from learner.job.references import is_code_reference
 from learner.schema import Problem
 from overlay.addresses import MAX_ADDRESSES, is_loopback, split_address
@@ -49,6 +51,7 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     if config.data.source and (wrong := check_source(source_of(config.data.source))):
         problems.append(Problem(source, "data.source", wrong))
     problems += check_own(config.data.own, source)
+    problems += _check_matchings(config.data, source)
     if config.data.part and not _is_part(config.data.part):
         hint = "write k or k/n with 1 ≤ k ≤ n, such as 3/20"
         problems.append(Problem(source, "data.part", f"{config.data.part!r} is not a part", hint))
@@ -63,6 +66,20 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
             problems.append(Problem(source, "lie.attack", str(error)))
     if len(config.display_name) > 64 or not config.display_name.isprintable():
         problems.append(Problem(source, "node.name", "must be printable, 64 characters at most"))
+    return problems
+
+
+def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
+    problems = []
+    for job, matching in data.matchings.items():
+        key = f"data.matchings.{job}"
+        if isinstance(matching, dict) and all(
+            part in PARTS and isinstance(table, dict) for part, table in matching.items()
+        ):
+            found = check_own(DataSettings().own | matching, source)
+            problems += [replace(one, key=key + one.key.removeprefix("data")) for one in found]
+        else:
+            problems.append(Problem(source, key, f"can only have the tables {', '.join(PARTS)}"))
     return problems
 
 

@@ -216,7 +216,9 @@ class DataSettings:
         {}, 'this peer\'s words for values of the job, as in {outcome = {home = "nach Hause"}}'
     )
     factors: dict[str, Any] = setting(
-        {}, "factors that give this peer's numbers the job's unit, as in {weight = 0.001} for grams"
+        {},
+        "factors that give this peer's numbers the job's unit, as in {weight = 0.001} for"
+        " grams; {brightness = 1} confirms pictures that are unlike the job's",
     )
     missing: dict[str, Any] = setting(
         {},
@@ -227,6 +229,9 @@ class DataSettings:
     )
     unmeasured: tuple[str, ...] = setting(
         (), "input columns of the job that this peer does not have; it trains without them"
+    )
+    matchings: dict[str, Any] = setting(
+        {}, "names, values and factors for one job alone, by its name; data check writes them"
     )
 
     @property
@@ -313,11 +318,11 @@ class Config:
     priority: int = found(0)  # which of several jobs goes first
     file: str = found("gossipd.toml")  # where the owner writes settings: the path of the file
 
-    @property
-    def own_table(self) -> dict[str, Any]:
+    def own_table(self, job_name: str) -> dict[str, Any]:
         """What the owner says of the own table, and where (`learner.job.columns.OwnTable`)."""
-        unless = ", unless this job was given --data: then change the table itself"
-        return {**self.data.own, "file": self.file + unless * bool(self.job)}
+        unless = ", unless this job was given --data: then use gossipd data check --accept"
+        matching = self.data.matchings.get(job_name, {})
+        return {**self.data.own, "matching": matching, "file": self.file + unless * bool(self.job)}
 
     @property
     def data_dir(self) -> Path:

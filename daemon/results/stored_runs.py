@@ -120,7 +120,7 @@ class StoredRuns:
             unknown_preparation="" if version else preparation.QUESTION.format(run=saved.run),
             source=config.data.source,
             data_dir=str(config.datasets),
-            own=config.own_table,
+            own=config.own_table(job.name),
             bases=str(config.bases_dir),
         )
         return await self._run(question, reach_of(config, job, saved.folder))

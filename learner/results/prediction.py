@@ -18,6 +18,7 @@ from torch import Tensor
 
 import gossipd
 from gossipd.inputs.bare_weights import BareModel
+from gossipd.inputs.value_labels import class_labels
 from gossipd.tasks.scoring import Predictions, Scoring
 from learner import imports
 from learner.errors import LearnerError
@@ -96,6 +97,7 @@ def answered(
         "event": scoring.event_name,
         "threshold": threshold,
         "units": {name: column.get("unit", "") for name, column in columns.items()},
+        **({"labels": labels} if (labels := class_labels(columns)) else {}),
     }
 
 

@@ -132,7 +132,7 @@ def test_a_new_task_trains_and_predicts(waits, tmp_path):
         assert model.predict([first, 0.0]) == {"rate": pytest.approx(math.exp(first), rel=0.3)}
 
     found = answered(str(tmp_path / "model"), str(waits), {})
-    assert answers(found).split()[:3] == ["RECORD", "rate", "RIGHT"]
+    assert answers(found).split()[:3] == ["RECORD", "rate", "OBSERVED"]
     write_csv(found, tmp_path / "answers.csv")
     head, first, *_ = (tmp_path / "answers.csv").read_text().splitlines()
     assert head == "record,rate,right event,right time"

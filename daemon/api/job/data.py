@@ -40,7 +40,9 @@ async def figures(job: LocalJob, /) -> dict[str, Any]:
     config = job.config
     source, least = config.data.source or whole.data.source, config.share.least_records
     try:
-        found: Figures = await ask(ColumnFigures(source, whole.to_json(), config.own_table, least))
+        found: Figures = await ask(
+            ColumnFigures(source, whole.to_json(), config.own_table(whole.name), least)
+        )
     except ProgramFailed as error:
         raise job_invalid(str(error)[-1000:]) from None
     wanted = await _columns_of(whole)

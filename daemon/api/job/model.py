@@ -219,7 +219,7 @@ async def _gather(
         "partners": local.progress.was_joint,
         "fingerprint": local.progress.fingerprint,
         "least_records": local.least_records,
-        "own": job.config.own_table,
+        "own": job.config.own_table(whole.name),
         "bases": str(job.config.bases_dir),
         "reach": None if reach is None else asdict(reach),
         "not_prevented": list(not_prevented()),

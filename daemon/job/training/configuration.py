@@ -100,7 +100,7 @@ class Configuration:
             posted=posted.text,
             earlier=earlier_runs(posted.job, runs, run=posted.run),
             script_socket=str(config.script_socket),
-            own=config.own_table,
+            own=config.own_table(job.name),
             bases=str(config.bases_dir),
         )
 

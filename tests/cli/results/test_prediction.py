@@ -28,7 +28,7 @@ FOUND = {
 
 def test_answers_are_a_table_with_what_could_not_be_read_and_how_good_they_are():
     lines = answers(FOUND).split("\n")
-    assert lines[0].split() == ["RECORD", "PATIENT", "ANSWER", "PROBABILITY", "RIGHT"]
+    assert lines[0].split() == ["RECORD", "PATIENT", "ANSWER", "PROBABILITY", "OBSERVED"]
     assert lines[1].split() == ["line", "2", "=cmd()", "größer", "75.0", "%", "kleiner"]
     assert "line 4: there is nothing that the model can read" in lines
     assert "0.0 % of 1 answers are right" in lines
@@ -209,3 +209,16 @@ def test_the_answers_replace_neither_the_records_nor_the_model(ctl, tmp_path, re
     code, _, err = ctl("predict", *inputs, "--output", tmp_path / "link")
     assert (code, "--output would replace" in err) == (2, True)
     assert (tmp_path / replaced).read_text() == "mine"
+
+
+def test_of_two_classes_the_risk_of_the_event_is_shown_with_labels():
+    row = ROW | {"kept": {}, "answer": "1", "values": {"1": 0.9, "2": 0.1}, "right": "2"}
+    found = FOUND | {"rows": [row], "event": "2", "labels": {"1": "alive", "2": "dead"}}
+    head, line = (" ".join(one.split()) for one in answers(found).split("\n")[:2])
+    assert head == "RECORD ANSWER RISK OF 2 (dead) OBSERVED"
+    assert line == "line 2 1 (alive) 10.0 % 2 (dead)"
+
+
+def test_observed_labels_are_named():
+    row = ROW | {"answer": None, "values": {"a": 0.9, "b": 0.1}, "right": {"a": -1.0, "b": 1.0}}
+    assert answers(FOUND | {"target": "labels", "rows": [row]}).split("\n")[1].endswith("%  b")

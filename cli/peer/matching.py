@@ -1,0 +1,128 @@
+"""The matching in `gossipd data check`: show the proposal, take corrections, and store it."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import shlex
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from cli.whole_files import written
+from daemon.config.matchings import with_matching
+from daemon.config.remembered import Start
+from gossipd.printable import printable
+from learner.job.proposal import PARTS, Match, Matching, Proposal, merged
+from learner.schema import Problem, SchemaError, suggestion
+
+SHOWN_COLUMNS = 60  # beyond these, only those with a proposal
+FORMS = "--match COLUMN=YOURS, --match COLUMN:VALUE=YOURS or --factor COLUMN=NUMBER"
+
+
+def corrected(
+    stored: Matching, columns: Mapping[str, Any], matches: Sequence[str], factors: Sequence[str]
+) -> Matching:
+    """The stored matching with the flags --match and --factor. Raises SchemaError."""
+    given: Matching = {part: {} for part in PARTS}
+    for text in matches:
+        name, rest = _column_in(text, columns, "--match")
+        # The job's value may have an equals sign itself, as >=65 has.
+        listed = [one for one in columns[name].get("values", ()) if rest.startswith(f":{one}=")]
+        value = max(listed, key=len, default=rest.partition("=")[0][1:])
+        if rest.startswith("="):
+            given["names"][name] = rest[1:]
+        elif value and (word := rest[len(value) + 2 :]):
+            by_label = {label: one for one, label in columns[name].get("labels", {}).items()}
+            value = value if listed else by_label.get(value, value)
+            given["values"].setdefault(name, {})[value] = word
+        else:
+            raise _wrong("--match", f"{text!r} lacks a value", f"write {FORMS}")
+    for text in factors:
+        name, rest = _column_in(text, columns, "--factor")
+        try:
+            factor = given["factors"][name] = float(rest[1:])
+        except ValueError:
+            factor = 0.0
+        if not factor or not math.isfinite(factor):
+            raise _wrong("--factor", f"{text!r} needs a number other than 0", "as in weight=0.001")
+    # What was accepted for one of the owner's columns does not hold for another.
+    moved = {n for n, here in given["names"].items() if here != stored.get("names", {}).get(n, n)}
+    kept = {part: {n: v for n, v in stored[part].items() if n not in moved} for part in stored}
+    return merged(kept, given)
+
+
+def _column_in(text: str, columns: Mapping[str, Any], flag: str) -> tuple[str, str]:
+    """The job's column with which a flag's text begins, and the rest."""
+    names = [name for name in columns if text.startswith((f"{name}=", f"{name}:"))]
+    if not names:
+        typed = text.partition("=")[0].partition(":")[0]
+        hint = f"write {FORMS}" if typed in columns else suggestion(typed, columns)
+        raise _wrong(flag, f"{text!r} must begin with a column of the job and =", hint)
+    name = max(names, key=len)
+    if text == f"{name}=":
+        hint = "if you do not have this column, add it to data.unmeasured in gossipd.toml"
+        raise _wrong(flag, f"{text!r} ends too early", hint)
+    return name, text[len(name) :]
+
+
+def _wrong(flag: str, message: str, hint: str) -> SchemaError:
+    return SchemaError([Problem("command line", flag, message, hint)])
+
+
+def side_by_side(proposal: Proposal) -> Iterator[str]:
+    """Each of the job's columns above the owner's. The lines are not escaped."""
+    shown = [one for at, one in enumerate(proposal.matches) if at < SHOWN_COLUMNS or _changes(one)]
+    width = min(30, max(len(text) for one in shown for text in (one.column, one.heading)))
+    for one in shown:
+        yield f"job    {one.column:{width}}  {one.meaning}"
+        yield f" yours {one.heading or '?':{width}}  {one.own_meaning}".rstrip()
+        if changes := _changes(one):
+            guess = f" (A GUESS: {'; '.join(one.guesses)})" * bool(one.guesses)
+            yield f"       proposed: {', '.join(changes)}{guess}"
+    if more := len(proposal.matches) - len(shown):
+        yield f"and {more} more columns"
+    if proposal.spare and not all(one.heading for one in proposal.matches):
+        spare = [*proposal.spare[:SHOWN_COLUMNS], *"…" * (len(proposal.spare) > SHOWN_COLUMNS)]
+        yield f"your other columns: {', '.join(spare)}"
+
+
+def _changes(match: Match) -> list[str]:
+    changes = ["this column"] * match.is_renamed
+    changes += [f"your {word} is {value}" for value, word in match.values.items()]
+    return changes + ([] if match.factor is None else [f"multiply by {match.factor:g}"])
+
+
+def accept(arguments: argparse.Namespace, start: Start, job: str, matching: Matching) -> bool:
+    """Store the matching if the owner agrees, and say so. Raises SchemaError."""
+    file = Path(start.config.file)
+    if not arguments.accept and not _agrees(f"write this matching into {file}?"):
+        print(printable(f"not in force yet: add --accept to write this matching into {file}"))
+        return False
+    if start.memory.file and not file.exists():  # a new one would replace the remembered limits
+        hint = "put it back, or name another with --config"
+        raise SchemaError([Problem(str(file), "", "the daemon's configuration is gone", hint)])
+    try:
+        text = with_matching(file, job, matching)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        with written(file) as output:
+            output.write(text.encode())
+    except (OSError, UnicodeError) as error:
+        hint = "name another file with --config, here and at gossipd start"
+        raise SchemaError([Problem(str(file), "", f"cannot be written: {error}", hint)]) from None
+    flags = ["--config", str(file)] * bool(arguments.config)
+    flags += ["--data-dir", arguments.data_dir] * bool(arguments.data_dir)
+    command = shlex.join(["gossipd", "start", *flags])
+    print(printable(f"wrote the matching for the job {job} into {file}"))
+    print(printable(f"{command} reads it; restart a daemon that is running"))
+    return True
+
+
+def _agrees(question: str) -> bool:
+    if not (sys.stdin.isatty() and sys.stdout.isatty()):
+        return False
+    try:
+        return input(f"{printable(question)} [y/N] ").strip().lower() in ("y", "yes")
+    except EOFError:
+        return False

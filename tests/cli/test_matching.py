@@ -1,0 +1,107 @@
+"""`gossipd data check` proposes a matching, and stores it where the daemon reads it."""
+
+import os
+import pkgutil
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from cli import gossipd
+from cli.peer import data
+from daemon.config.matchings import with_matching
+from daemon.config.remembered import recall, remember
+from learner.schema import SchemaError
+
+JOB = """\
+name = "ward"
+[data.columns]
+weight = {unit = "kg", typical = 70, spread = 10, description = "on admission"}
+ill = {kind = "yes/no", predict = true}
+"""
+MATCHING = {"names": {"weight": "Gewicht (g)", "ill": "krank"}, "factors": {"weight": 0.001}}
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    for name in ("XDG_CONFIG_HOME", "XDG_DATA_HOME"):
+        monkeypatch.setenv(name, str(tmp_path / name))
+    monkeypatch.setattr(data, "look", lambda asked: pkgutil.resolve_name(asked.answered_by)(asked))
+    Path("job.toml").write_text(JOB)
+    Path("a.csv").write_text("Gewicht (g);krank\n60000;ja\n80000;nein\n")
+
+    def run(*flags):
+        status = gossipd.main(["data", "check", "a.csv", "--job", "job.toml", *flags])
+        return status, "".join(capsys.readouterr())
+
+    return run
+
+
+def start(file=None):
+    return recall(file, flags={}, environ=os.environ)
+
+
+def test_a_matching_holds_once_accepted_and_only_for_its_job_and_table(check):
+    status, said = check()
+    assert status == 1
+    assert "on admission" in said
+    assert "multiply by 0.001" in said
+    assert not start().config.data.matchings
+    assert check("--accept")[0] == check()[0] == 0
+    assert start().config.own_table("ward")["matching"] == MATCHING
+    assert not start().config.own_table("other")["matching"]
+    Path("a.csv").write_text("weight,ill\n60,yes\n80,no\n")
+    status, said = check()
+    assert status == 0
+    assert "is for another table" in said
+
+
+def test_the_file_of_the_last_start_gets_the_corrected_matching(check):
+    (file := Path("gossipd.toml")).write_text("# ours\n[data]\ndecimal = ','\n")
+    assert "gossipd.toml is not read" in check()[1]
+    start().config.data_dir.mkdir(parents=True)
+    remember(start(file))
+    assert "is not read" not in check("--accept")[1]
+    assert check("--match", "ill:yes=nein", "--match", "ill:no=ja", "--accept")[0] == 0
+    values = {"values": {"ill": {"yes": "nein", "no": "ja"}}}
+    assert tomllib.loads(file.read_text())["data"]["matchings"] == {"ward": MATCHING | values}
+    file.unlink()
+    assert "is gone" in check("--factor", "weight=0.0011", "--accept")[1]
+    assert not file.exists()
+
+
+@pytest.mark.parametrize(
+    "flag",
+    ["--match=wieght=x", "--match=ill:yes", "--match=ill=", "--match=ill=x", "--factor=weight=nan"],
+)
+def test_a_wrong_flag_writes_nothing(check, flag):
+    assert check(flag, "--accept")[0] == 2
+    assert not start().config.data.matchings
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[data]\r\nsource = 'a.csv'\r\n[node]\r\nname = 'a'",
+        "data.source = 'a.csv'",
+        "[data]\nmatchings = {}",
+        "[data]\n[node]\n[data.matchings.b.names]\nx = 'y'\n[share]",
+    ],
+)
+def test_other_settings_and_comments_stay(tmp_path, text):
+    (file := tmp_path / "a.toml").write_text(f"# ours\n{text}")
+    wanted, job = tomllib.loads(text), 'a."b"'
+    for matching in (MATCHING, {"names": {"a]\n": "ü"}}):
+        file.write_text(with_matching(file, job, matching))
+        wanted["data"].setdefault("matchings", {})[job] = matching
+        assert tomllib.loads(file.read_text()) == wanted
+    assert file.read_text().startswith("# ours")
+
+
+def test_what_cannot_be_edited_or_read_is_named(check):
+    (file := Path("a.toml")).write_text("data = {decimal = ','}")
+    assert "by hand" in check("--config", "a.toml", "--accept")[1]
+    file.write_text("[data.matchings.ward.factors]\nweight = 0")
+    with pytest.raises(SchemaError, match=r"data\.matchings\.ward\.factors\.weight"):
+        start(file)
