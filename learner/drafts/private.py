@@ -22,7 +22,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from gossipd.inputs.columns import read_columns, text_columns, width
+from gossipd.inputs.columns import base_columns, read_columns, text_columns, width
 from learner.job.columns import group_column
 from learner.job.settings import Data, Privacy
 from learner.privacy.budget import MOST_NOISE, NOT_INSTALLED, noise_of_one_step
@@ -45,7 +45,7 @@ GROUPS = (
     " has up to n times the ε. To protect groups, keep one record of each"
 )
 # The keys of a column that are computed from the author's records.
-FIGURES = ("typical", "spread", "log_around", "levels", "shares", "values")
+FIGURES = ("typical", "spread", "log_around", "levels", "shares", "values", "never_negative")
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,8 +169,9 @@ class PrivateDraft:
         category at most so much."""
         if not self._columns:
             return 1 + FEATURES
-        texts, of_text = len(text_columns(self._columns)), FEATURES if self.features else WORDS
-        return 1 + len(read_columns(self._columns)) - texts + texts * of_text
+        lengths = dict.fromkeys(text_columns(self._columns), WORDS)
+        lengths |= dict.fromkeys(base_columns(self._columns) if self.features else (), FEATURES)
+        return 1 + sum(lengths.get(name, 1.0) for name in read_columns(self._columns))
 
     @property
     def _curvature(self) -> float:

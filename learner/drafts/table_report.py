@@ -12,19 +12,25 @@ from gossipd.inputs.columns import (
     ORIGIN,
     SHEET_ERROR,
     UNSEEN,
+    WRITTEN,
     days,
-    is_missing,
     number,
 )
+from gossipd.inputs.value_labels import with_label
+from learner.data.account import Account
 from learner.data.held_out import digests
 from learner.data.tables.events import time_and_event
 from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table, missing
+from learner.data.tables.forms import as_codes
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.own_codes import as_meant, unknown_columns
 from learner.data.tables.source import OWN_SETTINGS
+from learner.drafts import meanings
+from learner.drafts.columns import account_of
 from learner.drafts.drafting import Draft, draft
+from learner.drafts.proposals.values import far_shares
 from learner.job.columns import Column, OwnTable
 
 SHOWN_VALUES = 6
@@ -39,7 +45,8 @@ def describe(table: Table, name: str, own: OwnTable | None = None) -> list[str]:
     own = own or OwnTable()
     lines += [f"  {key} names no column here" for key in unknown_columns(table.columns, own)]
     table = replace(table, columns=as_meant(table.columns, own))
-    drafts = {one.heading: one for one in draft(table, (), fewest=1).values()}
+    by_name = draft(table, (), fewest=1)
+    drafts = {one.heading: one for one in by_name.values()}
     shown = [name for name in table.columns if table.unclear.get(name) != NO_NAME][:SHOWN_COLUMNS]
     width = min(30, max(map(len, shown)))
     for column in shown:
@@ -49,12 +56,13 @@ def describe(table: Table, name: str, own: OwnTable | None = None) -> list[str]:
         lines.append(f"  {' '.join(column.split()):{width}}  {drafted.column.kind:8}  {text}")
     if len(table.columns) > len(shown):
         lines.append(f"  and {len(table.columns) - len(shown)} more columns")
-    return lines
+    return lines + [f"  {line}" for line in account_of(table, by_name).lines()]
 
 
 def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
     column = drafted.column
-    if missing(cells).all():
+    empty = missing(cells) & ~cells.rows_with(column.values) if column.values else missing(cells)
+    if empty.all():
         yield "empty"
         return
     if column.kind in ("number", "date"):
@@ -64,15 +72,15 @@ def _facts(table: Table, cells: Cells, drafted: Draft) -> Iterator[str]:
         if (odd := numpy.isnan(values) & ~missing(cells)).any():
             texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
             yield f"{int(odd.sum())} other cells: {named(texts, 3)} ({table.places(odd)})"
-    elif column.kind not in (*UNSEEN, "text"):
-        known = {text: count for text, count in cells.counts.items() if not is_missing(text)}
+    elif column.kind not in (*UNSEEN, *WRITTEN):
+        known = meanings.with_values((as_codes(cells) if column.exact else cells).counts)
         often = sorted(known, key=lambda text: -known[text])
         yield named([f"{text} ({known[text]})" for text in often], SHOWN_VALUES)
     if drafted.why:
         yield drafted.why
     if errors := [text for text in cells.texts if SHEET_ERROR.fullmatch(text)]:
         yield f"spreadsheet errors: {named(errors)} ({table.places(cells.rows_with(errors))})"
-    elif (empty := missing(cells)).any():
+    elif empty.any():
         yield f"{int(empty.sum())} missing ({table.places(empty)})"
 
 
@@ -92,13 +100,21 @@ def _range(known: numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]], column:
         yield f"typical {number_text(column.typical)} ± {number_text(column.spread)}"
 
 
-def compare(table: Table, name: str, columns: Mapping[str, Column], own: OwnTable) -> (
-    tuple[bool, list[str]]
-):  # fmt: skip
-    """Whether a table fits the job, and the reasons or what the model will see."""
+def compare(
+    table: Table,
+    name: str,
+    columns: Mapping[str, Column],
+    own: OwnTable,
+    *,
+    account: Account | None = None,
+) -> tuple[bool, list[str]]:
+    """Whether a table fits the job, and the reasons or what the model will see. `account` has what
+    else is lost, such as the ends of texts."""
     count = len(table)
     lines = ["; ".join([f"{name}: {count} rows", *table.notes])]
-    found = fit(table, columns, own)
+    own = own.for_table(table.columns)
+    found = fit(table, columns, own, is_strict=True)
+    found.notes += far_shares(found)
     lines += [f"  {problem}" for problem in found.problems]
     if any(OWN_SETTINGS in str(problem) for problem in found.problems):
         lines.append(f"  these settings are in {own.file}")
@@ -122,14 +138,15 @@ def compare(table: Table, name: str, columns: Mapping[str, Column], own: OwnTabl
             )
         elif made.y.ndim == 1:
             counts = numpy.bincount(made.y, minlength=len(predicted[1].classes)).tolist()
+            labels = predicted[1].labels
             pairs = zip(predicted[1].classes, counts, strict=True)
-            lines.append(f"  {predicted[0]}: " + ", ".join(f"{c} ({n})" for c, n in pairs))
+            lines.append(
+                f"  {predicted[0]}: "
+                + ", ".join(f"{with_label(c, labels)} ({n})" for c, n in pairs)
+            )
     for column in sorted(own.values.keys() & columns.keys()):
         words = (f"your {here} is {value}" for value, here in own.values[column].items())
         lines.append(f"  {column}: {', '.join(words) or 'your values are taken as they are'}")
     lines += [f"  {note}" for note in found.notes]
-    if inputs := [f"{c} ({n})" for c, n in found.missing.items() if not columns[c].predict]:
-        lines.append(f"  missing cells, typical values for the model: {named(inputs)}")
-    if found.unused:
-        lines.append(f"  not in the job, left out: {named(found.unused)}")
-    return not found.problems, lines
+    found.account.losses += account.losses if account else []
+    return not found.problems, lines + [f"  {line}" for line in found.account.lines()]

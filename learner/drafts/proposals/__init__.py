@@ -16,7 +16,6 @@ from gossipd.inputs.columns import matched, usual
 from gossipd.inputs.value_labels import with_label
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.codebook import Codebook, Entry
-from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import opened
@@ -60,6 +59,7 @@ def propose(
         for name, column in columns.items()
         if (column.kind != "left out" or name in sources)
         and not column.listed_in
+        and (name in pairs or not column.uncensored)
         and name not in own.unmeasured
     }
     taken = {*pairs.values(), *sources}

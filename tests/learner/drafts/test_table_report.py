@@ -27,7 +27,7 @@ def says(tmp_path):
 def test_missing_cells_are_counted(says):
     fits, lines = says("age,ill\n50,yes\n,no\nNA,yes\n70,no\n")
     assert fits
-    assert lines[-1] == "  missing cells, typical values for the model: age (2)"
+    assert "age (2)" in lines[-1]
 
 
 def test_what_the_owner_can_write_and_where(says):

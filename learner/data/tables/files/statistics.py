@@ -23,6 +23,7 @@ from gossipd.inputs.limits import amount
 from learner.data.disk import limited
 from learner.data.tables.files import sizes
 from learner.data.tables.files.cells import Cells, Contents, Numbers, number_text, of_places
+from learner.data.tables.files.codebook import Entry
 from learner.data.tables.files.notation import MOSTLY, Unclear, named, tidy
 from learner.data.tables.files.packing import Packed
 
@@ -90,8 +91,10 @@ def read(packed: Packed, form: str) -> Contents:
         raise Unclear(f"is no readable file of {program} ({reason}); save it as .csv") from None
     found = Contents([], [], notes)
     partly = []
-    for name, shown_as, numbers, texts, places, labels in columns:
+    for name, shown_as, numbers, texts, places, labels, description in columns:
         found.names.append(tidy(name))
+        by_code = {c if isinstance(c, str) else number_text(c): word for c, word in labels}
+        found.codebook[tidy(name)] = Entry.of(description, by_code)
         if numbers is None:
             found.columns.append(of_places(map(tidy, texts), numpy.frombuffer(places, numpy.int64)))
             continue
@@ -201,21 +204,23 @@ def _check_xport(file: IO[bytes]) -> None:
 
 
 def _packed(name: str, cells: Sequence[Any], facts: Any) -> list[Any]:
-    """The name, the format, then either numbers or texts and their places, and the value labels."""
+    """The name, the format, either numbers or texts and their places, the value labels, and the
+    column's own label."""
     kind, shown_as = facts.readstat_variable_types[name], facts.original_variable_types[name] or ""
+    labels = facts.variable_value_labels.get(name, {})
+    description = facts.column_names_to_labels.get(name) or ""
     if kind == "string":
         known: dict[str, int] = {}
         texts = (cell if isinstance(cell, str) else "" for cell in cells)
         places = numpy.array([known.setdefault(text, len(known)) for text in texts], numpy.int64)
-        return [name, shown_as, None, [*known], places.tobytes(), []]
+        return [name, shown_as, None, [*known], places.tobytes(), [*labels.items()], description]
     numbers = numpy.array(cells, numpy.float64)
     if kind == "float":  # Stata's default has 7 digits: 0.669, not 0.6690000295639038
         different, places = numpy.unique(numbers.astype(numpy.float32), return_inverse=True)
         short = different.astype(str).astype(numpy.float64)
         numbers = numpy.where(different == different.round(), different, short)[places]
-    labels = facts.variable_value_labels.get(name, {})
     pairs = [(float(code), word) for code, word in labels.items() if not isinstance(code, str)]
-    return [name, shown_as, numbers.tobytes(), None, None, pairs]
+    return [name, shown_as, numbers.tobytes(), None, None, pairs, description]
 
 
 if __name__ == "__main__":
