@@ -13,6 +13,7 @@ All figures are accuracies on the test set, which no owner has:
 - ε = 3: the daemons' model of the same job with differential privacy, which needs equal weights.
 CPU S is the most that a peer has used from its start to `finished`, with all its processes.
 
+The case table is the case resnet with each owner's photos in one folder, and a table of labels.
 The case growth measures one peer with 300 and 3,000 pictures (`benchmarks.pretrained.growth`).
 
 The exit status is 1 if a bound does not hold.
@@ -22,6 +23,7 @@ from __future__ import annotations
 
 import argparse
 import csv
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -64,12 +66,14 @@ class Case:
     base: str = ""
     accuracy: float = 0.0
     cpu_s: float = 0.0
+    is_flat: bool = False
 
 
 CASES = {
     "photos": Case(PHOTOS, accuracy=0.78),
     "texts": Case(TEXTS, accuracy=0.87),
     "resnet": Case(PHOTOS, FAST, accuracy=0.78, cpu_s=30.0),
+    "table": Case(PHOTOS, FAST, accuracy=0.78, is_flat=True),
     "no-base": Case(PHOTOS, NO_BASE),
 }
 
@@ -116,7 +120,8 @@ def measure(
     case: Case, data: Path, folder: Path, *, with_privacy: bool, count: int, rounds: int
 ) -> Result:
     """Train and score all models of a case, with its files in `folder`. `count`: of the owners."""
-    ending = ".csv" * (case.data == TEXTS)
+    data = _flattened(data, folder / "flat") if case.is_flat else data
+    ending = ".csv" * (case.data == TEXTS or case.is_flat)
     owners = [data / f"owner{number}{ending}" for number in range(count)]
     (folder / "classes.txt").write_text("\n".join(sorted({*_classes(owners)})))
     flags = ["--owners", str(count), "--classes", str(folder / "classes.txt")]
@@ -155,6 +160,19 @@ def measure(
         cpu_s=cpu_s,
         message_bytes=sum(one.nbytes for one in joint.tensors.values()),
     )
+
+
+def _flattened(data: Path, into: Path) -> Path:
+    """A copy of the photos in which a table takes the place of the class folders."""
+    for owner in filter(Path.is_dir, data.iterdir()):
+        (into / owner.name).mkdir(parents=True)
+        rows = [f"file,{TOPIC}"]
+        for number, photo in enumerate(sorted(owner.glob("*/*"))):
+            name = f"{owner.name}/{number}{photo.suffix}"
+            shutil.copyfile(photo, into / name)
+            rows.append(f"{name},{photo.parent.name}")
+        (into / f"{owner.name}.csv").write_text("\n".join(rows))
+    return into
 
 
 def _classes(owners: Sequence[Path]) -> Iterator[str]:

@@ -58,7 +58,9 @@ def choose(
         files = sorted({file for one in paths for file in picture_paths.files_in(one)})
         if refusal := pictures_report.refusal(files):
             raise Unclear(f"{pictures[0]}: {refusal}; {WITHOUT}")
-        settings = picture_settings.drafted(files, least, account)
+        groups = [table.columns[d.heading] for d in drafted.values() if d.column.kind == "group"]
+        are_few = any(len(ids.counts) < least for ids in groups)
+        settings = picture_settings.drafted(files, len(files) + 1 if are_few else least, account)
         pictures_report.add_unnamed(account, files)
         base = bases.chosen(wish or bases.FOR_PICTURES.name, PICTURES, None, say)
     elif not read and wish != bases.DEFAULT:

@@ -13,6 +13,7 @@ import json
 
 from daemon.job.state.approved_members import SUMS_SINCE
 from daemon.job.state.messages import JobOffer
+from gossipd.bases.pin import PROCESSOR
 from gossipd.tasks.metrics import METRICS
 from learner.job.columns import later_than
 from learner.job.combinations import added_in_13, refused_in_17
@@ -44,6 +45,8 @@ def unknown_to(version: int, job: Job) -> list[str]:
     unknown += later_than(version, job.data.columns)
     if version < 19 and job.model.pinned.get("gated"):
         unknown.append("a gated base")
+    if version < 19 and PROCESSOR in job.model.pinned.get("files", ()):
+        unknown.append(f"a base with {PROCESSOR}")
     if version < 18 and job.training.delay and not job.trains_script:
         unknown.append("training.delay without a training script")
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
