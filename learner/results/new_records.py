@@ -245,8 +245,9 @@ def _by_columns(
 ) -> tuple[Fit, Any, list[Any]]:
     """The values of the columns, which rows are usable, and the right answers of all rows."""
     count = len(table)
-    here = matched([name for name in columns if name not in own.names], table.columns)
-    cells = {name: table.columns.get(own.names.get(name, here.get(name, ""))) for name in columns}
+    renamed = own.for_table(table.columns).names
+    here = matched([name for name in columns if name not in renamed], table.columns)
+    cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
     found = fit(table, columns, own, is_split=False)
     found.problems, odd = _sorted_out(found, count)
     notes += [*found.notes, *odd]

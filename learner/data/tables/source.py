@@ -11,7 +11,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import plain
-from gossipd.inputs.preparation import AS_STORED
+from gossipd.inputs.preparation import AS_STORED, WHOLE
 from gossipd.tasks import Task
 from learner.data.disk.encoding import CellEncoding, Encoding
 from learner.data.disk.left_out import FOR_SCRIPTS, by_suffix
@@ -58,7 +58,7 @@ def by_columns(
     read. Raises LearnerError (data)."""
     wanted = meaning.read(columns)
     table = opened(source, own)
-    found = fit(table, wanted, own)
+    found = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
     if found.problems:
         raise does_not_fit(source, found.problems, own)
     of_cells: CellEncoding | None = encoding

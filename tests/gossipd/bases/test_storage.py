@@ -67,8 +67,8 @@ def test_a_download_of_another_size_is_never_copied(base, tmp_path, monkeypatch)
     base, served = replace(base, name="a/b", revision="c" * 40), tmp_path / "other"
     files_only(served)
     (served / "model.safetensors").write_bytes(bytes(5 * base.size))
-    monkeypatch.setattr(hub, "listing", lambda name, revision: None)
-    monkeypatch.setattr(hub, "download", lambda name, revision, file: served / file)
+    monkeypatch.setattr(hub, "listing", lambda name, revision, say: None)
+    monkeypatch.setattr(hub, "download", lambda name, revision, file, say: served / file)
     with pytest.raises(storage.NotFound, match="not the pinned file"):
         storage.take(tmp_path / "bases", base, may_download=True)
     assert not (tmp_path / "bases").exists()
@@ -77,8 +77,8 @@ def test_a_download_of_another_size_is_never_copied(base, tmp_path, monkeypatch)
 def test_a_download_is_allowed_announced_and_checked(base, tmp_path, monkeypatch):
     base, said, served = replace(base, name="a/b", revision="c" * 40), [], tmp_path / "other"
     files_only(served, seed=1)
-    monkeypatch.setattr(hub, "listing", lambda name, revision: None)
-    monkeypatch.setattr(hub, "download", lambda name, revision, file: served / file)
+    monkeypatch.setattr(hub, "listing", lambda name, revision, say: None)
+    monkeypatch.setattr(hub, "download", lambda name, revision, file, say: served / file)
     with pytest.raises(storage.NotFound, match="may not be downloaded"):
         storage.find(base)
     with pytest.raises(storage.NotFound, match="its SHA-256 differs"):

@@ -52,7 +52,7 @@ def test_only_data_check_names_a_damaged_file(scans):
     assert "Smith" not in refused.value.message
     fits, lines = check(f"folder:{scans}", None, OwnTable())
     assert not fits
-    assert lines[-1].startswith("  NOT READABLE: b/Smith1/IM0001")
+    assert lines[-3].startswith("  NOT READABLE: b/Smith1/IM0001")
     assert "  groups: 10 by DICOM's PatientID, each held out as a whole" in lines
 
 

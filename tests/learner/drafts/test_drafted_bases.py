@@ -115,7 +115,7 @@ def test_without_the_extra_the_hub_is_not_asked(tmp_path, asked, monkeypatch):
 
 
 def test_without_a_hub_only_a_named_base_is_an_error(tmp_path, monkeypatch):
-    def listing(_name):
+    def listing(_name, say):
         raise hub_client.Unreachable("no answer")
 
     monkeypatch.setattr(hub_client, "listing", listing)

@@ -103,7 +103,10 @@ def test_other_files_are_counted_with_their_reason(scans, name, reason, preparat
     assert used == ["a/0.png", "b/0.png"]
     assert note.startswith("1 file is not used: ")
     assert reason in note
-    assert f"  {note} ({name})" in check(f"folder:{scans}", None, OwnTable())[1]
+    assert (
+        f"    files not used: 1: {note.partition(': ')[2]} ({name})"
+        in check(f"folder:{scans}", None, OwnTable())[1]
+    )
 
 
 def test_a_third_part_is_counted(tmp_path):
@@ -156,6 +159,6 @@ def test_links_out_of_the_confinement_are_counted(scans, tmp_path):
         return "\n".join(ask(CheckData(f"folder:{scans}"), reach=reach).lines)
 
     said = checked(str(tmp_path / "archive"))
-    assert f"1 folder is not used: {left_out.FORBIDDEN}" in said
-    assert f"1 file is not used: {left_out.FORBIDDEN}" in said
+    assert f"folders (1): {left_out.FORBIDDEN}" in said
+    assert f"not used: 1: {left_out.FORBIDDEN}" in said
     assert "classes: a 3, b 1" in checked()

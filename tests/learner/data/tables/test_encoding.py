@@ -82,7 +82,7 @@ def test_inputs_beyond_the_memory_are_refused_with_advice(found, monkeypatch):
     ("column", "message"),
     [
         ({"kind": "text"}, "needs buckets"),
-        ({"buckets": 8}, "only a column of kind category or text has buckets"),
+        ({"buckets": 8}, "only a column of kind category or text or picture has"),
         ({"log_around": 3, "predict": True}, "a predicted column has no log_around"),
         ({"spread": 0, "predict": True}, "spread must be above 0"),
         ({"kind": "yes/no", "shares": {"yes": "x"}}, "numbers from 0 to 1"),
