@@ -104,7 +104,7 @@ def add_command(commands: Any) -> None:
         type=_column,
         metavar="NAME=KIND",
         help=f"the kind of a column: {', '.join(KINDS)}. Codes are a category in which capitals and"
-        " zeros count. A date is an input only with this flag; repeatable",
+        " zeros count. A date is an input only with this flag or --date-numbers; repeatable",
     )
     init.add_argument(
         "--owners",

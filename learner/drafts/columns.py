@@ -11,7 +11,7 @@ Rules kept here:
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 import numpy
@@ -23,7 +23,7 @@ from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.label_lists import labels_of
 from learner.data.tables.losses import column_flag
 from learner.data.tables.matching import Fit, fit
-from learner.data.tables.own_codes import as_meant, unknown_columns
+from learner.data.tables.own_codes import as_meant, by_column, unknown_columns
 from learner.drafts.amounts import with_amounts
 from learner.drafts.codebook import categories, codebook_of, described, event_values
 from learner.drafts.drafting import Draft, draft
@@ -58,8 +58,8 @@ def drafted_columns(
             "say which column the model is to predict:"
             f" --predict {shlex.quote(names[-1])} ({there_are})"
         )
-    if classes and (len(predict) > 1 or time or kind == "number"):
-        raise Unclear("--classes needs one column to predict, and no --time or --kind number")
+    if classes and (len(predict) > 1 or not predict or kind == "number"):
+        raise Unclear("--classes needs one column to predict, and no --kind number")
     if unknown := unknown_columns(table.columns, own):
         raise Unclear(f"{unknown[0]} names no column; {there_are}")
     predict = [_heading(table, typed, there_are) for typed in predict]
@@ -74,13 +74,17 @@ def drafted_columns(
     if time:
         events = event_values(codebook, meant, predict, events)
         time = _heading(table, time, there_are)
-        drafted = draft_with_time(meant, predict, time, events, fewest=least, choices=choices)
+        drafted = draft_with_time(
+            meant, predict, time, events, fewest=least, classes=classes, choices=choices
+        )
     elif may_be_list and (labels := labels_of(meant, predict[0], classes, account)):
         drafted = _with_labels(meant, predict[0], labels, least, choices)
     else:
         drafted = draft(meant, predict, kind, fewest=least, classes=classes, chosen=choices.kinds)
     tasks_for({name: one.column for name, one in drafted.items()})
-    drafted = _without_dates(drafted, choices)
+    drafted = _without_dates(
+        drafted, choices.kinds.keys() | by_column(own.date_numbers, table.columns, own)
+    )
     found = _tried(table, drafted, own)
     drafted = _fitting(found, drafted, len(table))
     account.losses += _explained(found, drafted).losses
@@ -114,7 +118,7 @@ def _with_labels(
 
 def account_of(table: Table, drafted: Mapping[str, Draft]) -> Account:
     """What these columns would lose of a table, before an outcome is chosen."""
-    drafted = _without_dates(drafted, Choices())
+    drafted = _without_dates(drafted, ())
     return _explained(_tried(table, drafted, OwnTable()), drafted)
 
 
@@ -125,10 +129,10 @@ def class_counts(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> l
     return [*map(int, numpy.unique(values[~numpy.isnan(values)], return_counts=True)[1])]
 
 
-def _without_dates(drafted: Mapping[str, Draft], choices: Choices) -> dict[str, Draft]:
+def _without_dates(drafted: Mapping[str, Draft], asked: Collection[str]) -> dict[str, Draft]:
     return {
         name: Draft(Column("left out"), A_DATE, one.heading)
-        if one.column.kind == "date" and one.heading not in choices.kinds
+        if one.column.kind == "date" and one.heading not in asked
         else one
         for name, one in drafted.items()
     }

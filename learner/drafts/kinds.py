@@ -28,6 +28,7 @@ from gossipd.inputs.limits import amount
 from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.units import unit_in
 from gossipd.inputs.words import words
+from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.tables import suspicions
 from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Numbers, number_text
@@ -87,13 +88,26 @@ def as_input(name: str, cells: Cells, chosen: str = "") -> Draft:
     if chosen:
         return _as_chosen(name, cells, chosen)
     found = _by_cells(name, cells)
-    if found.column.kind not in SCALED or not found.column.spread or not meanings.names_codes(name):
+    if found.column.kind not in SCALED or not found.column.spread:
+        return found
+    if not meanings.names_codes(name) and not _are_diagnoses(cells):
         return found
     found = _of_texts(name, meanings.with_values(cells.counts), len(cells))
     if found.column.kind == "category" and has_fractions(cells.converted(number)):
         found = Draft(Column("category", exact=True))
-    why = f"its name says that its numbers are codes; for amounts, {column_flag(name, 'number')}"
+    why = f"its numbers seem to be codes; for amounts, {column_flag(name, 'number')}"
     return _retyped(found, why)
+
+
+def _are_diagnoses(cells: Cells) -> bool:
+    """Whether a few numbers in the range of ICD-9 are written as only codes are: 038.9, or 345.10
+    beside 345.1. The cheap tests come first, because the last one reads the file again."""
+    numbers = cells.converted(number) if cells.numbers is None else cells.numbers
+    known = suspicions.known_sample(numbers)
+    if not has_fractions(known) or not 100 <= known.max() < 1000:
+        return False
+    do_repeat = LEAST_RECORDS * len(numpy.unique(known)) <= len(known)
+    return do_repeat and meanings.are_exact(as_codes(cells).counts)
 
 
 def _retyped(found: Draft, why: str) -> Draft:

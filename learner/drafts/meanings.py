@@ -111,4 +111,6 @@ def why_no_number(counts: Mapping[str, int], unit: str) -> str:
         return "its numbers have several units: convert them to one"
     if len(amounts) < MEASURED:
         return ""
+    if 2 * sum(bool(re.fullmatch(r"-?\d+,\d+", text)) for text in amounts) > len(amounts):
+        return "it has commas where other columns have points: for an amount, give --decimal ,"
     return "it has numbers with other text: for an amount, leave only the numbers"

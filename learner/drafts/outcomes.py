@@ -40,6 +40,7 @@ def draft_with_time(
     events: Sequence[str],
     *,
     fewest: int,
+    classes: Sequence[str] = (),
     choices: Choices | None = None,
 ) -> dict[str, Draft]:
     """The columns of a job that predicts the `time` until the one column in `predict` has one of
@@ -55,7 +56,7 @@ def draft_with_time(
         raise Unclear("--predict, --time, --censored-at and --since must name different columns")
     if unclear := [name for name in (time, *sources) if name in table.unclear]:
         raise Unclear(f"{unclear[0]}: {table.unclear[unclear[0]]}")
-    event = _event(table, predict, events, choices)
+    event = _event(table, predict, events, classes, choices)
     others = {name: cells for name, cells in table.columns.items() if name not in predict}
     if sources:
         others[time] = _times(table, time, event, choices)
@@ -75,7 +76,13 @@ def draft_with_time(
     return found | {names[time]: replace(found[names[time]], column=column)}
 
 
-def _event(table: Table, predict: Sequence[str], events: Sequence[str], choices: Choices) -> Draft:
+def _event(
+    table: Table,
+    predict: Sequence[str],
+    events: Sequence[str],
+    classes: Sequence[str],
+    choices: Choices,
+) -> Draft:
     """The column that says whether the event happened; the table need not have it."""
     if choices.no_censoring:
         if predict or events or choices.censored_at:
@@ -86,13 +93,13 @@ def _event(table: Table, predict: Sequence[str], events: Sequence[str], choices:
         column = Column("yes/no", predict=True, events=("yes",), uncensored=True)
         return Draft(column, "an owner with censored rows needs such a column", name)
     cells = table.columns[name := predict[0]]
-    if len({*map(folded, with_values(cells.counts))}) == 1:
+    if len({*map(folded, [*with_values(cells.counts), *classes])}) == 1:
         raise Unclear(
             f"{name} has only one value. If every row has the event, give --no-censoring instead"
             " of --predict; if an empty cell means no event, write that into it"
         )
     alone = replace(table, columns={name: cells})
-    (found,) = draft(alone, predict, "category", chosen=choices.kinds).values()
+    (found,) = draft(alone, predict, "category", classes=classes, chosen=choices.kinds).values()
     column = replace(found.column, events=_events(name, found.column, events))
     why = "with its other values, a record was followed that long without the event"
     return Draft(column, why, name)

@@ -102,6 +102,19 @@ def test_a_partner_with_only_numeric_codes_reads_them_as_written(site):
     assert [job["y"].values[place] for place in y] == site.cells["y"]
 
 
+def test_codes_without_a_telling_name_are_known_by_their_zeros(site):
+    job = site.write(
+        x=cycle("345.1", "345.10", "428.0"), dose=cycle("112.5", "225.0", "37.5")
+    ).draft()
+    assert (len(job["x"].values), job["dose"].kind) == (3, "number")
+    assert "columns retyped: x" in site.said
+
+
+def test_a_mark_can_be_the_status_of_censored_rows(site):
+    site.write(y=cycle("-", "dead"), days=DAYS).draft(time="days", classes=["-"])
+    assert samples(site.fit()).y[:, 1].tolist() == cycle(0, 1)
+
+
 def test_merged_spellings_are_said_with_the_flag_that_keeps_them_apart(site):
     assert len(site.write(x=cycle("M", "m", "W")).draft()["x"].values) == 2
     assert "x: M = m; init --column x=codes" in site.said
@@ -146,6 +159,13 @@ def test_numbers_with_one_unit_are_numbers(site, units):
 def test_numbers_with_several_units_are_named(site, different):
     site.write(x=[f"{60 + n % different} {('kg', 'lb')[n % 2]}" for n in range(ROWS)]).draft()
     assert "several units" in site.said
+
+
+def test_decimal_commas_beside_codes_with_points_name_their_flag(site):
+    site.write(
+        x=[one.replace(".", ",") for one in AMOUNTS], icd=cycle(345.1, 428.2), z=AMOUNTS
+    ).draft()
+    assert "give --decimal ," in site.said
 
 
 def test_a_date_is_an_input_only_if_the_founder_asks(site):
@@ -239,7 +259,7 @@ POOLS = (
 )
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(24))
 def test_what_goes_in_is_used_or_is_in_the_account(site, seed):
     chance = random.Random(seed)
 

@@ -108,7 +108,8 @@ def plain_dates(cells: Cells, order: str = "") -> Cells:
     or '' if the cells tell. Raises Unclear."""
     known = [text for text in cells.texts if not is_missing(text)]
     forms = [form for form, first in DATES.items() if not (order and first) or first == order]
-    if not any(_date(text, form) for text in known[:FEW] for form in forms):
+    # One form after the other: strptime keeps only five compiled forms.
+    if not any(_date(text, form) for form in forms for text in known[:FEW]):
         return cells
     read = {form: {text: day for text in known if (day := _date(text, form))} for form in forms}
     most = max(map(len, read.values()))
