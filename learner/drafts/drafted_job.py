@@ -6,7 +6,7 @@ import re
 import tomllib
 import unicodedata
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from gossipd.bases.pin import PICTURES, Base
@@ -19,6 +19,7 @@ from learner.data.account import Account
 from learner.drafts import bases
 from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
 from learner.drafts.private import PrivateDraft
+from learner.drafts.wide import Adjustment, adjustment
 from learner.errors import LearnerError
 from learner.job.choices import Choices
 from learner.job.columns import OwnTable, tasks_for
@@ -109,6 +110,7 @@ class Sections:
     shared_by: int
     data: str
     counts: Sequence[int] = ()
+    wide: Adjustment = field(default_factory=Adjustment)
 
     def text(self, private: PrivateDraft | None = None) -> str:
         """As TOML."""
@@ -116,12 +118,13 @@ class Sections:
         named, pin = bases.as_toml(base, self.wish) if base else ("", "")
         share = 1 if network is TABLE and not base else LESS
         usual = OPTIMIZER.format(
-            rate=(task.drafted_rate or Optimizer().lr) * network.rate,
-            penalty=task.drafted_penalty / self.shared_by * share,
+            rate=(task.drafted_rate or Optimizer().lr) * network.rate * self.wide.rate,
+            penalty=task.drafted_penalty / self.shared_by * share * self.wide.penalty,
         )
         optimizer = private.optimizer() if private else usual
         line = f'name = "{network.name}"  # {network.comment}'
-        return f"[model]\n{named}{line}\n\n{optimizer}\n[data]\n{self.data}{pin}"
+        options = "" if private else self.wide.options
+        return f"[model]\n{named}{line}\n{options}\n{optimizer}\n[data]\n{self.data}{pin}"
 
 
 def draft_job(
@@ -272,11 +275,12 @@ def _of_table(
     data = f"{settings}\n{COLUMNS}{as_toml(drafted)}"
     outputs = max(len(predicted), len(predicted[0].classes))
     columns = {name: asdict(one.column) for name, one in drafted.items()}
-    weights = weights_for_table(network.name, columns, outputs)
+    wide = adjustment(columns, len(table), task)
+    weights = weights_for_table("linear" if wide.options else network.name, columns, outputs)
     counts = [len(table)]
     if task.has_classes:
         counts = class_counts(table, drafted, own)
-    return Sections(network, choice.base, wishes.base, task, shared_by, data, counts), weights
+    return Sections(network, choice.base, wishes.base, task, shared_by, data, counts, wide), weights
 
 
 def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
