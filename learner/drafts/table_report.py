@@ -112,12 +112,13 @@ def compare(
     else is lost, such as the ends of texts."""
     count = len(table)
     lines = ["; ".join([f"{name}: {count} rows", *table.notes])]
+    first = "; what data.matchings has for a column goes first" * bool(own.matching)
     own = own.for_table(table.columns)
     found = fit(table, columns, own, is_strict=True)
     found.notes += far_shares(found)
     lines += [f"  {problem}" for problem in found.problems]
     if any(OWN_SETTINGS in str(problem) for problem in found.problems):
-        lines.append(f"  these settings are in {own.file}")
+        lines.append(f"  these settings are in {own.file}{first}")
     if not found.problems:
         try:
             made = samples(found)

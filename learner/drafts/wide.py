@@ -1,8 +1,10 @@
 """The drafted model for a table with about as many measurements as rows, or more.
 
-Any model can fit such rows exactly. Hidden units and bends then add only noise, so the model is
-linear. A step changes a row's output in proportion to the number of measurements, so the rate falls
-with it. The constants are round numbers from a coarse grid (docs/measurements.md).
+Any model can separate such rows, and its logits then grow without end. So the model is linear, and
+has a strong penalty. A step changes a row's output in proportion to the number of measurements, so
+the rate falls with it. The constants are round numbers from a coarse grid (docs/measurements.md).
+
+Predicted numbers keep the usual draft, which is as good as ridge regression on wide tables.
 """
 
 from __future__ import annotations
@@ -15,8 +17,7 @@ from gossipd.tasks import Task
 FEWEST = 200  # measurements; yes/no columns and categories vary far less, and do not count
 ROWS_A_MEASUREMENT = 2  # at most, in the founder's table
 AT_FULL_RATE = 50  # measurements
-# Of rows that can be separated, the logits grow without end. A squared error has its minimum.
-LOGIT_PENALTY = 20.0
+PENALTY = 20.0  # times the task's
 OPTIONS = "options = {hidden = 0, bends = false}  # linear: few rows for so many columns\n"
 
 
@@ -32,7 +33,7 @@ class Adjustment:
 def adjustment(columns: Columns, rows: int, task: Task) -> Adjustment:
     """For the network `table`; it changes nothing unless the table is wide."""
     measurements = len(continuous(columns))
-    if measurements < max(FEWEST, rows / ROWS_A_MEASUREMENT):
+    has_logits = task.gives_probabilities or task.has_events
+    if not has_logits or measurements < max(FEWEST, rows / ROWS_A_MEASUREMENT):
         return Adjustment()
-    penalty = LOGIT_PENALTY if task.gives_probabilities or task.has_events else 1.0
-    return Adjustment(float(f"{AT_FULL_RATE / measurements:.2g}"), penalty, OPTIONS)
+    return Adjustment(float(f"{AT_FULL_RATE / measurements:.2g}"), PENALTY, OPTIONS)

@@ -68,6 +68,12 @@ def answered(
     else:
         build()
         notes += ["--trained-by is not needed for this file, and was not read"] * bool(trained_by)
+    if (matching := own.get("matching")) and not matching.get("names"):
+        changed = ", ".join(sorted({name for part in matching.values() for name in part}))
+        notes.append(
+            f"{changed}: read by your matching for this job; if this table is written as the job"
+            " says, use --config with an empty file"
+        )
     scoring = model.scoring(threshold=threshold, event=event)
     task = scoring.task
     rows: list[dict[str, Any]] = []
