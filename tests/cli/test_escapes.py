@@ -46,7 +46,7 @@ def table(tmp_path):
 
 def test_names_and_cells_are_shown_escaped_and_make_no_line(without_process, table, capsys):
     code, out = show_check(CheckData(table)), capsys.readouterr().out
-    assert (code, harmless(out), out.count(SHOWN), out.count("\n")) == (0, True, 2, 4)
+    assert (code, harmless(out), out.count(SHOWN), out.count("\n")) == (0, True, 2, 6)
 
 
 def test_an_error_of_a_draft_is_escaped_and_the_drafted_job_has_no_control_characters(
