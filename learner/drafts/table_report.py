@@ -30,7 +30,7 @@ from learner.data.tables.source import OWN_SETTINGS
 from learner.drafts import meanings
 from learner.drafts.columns import account_of
 from learner.drafts.drafting import Draft, draft
-from learner.drafts.proposals.values import far_shares
+from learner.drafts.shares import far_shares
 from learner.job.columns import Column, OwnTable
 
 SHOWN_VALUES = 6

@@ -11,7 +11,7 @@ from learner.drafts.codebook import listed_values
 from learner.drafts.proposals import words
 from learner.drafts.proposals.candidates import Candidate, best_pairs
 from learner.drafts.proposals.units import conversion
-from learner.drafts.proposals.values import NEAR_SHARE, job_shares
+from learner.drafts.shares import NEAR_SHARE, job_shares
 from learner.job.columns import Column
 
 MOST_PAIRS = 50_000  # that are compared for a guess; among thousands of genes, none would be unique

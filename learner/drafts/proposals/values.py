@@ -1,29 +1,20 @@
-"""Which of an owner's values may be which of the job's, and shares that are far from the job's."""
+"""Which of an owner's values may be which of the job's."""
 
 from __future__ import annotations
 
 import itertools
-import math
-import shlex
-from collections.abc import Iterator, Mapping
-
-import numpy
+from collections.abc import Mapping
 
 from gossipd.inputs.columns import folded, number, yes_or_no
-from gossipd.inputs.value_labels import with_label
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.forms import for_column
-from learner.data.tables.matching import Fit
 from learner.data.tables.suspicions import is_other_coding
 from learner.data.tables.value_labels import by_labels
 from learner.drafts.codebook import listed_values
 from learner.drafts.proposals import words
 from learner.drafts.proposals.candidates import Candidate, best_pairs, shares_in
+from learner.drafts.shares import FAR_SHARE, NEAR_SHARE, job_shares
 from learner.job.columns import YES_OR_NO, Column
-
-# A job's shares are rounded to tenths, and sites differ. Swapped codes are far from 65 : 35 on.
-NEAR_SHARE, FAR_SHARE = 0.15, 0.3
-STANDARD_ERRORS = 3.0
 
 
 def proposed_values(column: Column, here: Candidate) -> tuple[dict[str, str], str]:
@@ -96,36 +87,3 @@ def _by_shares(column: Column, values: list[str], own: Mapping[str, float]) -> d
     named = column.labels or {value: value for value in column.values}
     do_differ = any(words.are_different(named.get(v, ""), text) for v, text in found.items())
     return found if are_apart and are_near and not do_differ else {}
-
-
-def job_shares(column: Column) -> dict[str, float]:
-    """The share of each listed value; {} if the job does not tell."""
-    values = listed_values(column)
-    if column.kind == "category":
-        return {value: column.shares.get(value, 0.0) for value in values if column.shares}
-    second = column.shares.get("yes", math.nan)
-    if len(column.levels) == len({*column.levels}) == 2 and not column.log_around:
-        second = (column.typical - column.levels[0]) / (column.levels[1] - column.levels[0])
-    return {values[0]: 1 - second, values[1]: second} if 0 <= second <= 1 else {}
-
-
-def far_shares(found: Fit) -> Iterator[str]:
-    """A line for each column in which a value is far more or less frequent than in the job."""
-    refused = {problem.column for problem in found.problems}
-    for name, values in found.values.items():
-        column = found.columns[name]
-        if name in refused or not (jobs := job_shares(column)):
-            continue
-        if not len(known := values[~numpy.isnan(values)]):
-            continue
-        codes = (-1, 1) if column.kind == "yes/no" else column.levels or range(len(jobs))
-        own = {one: float((known == code).mean()) for one, code in zip(jobs, codes, strict=True)}
-        gaps = {one: round(abs(own[one] - jobs[one]), 6) for one in reversed(jobs)}
-        value = max(gaps, key=gaps.__getitem__)
-        if gaps[value] >= max(FAR_SHARE, STANDARD_ERRORS * 0.5 / math.sqrt(len(known))):
-            flag = shlex.quote(f"{name}:{value}=YOURS")
-            yield (
-                f"{name}: {with_label(value, column.labels)} in {100 * own[value]:.0f} % of your"
-                f" rows, about {100 * jobs[value]:.0f} % in the job. If your codes mean something"
-                f" else, give --match {flag} for each value"
-            )

@@ -7,7 +7,7 @@ from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
 from learner.drafts.proposals import propose
 from learner.drafts.proposals.units import conversion
-from learner.drafts.proposals.values import far_shares
+from learner.drafts.shares import far_shares
 from learner.job import columns
 from learner.job.columns import OwnTable
 
