@@ -31,6 +31,7 @@ from daemon.api.prometheus import FIGURES, JOB_LABEL, OF_JOB
 from daemon.config.settings import Config
 from daemon.control.jsonrpc import describe
 from learner.job.algorithms import ALGORITHMS, TRAITS
+from learner.job.columns import Column
 from learner.job.combinations import FEATURES
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
@@ -55,7 +56,9 @@ def pages() -> dict[str, str]:
             "Job",
             "What a network trains, and how: `job.toml`. `gossipd init` writes a file with all"
             " settings. [Your data and your model](../data.md) has an example.",
-        ),
+        )
+        + f"\n## [data.columns]\n\n{Column.__doc__}\n\n"
+        + f"{_table_of_settings(dataclasses.fields(Column))}\n",
         "combinations.md": _combinations(),
         "limits.md": _limits(),
         "api.md": _api(),
