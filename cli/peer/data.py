@@ -215,7 +215,7 @@ def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start:
 def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
     """Check a table with the proposed matching. It fits only once that is accepted."""
     from cli.peer.matching import FORMS, accept, corrected, side_by_side
-    from learner.job.proposal import merged
+    from learner.job.proposal import matching_of, merged
 
     own, text = own_table(arguments, start.config.own_table(job.name)), job.to_json()
     stored, columns = merged(own["matching"]), job.data.columns
@@ -233,7 +233,7 @@ def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -
         print(
             printable(f"your matching for {job.name} is for another table; a new one replaces it")
         )
-    own["matching"] = matching = merged(proposal.matching, own["matching"])
+    own["matching"] = matching = merged(matching_of(proposal), own["matching"])
     if (checked := look(CheckData(source, text, own))) is None:
         return 1
     is_new = bool(matching) and matching != stored

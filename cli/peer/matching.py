@@ -13,8 +13,9 @@ from typing import Any
 from cli.whole_files import written
 from daemon.config.matchings import with_matching
 from daemon.config.remembered import Start
+from gossipd.inputs.proposal import Match, Proposal
 from gossipd.printable import printable
-from learner.job.proposal import PARTS, Match, Matching, Proposal, merged
+from learner.job.proposal import PARTS, Matching, merged
 from learner.schema import Problem, SchemaError, suggestion
 
 SHOWN_COLUMNS = 60  # beyond these, only those with a proposal

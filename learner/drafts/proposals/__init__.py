@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from gossipd.inputs.columns import matched, usual
+from gossipd.inputs.proposal import Match, Proposal
 from gossipd.inputs.value_labels import with_label
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.codebook import Codebook, Entry
@@ -25,7 +26,6 @@ from learner.drafts.proposals.names import proposed_names
 from learner.drafts.proposals.units import proposed_factor
 from learner.drafts.proposals.values import proposed_values
 from learner.job.columns import Column, OwnTable, read
-from learner.job.proposal import Match, Proposal
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.questions import ProposeMatching
 

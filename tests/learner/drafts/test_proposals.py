@@ -10,6 +10,7 @@ from learner.drafts.proposals.units import conversion
 from learner.drafts.shares import far_shares
 from learner.job import columns
 from learner.job.columns import OwnTable
+from learner.job.proposal import matching_of
 
 SEX = {"kind": "yes/no", "shares": {"yes": 0.8}}
 LABELLED = SEX | {"labels": {"yes": "male", "no": "female"}}
@@ -64,8 +65,8 @@ def test_values(table, column, cells, labels, values, is_guess):
     proposal = propose(here, job, OwnTable(), {"x": Entry("", labels)})
     assert (proposal.matches[0].values, bool(proposal.matches[0].guesses)) == (values, is_guess)
     if values:
-        own = OwnTable(matching=proposal.matching)
-        assert not propose(here, job, own, {"x": Entry("", labels)}).matching
+        own = OwnTable(matching=matching_of(proposal))
+        assert not matching_of(propose(here, job, own, {"x": Entry("", labels)}))
         assert not fit(here, job, own).problems
 
 
