@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar
 
+from gossipd.inputs.proposal import Proposal
 from gossipd.tasks.withholding import LEAST_RECORDS
-from learner.job.proposal import Proposal
 
 Answer = TypeVar("Answer")
 Table = dict[str, Any]
