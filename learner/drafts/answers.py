@@ -55,7 +55,8 @@ def drafted(question: DraftJob) -> str:
 def column_figures(question: ColumnFigures) -> dict[str, Any]:
     """Raises LearnerError if the table does not fit the job."""
     path, own = question.source.partition(":")[2], OwnTable(**question.own)
-    found = fit(opened(path, own), columns.read(_job(question.job).data.columns), own)
+    data = _job(question.job).data
+    found = fit(opened(path, own, preparation=data.preparation), columns.read(data.columns), own)
     if found.problems:
         raise does_not_fit(path, found.problems, own)
     return figures(found, least=question.least)

@@ -34,9 +34,10 @@ def check(source: str, job: Job | None, own: OwnTable) -> tuple[bool, list[str]]
         from learner.data.tables.source import opened
         from learner.drafts import table_report
 
-        table, name = opened(path, own), Path(path).name
+        name = Path(path).name
         if job is None:
-            return True, table_report.describe(table, name, own)
+            return True, table_report.describe(opened(path, own), name, own)
+        table = opened(path, own, preparation=job.data.preparation)
         if job.base is None:
             return table_report.compare(table, name, read(job.data.columns), own)
         return _table_with_base(job, table, name, own)

@@ -77,7 +77,8 @@ def portions(
         return _arrays(model, path)
     if not (model.facts.get("columns") or model.facts.get("inputs")):
         raise LearnerError("data", f"the model does not read tables; give {_wanted(model)}")
-    return _table(model, opened(records, own), records, own, keep, notes)
+    table = opened(records, own, preparation=model.preparation)
+    return _table(model, table, records, own, keep, notes)
 
 
 def _wanted(model: Model) -> str:

@@ -11,8 +11,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import plain
-from gossipd.inputs.preparation import AS_STORED, WHOLE
-from gossipd.tasks import Task
+from gossipd.inputs.preparation import AS_STORED, NEWEST, WHOLE
 from learner.data.disk.encoding import CellEncoding, Encoding
 from learner.data.disk.left_out import FOR_SCRIPTS, by_suffix
 from learner.data.tables import picture_inputs, plain_numbers
@@ -57,7 +56,7 @@ def by_columns(
     """The samples of a table that fits the job's `data.columns`. `data` says how pictures are
     read. Raises LearnerError (data)."""
     wanted = meaning.read(columns)
-    table = opened(source, own)
+    table = opened(source, own, preparation=data.preparation if data else NEWEST)
     found = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
     if found.problems:
         raise does_not_fit(source, found.problems, own)
@@ -93,10 +92,10 @@ def _notes(table: Table, found: Fit) -> tuple[str, ...]:
     return (*table.notes, *found.notes)
 
 
-def opened(source: str, own: OwnTable) -> Table:
+def opened(source: str, own: OwnTable, *, preparation: int = NEWEST) -> Table:
     """The table in a file. Raises LearnerError (data)."""
     try:
-        return read(source, own)
+        return read(source, own, preparation=preparation)
     except FileNotFoundError:
         message = f"{source}: there is no such file; check the path"
         raise LearnerError("data", message, UNREADABLE) from None
@@ -119,7 +118,7 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     is_first = data.preparation == AS_STORED
     found = _as_written(source, names) if is_first else None
     try:
-        found = found or _interpreted(source, names, data.task, own)
+        found = found or _interpreted(source, names, data, own)
     except LearnerError:
         if is_first or (found := _as_written(source, names)) is None:
             raise
@@ -136,8 +135,8 @@ def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
     return TableSamples(found.x, y, (), _compared(inputs))
 
 
-def _interpreted(source: str, names: Sequence[str], task: Task, own: OwnTable) -> TableSamples:
-    table = opened(source, own)
+def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -> TableSamples:
+    table = opened(source, own, preparation=data.preparation)
     if not names or not set(names) < table.columns.keys():
         wrong = next((name for name in names if name and name not in table.columns), "")
         hint = f"{wrong!r} is no column ({suggestion(wrong, table.columns)})" if wrong else (
@@ -151,7 +150,7 @@ def _interpreted(source: str, names: Sequence[str], task: Task, own: OwnTable) -
     x = numpy.stack([_numbers(source, table, name) for name in inputs], 1)
     classes: tuple[str, ...] = ()
     y = table.columns[names[0]]
-    if len(names) == 1 and task.has_classes and y.numbers is None:
+    if len(names) == 1 and data.task.has_classes and y.numbers is None:
         if missing(y).any():
             raise _gap(source, table, names[0])
         classes = tuple(sorted(y.counts))

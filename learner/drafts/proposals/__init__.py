@@ -36,7 +36,7 @@ def answer(question: ProposeMatching) -> Proposal:
     """Raises LearnerError if the table or its codebook cannot be read."""
     job = job_from_json(question.job, source="the job", limit=MAX_WHOLE_JOB_BYTES)
     own = OwnTable(**question.own)
-    table = opened(question.source.partition(":")[2], own)
+    table = opened(question.source.partition(":")[2], own, preparation=job.data.preparation)
     return propose(table, read(job.data.columns), own, codebook_of(table, own))
 
 

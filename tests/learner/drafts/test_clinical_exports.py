@@ -14,11 +14,13 @@ from learner.data.account import Account, Lost
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, inputs, samples
+from learner.data.tables.source import by_columns
 from learner.drafts.columns import drafted_columns
 from learner.drafts.drafting import as_toml
 from learner.job import columns
 from learner.job.choices import Choices
 from learner.job.columns import Column, OwnTable
+from learner.job.settings import Data
 
 ROWS = 120
 DAYS = [10 + n * 37 % 900 for n in range(ROWS)]
@@ -295,3 +297,12 @@ def test_what_goes_in_is_used_or_is_in_the_account(site, seed):
         assert made.y[:, 1].sum() + dropped["y = dead"] == y.count("dead")
     else:
         assert dropped.total() == sum(cell in marks[:4] for cell in y)
+
+
+@pytest.mark.parametrize(("preparation", "name"), [(0, "Years"), (3, "Years"), (4, "age")])
+def test_a_stored_job_keeps_the_names_of_a_line_with_a_hash(site, preparation, name):
+    rows = "".join(f"{40 + n % 30},{n % 2}\n" for n in range(ROWS))
+    site.path.write_text("#Years,y\n#NUMBER,STRING\nage,y\n" + rows)
+    job = {name: {"typical": 55, "spread": 9}, "y": {"kind": "yes/no", "predict": True}}
+    found = by_columns(str(site.path), job, OwnTable(), data=Data(preparation=preparation))
+    assert found.x[-1].tolist() == pytest.approx([(69 - 55) / 9])

@@ -23,6 +23,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import NONE, is_missing
+from gossipd.inputs.preparation import NEWEST
 from learner.data.disk import limited
 from learner.data.tables.files import (
     json_lines,
@@ -101,21 +102,22 @@ class Table:
         return replace(self, _lines=lambda rows: [known[row] for row in rows])
 
 
-def read(source: str, own: OwnTable | None = None) -> Table:
+def read(source: str, own: OwnTable | None = None, *, preparation: int = NEWEST) -> Table:
     """The table in a file; PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip
     archive. Raises Unclear, OSError."""
     own = own or OwnTable()
     try:
         packed = packing.located(source)
-        return replace(_finished(_contents(packed, own), own), folder=packed.path.absolute().parent)
+        table = _finished(_contents(packed, own, preparation), own)
+        return replace(table, folder=packed.path.absolute().parent)
     except MemoryError:
         raise Unclear(f"does not fit into the memory; {sizes.SMALLER}") from None
 
 
-def _contents(packed: packing.Packed, own: OwnTable) -> Contents:
+def _contents(packed: packing.Packed, own: OwnTable, preparation: int) -> Contents:
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
-        found = _workbook(packed)
+        found = _workbook(packed, preparation)
     elif packed.member and packed.sheet:
         raise Unclear(f"has no {packed.sheet}; its table is {packed.member}")
     elif start.startswith(parquet.START):
@@ -127,18 +129,18 @@ def _contents(packed: packing.Packed, own: OwnTable) -> Contents:
     elif other := next((text for magic, text in OTHER_FILES.items() if re.match(magic, start)), ""):
         raise Unclear(other)
     else:
-        found = text_files.read(packed, own.decimal)
+        found = text_files.read(packed, own.decimal, preparation)
     found.notes[:0] = [f"{packed.member} of the archive"] * bool(packed.member)
     return found
 
 
-def _workbook(packed: packing.Packed) -> Contents:
+def _workbook(packed: packing.Packed, preparation: int) -> Contents:
     try:
         filled = workbooks.filled_rows(packed)
     except limited.Refused as error:
         raise Unclear(str(error)) from None
     rows = dict(filled)
-    table = table_rows((number, _AsTexts(cells)) for number, cells in filled)
+    table = table_rows(((number, _AsTexts(cells)) for number, cells in filled), preparation)
     found = Contents([], [], [*table.notes], lines=lambda some: [table.lines[n] for n in some])
     below = [rows[line] for line in table.lines]
     for place, name in enumerate(table.names):

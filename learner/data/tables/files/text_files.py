@@ -52,9 +52,9 @@ class Met:
     has_long_rows: bool = False
 
 
-def read(packed: Packed, decimal: str = "") -> Contents:
+def read(packed: Packed, decimal: str, preparation: int) -> Contents:
     """`decimal`: the decimal mark if the owner has chosen it. Raises Unclear, OSError."""
-    form = first = find_form(packed, decimal)
+    form = first = find_form(packed, decimal, preparation)
     surprises, survey = 0, None
     while True:
         columns, failure = [], ""

@@ -4,6 +4,7 @@ the cells, where the column names are, the decimal mark, and which columns are n
 from __future__ import annotations
 
 import codecs
+import contextlib
 import csv
 import io
 import itertools
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from gossipd.inputs.columns import NONE, NUMBER, is_missing
 from gossipd.inputs.limits import amount
 from gossipd.inputs.missing_words import is_missing_word
+from gossipd.inputs.preparation import WHOLE
 from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import Unclear, decimal_mark, named, tidy
 from learner.data.tables.files.packing import Packed
@@ -56,7 +58,7 @@ class Form:
     has_stray_quotes: bool = False
 
 
-def find_form(packed: Packed, decimal: str = "") -> Form:
+def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     """How the file is written, from its beginning. Raises Unclear, OSError."""
     packed.check_beginning()
     raw, is_whole, longest = _sample(packed)
@@ -69,7 +71,7 @@ def find_form(packed: Packed, decimal: str = "") -> Form:
     rows = _rows(text, separator, is_whole)[1 if chosen else 0 :]
     if not rows:
         raise Unclear("the file is empty")
-    place, names = _header(rows)
+    place, names = _header(rows, preparation)
     notes += [f"cells separated by {separator!r}"] if separator != "," else []
     if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
         notes.append(f"the column names are in line {rows[place].begin}; what is above is left out")
@@ -182,9 +184,16 @@ def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
     return rows if is_whole or len(rows) < 2 else rows[:-1]
 
 
-def _header(rows: Sequence[Row]) -> tuple[int, tuple[str, ...]]:
+def _header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
     """The place of the row with the column names, and a name for each column. Raises Unclear."""
-    first = _comments(rows)
+    if preparation < WHOLE:  # such a job may have its names from the first line with #
+        with contextlib.suppress(Unclear):
+            return _header_from(rows, 0)
+    return _header_from(rows, _comments(rows))
+
+
+def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]:
+    """As `_header`, without the rows before `first`."""
     width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
     for place, row in enumerate(rows[first : first + MOST_TITLES], first):
         names, body = [tidy(cell) for cell in row.cells], rows[place + 1 :]
@@ -249,12 +258,12 @@ class SheetRows:
     notes: tuple[str, ...]
 
 
-def table_rows(sheet: Iterable[tuple[int, Sequence[str]]]) -> SheetRows:
+def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> SheetRows:
     """Where the table is in a sheet, given each row's number and texts. Raises Unclear."""
     rows = [Row(cells, number, number) for number, cells in sheet if any(cells)]
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
-    place, names = _header(rows)
+    place, names = _header(rows, preparation)
     note = f"the column names are in line {rows[place].begin}; what is above is left out"
     below = tuple(row.begin for row in rows[place + 1 :])
     return SheetRows(names, below, (note,) if place else ())
