@@ -23,8 +23,9 @@ GENOTYPE = re.compile(r"(([a-z])[/|]?\2)+", re.IGNORECASE)  # Aa, A/a, AaBb
 DOTTED_CODE = re.compile(r"(V\d\d|[E0]\d{2,3})\.\d\d?")  # of ICD-9: V30.00, 038.9
 # The end of a name in `words_of`: OMOP's gender_concept_id, MIMIC's itemid and icd9_code.
 CODE_NAME = re.compile(
-    r"(\b(code|cd|icd|snomed( ct)?|sctid|loinc|rxnorm|rxcui|cpt|drg|ndc|zip|zipcode|postcode|plz)"
+    r"(\b(code|icd|snomed( ct)?|sctid|loinc|rxnorm|rxcui|cpt|drg|ndc|zip|zipcode|postcode|plz)"
     r"|(\w |concept|item)id|^((primary|main|principal|secondary) )?(diagnosis|diag|dx))( ?\d+)*$"
+    r"|\w cd( \d+)?$"  # sex_cd and dgns_cd_1, but CD4 is a count of cells
 )
 AMOUNT = re.compile(r"[<>≤≥= ]*[+-]?\d*\.?\d+\s*(.*)")  # and what follows it
 

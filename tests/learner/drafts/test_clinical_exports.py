@@ -306,3 +306,10 @@ def test_a_stored_job_keeps_the_names_of_a_line_with_a_hash(site, preparation, n
     job = {name: {"typical": 55, "spread": 9}, "y": {"kind": "yes/no", "predict": True}}
     found = by_columns(str(site.path), job, OwnTable(), data=Data(preparation=preparation))
     assert found.x[-1].tolist() == pytest.approx([(69 - 55) / 9])
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"), [("CD4", "number"), ("baseline_cd8", "number"), ("dgns_cd_1", "category")]
+)
+def test_counts_of_immune_cells_are_no_codes(site, name, kind):
+    assert site.write(**{name: cycle(250, 410, 780)}).draft()[name].kind == kind
