@@ -17,7 +17,7 @@ def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
     """The values of a column of `data.columns`, by their `folded` labels."""
     labels, kind = column.get("labels", {}), column.get("kind", "number")
     counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
-    read = {"number": number, "yes/no": yes_or_no}.get(kind, lambda _: None)
+    read = yes_or_no if kind == "yes/no" else number
     return {
         folded(label): value
         for value, label in labels.items()
@@ -30,8 +30,8 @@ def without_labels(columns: Columns, row: Mapping[str, Any]) -> dict[str, Any]:
     found = dict(row)
     if labelled := {name for name, column in columns.items() if column.get("labels")}:
         for name, here in matched(columns, row).items():
-            if name in labelled:
-                found[here] = values_by_label(columns[name]).get(folded(str(row[here])), row[here])
+            if name in labelled and isinstance(row[here], str):  # None is not the label "None"
+                found[here] = values_by_label(columns[name]).get(folded(row[here]), row[here])
     return found
 
 

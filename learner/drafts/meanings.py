@@ -55,6 +55,8 @@ def are_exact(texts: Collection[str]) -> bool:
     numerals = [text for text in texts if NUMBER.fullmatch(text)]
     if any(float(text) % 1 for text in numerals):
         return _collide(numerals) or any(map(DOTTED_CODE.fullmatch, texts))
+    if numerals and any(map(is_missing, with_values(dict.fromkeys(texts, 1)))):
+        return True  # in a table with only Nil and numbers, Nil would be read as an empty cell
     genotypes = [text for text in texts if GENOTYPE.fullmatch(text)]
     are_genotypes = 2 * len(genotypes) > len(texts) and _collide(genotypes)
     return are_genotypes or _collide([text for text in numerals if text.isdecimal()])

@@ -313,3 +313,8 @@ def test_a_stored_job_keeps_the_names_of_a_line_with_a_hash(site, preparation, n
 )
 def test_counts_of_immune_cells_are_no_codes(site, name, kind):
     assert site.write(**{name: cycle(250, 410, 780)}).draft()[name].kind == kind
+
+
+def test_nil_is_a_value_whatever_the_other_rows_have(site):
+    values = site.write(x=cycle("Nil", 1, 2, "many")).draft()["x"].values
+    assert site.write(x=cycle("Nil", 1)).fit().values["x"][0] == values.index("Nil")

@@ -80,3 +80,9 @@ def test_spss_gives_descriptions_and_its_labels_count_more_than_its_codes(draft,
     )
     assert 'description = "Follow-up"' in draft_job(f"csv:{path}", ["state"], "", OwnTable(), 2)
     assert by_columns(path, draft().columns, OwnTable()).y[:4].tolist() == [1, 1, 1, 0]
+
+
+@pytest.mark.parametrize(("cell", "value"), [("None", "0"), (None, None), ("5", "5")])
+def test_an_empty_cell_or_an_unlisted_code_is_no_label(cell, value):
+    dose = {"kind": "category", "values": ["0", "1"], "labels": {"0": "None", "1": "5"}}
+    assert without_labels({"dose": dose}, {"dose": cell}) == {"dose": value}
