@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from gossipd.inputs.columns import NONE, is_missing, matched, one_line
+from gossipd.inputs.missing_words import CERTAIN, bare
 from learner.data.account import Account, Lost
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.cells import Cells
@@ -44,6 +45,12 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     found = sorted((labels | {one.casefold(): one for one in others}).values())
     if taken := matched(found, table.columns.keys() - {name}):
         raise Unclear(f"{named([*taken])} is a label in {name}, and a column; rename the column")
+    rows = Counter(map(str.casefold, counts.elements()))
+    if single := [one for one in found if rows[one.casefold()] == 1 and one not in others]:
+        raise Unclear(
+            f"{name}: only one row has {named(single)}, and all members would read it in the job;"
+            " remove it from its cell, or confirm it as a label with --classes"
+        )
     how = f"a list, split into {len(found)} labels; --kind category takes each cell as one class"
     account.add(Lost.RETYPED, how, name=name)
     return found
@@ -95,7 +102,7 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
 
 
 def _labels(text: str) -> list[str]:
-    parts = map(one_line, SEPARATOR.split(text))
+    parts = [part for part in map(one_line, SEPARATOR.split(text)) if bare(part) not in CERTAIN]
     return [part for part in parts if not is_missing(part) and part.lower() not in EMPTY_LISTS]
 
 

@@ -318,3 +318,11 @@ def test_counts_of_immune_cells_are_no_codes(site, name, kind):
 def test_nil_is_a_value_whatever_the_other_rows_have(site):
     values = site.write(x=cycle("Nil", 1, 2, "many")).draft()["x"].values
     assert site.write(x=cycle("Nil", 1)).fit().values["x"][0] == values.index("Nil")
+
+
+def test_a_list_has_no_label_for_a_remark_or_a_missing_value(site):
+    site.write(y=every(ROWS, "Mass; call Mrs Smith", cycle("Edema|Mass", "Mass", "not done")))
+    with pytest.raises(Unclear, match="only one row has call Mrs Smith"):
+        site.draft()
+    assert "not done" not in site.draft(classes=["call Mrs Smith"])
+    assert samples(site.fit()).rows_without_target == ROWS // 3
