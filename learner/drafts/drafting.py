@@ -79,7 +79,10 @@ def draft(
         if (one := picture_paths.recognised(table, name, is_predicted=name in predict))
     }
     ids = _identifiers(table, [*predict, *chosen, *files])
-    group = ids_in(table.columns[next(iter(ids))]) if ids else None
+    # An id that the founder leaves out still tells how many patients have a value.
+    unseen = [name for name in table.columns if chosen.get(name) == "left out"]
+    patients = [*ids] or [one.name for one in repeating(table, unseen, by_name=True)]
+    group = ids_in(table.columns[patients[0]]) if patients else None
     for name, cells in table.columns.items():
         if table.unclear.get(name) == NO_NAME:
             continue

@@ -326,3 +326,9 @@ def test_a_list_has_no_label_for_a_remark_or_a_missing_value(site):
         site.draft()
     assert "not done" not in site.draft(classes=["call Mrs Smith"])
     assert samples(site.fit()).rows_without_target == ROWS // 3
+
+
+def test_the_values_of_single_patients_stay_out_of_the_job_without_their_id(site):
+    ids = [n // 10 for n in range(ROWS)]
+    site.write(patient_id=[f"p{n}" for n in ids], town=[f"t{n % 7}" for n in ids])
+    assert not site.draft(kinds={"patient_id": "left out"})["town"].values
