@@ -46,6 +46,7 @@ GROUPS = (
 )
 # The keys of a column that are computed from the author's records.
 FIGURES = ("typical", "spread", "log_around", "levels", "shares", "values", "never_negative")
+OF_PICTURES = ("image_brightness", "image_window", "image_white")  # and these keys of [data]
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +124,7 @@ class PrivateDraft:
         told = (
             f"the columns' keys {', '.join(['kind', *given])}" if self._columns else "the classes"
         )
+        told += "".join(f", data.{key}" for key in OF_PICTURES if self.data.get(key))
         rows = "the number of rows" if self.rows else "your rough number of rows"
         return (
             f"ε does not cover what the job says of your records: {told}, and {rows}. All"

@@ -229,3 +229,8 @@ def test_features_are_kept_apart_by_preparation_and_window(encoder):
     for one, computed in ((job.prepared_by(3), 24), (job, 24), (windowed, 24), (job, 0)):
         load_job(one, "folder:scans")
         assert encoder.since() == computed
+
+
+def test_a_private_draft_says_that_epsilon_does_not_cover_the_brightness():
+    text = draft_job("folder:scans", (), "", OwnTable(), 3, base="lab/net", epsilon=8.0)
+    assert "data.image_brightness" in text.partition("ε does not cover")[2]
