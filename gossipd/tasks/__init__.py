@@ -17,7 +17,8 @@ __all__ = ["DEFAULT", "TASKS", "Task", "task_named"]
 
 # If several tasks can predict the columns of a table, a job without `data.target` gets the first.
 TASKS: dict[str, Task] = {
-    task.name: task for task in (Classification(), Regression(), Amounts(), MultiLabel(), Survival())
+    task.name: task
+    for task in (Classification(), Regression(), Amounts(), MultiLabel(), Survival())
 }
 DEFAULT = Classification.name
 
