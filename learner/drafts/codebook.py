@@ -9,6 +9,7 @@ import html
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from gossipd.inputs.columns import folded, matched, plain, yes_or_no
 from gossipd.inputs.units import unit_in
@@ -121,7 +122,8 @@ def described(drafted: Mapping[str, Draft], codebook: Codebook, table: Table) ->
             continue
         column = one.column
         has_codes = table.columns[one.heading].coded is None  # else the labels are the values
-        labels = {folded(code): label for code, label in entry.labels.items() if has_codes}
+        key = partial(folded, exact=column.exact)
+        labels = {key(code): label for code, label in entry.labels.items() if has_codes}
         if column.kind == "yes/no":
             answers = {yes_or_no(code): label for code, label in labels.items()}
             labels = {YES_OR_NO[said > 0]: label for said, label in answers.items() if said}
@@ -132,7 +134,7 @@ def described(drafted: Mapping[str, Draft], codebook: Codebook, table: Table) ->
             labels={
                 value: label
                 for value in listed_values(column)
-                if folded(label := labels.get(folded(value), value)) != folded(value)
+                if folded(label := labels.get(key(value), value)) != folded(value)
             },
         )
         found[name] = replace(one, column=column)

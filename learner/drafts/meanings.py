@@ -27,6 +27,7 @@ CODE_NAME = re.compile(
     r"|(\w |concept|item)id|^((primary|main|principal|secondary) )?(diagnosis|diag|dx))( ?\d+)*$"
     r"|\w cd( \d+)?$"  # sex_cd and dgns_cd_1, but CD4 is a count of cells
 )
+AMOUNT_NAME = re.compile(r"(n|num|number of|count|age at|time to|days|months|years) ")  # n_icd10
 AMOUNT = re.compile(r"[<>≤≥= ]*[+-]?\d*\.?\d+\s*(.*)")  # and what follows it
 
 
@@ -37,7 +38,8 @@ def words_of(name: str) -> str:
 
 def names_codes(name: str) -> bool:
     """Whether a column's name says that its numbers identify concepts, and are no amounts."""
-    return CODE_NAME.search(words_of(name)) is not None
+    words = words_of(name)
+    return bool(CODE_NAME.search(words)) and not AMOUNT_NAME.match(words)
 
 
 def with_values(counts: Mapping[str, int]) -> dict[str, int]:

@@ -95,8 +95,9 @@ def _event(
     cells = table.columns[name := predict[0]]
     if len({*map(folded, [*with_values(cells.counts), *classes])}) == 1:
         raise Unclear(
-            f"{name} has only one value. If every row has the event, give --no-censoring instead"
-            " of --predict; if an empty cell means no event, write that into it"
+            f"{name} has only one value. If every row has the event, name the other owners' value"
+            " for censored rows with --classes, or give --no-censoring instead of --predict; if an"
+            " empty cell means no event, write that into it"
         )
     alone = replace(table, columns={name: cells})
     (found,) = draft(alone, predict, "category", classes=classes, chosen=choices.kinds).values()

@@ -42,6 +42,7 @@ from learner.schema import toml_value
 ABSENT, WITHOUT = "there is no such column", "the model does without it"
 # Similar names are looked for so many times: all columns of a wrong table may be missing.
 MOST_HINTS = 10
+MOST_STATES = 6  # values of a column that may say how follow-up ended
 
 
 @dataclass(slots=True)
@@ -99,7 +100,8 @@ def fit(
     if is_split:
         _read_group(found, table, pairs, own)
     found.notes += [f"{key} names no column here" for key in unknown_columns(table.columns, own)]
-    if unknown := [n for n in own.unmeasured if n not in wanted or wanted[n].predict]:
+    optional = {n for n, column in wanted.items() if column.uncensored or not column.predict}
+    if unknown := [n for n in own.unmeasured if n not in optional]:
         found.notes.append(f"data.unmeasured has {named(unknown)}, which the job has not as input")
     table.columns = as_meant(table.columns, own)
     losses.count_reading(found.account, table)
@@ -118,7 +120,8 @@ def fit(
             found.values[name] = numpy.full(
                 len(table), column.classes.index(column.events[0]), float
             )
-            found.notes += [f"{name}: {ABSENT}, so every row counts as an event"] * is_split
+            if is_split and name not in own.unmeasured:
+                _doubt_events(found, table, name, pairs)
         elif here not in names and len(found.problems) >= MOST_HINTS:
             found.problems.append(Problem(name, ABSENT, reasons.NO_COLUMN))
         elif here not in names:
@@ -150,6 +153,21 @@ def fit(
         else:
             found.notes.append(str(problem))
     return found
+
+
+def _doubt_events(found: Fit, table: Table, name: str, pairs: Mapping[str, str]) -> None:
+    """The table lacks the event's column `name`. That is a problem if it may have another name."""
+    others = sorted(table.columns.keys() - pairs.values())
+    likely = [other for other in others if 1 < len(table.columns[other].counts) <= MOST_STATES]
+    said = f"{ABSENT}, so every row counts as an event"
+    if likely:
+        said += (
+            f". If one of {named(likely)} tells censored rows, name it under [data.names];"
+            f" if not, write under [data]: unmeasured = {toml_value([name])}"
+        )
+        found.problems.append(Problem(name, said, reasons.NO_COLUMN))
+    else:
+        found.notes.append(f"{name}: {said}")
 
 
 def _count_losses(found: Fit, present: list[str], lacking: Mapping[str, Mask]) -> None:

@@ -206,6 +206,9 @@ def test_a_founder_without_censoring_can_have_a_partner_with_it(site):
     site.draft([], time="days", no_censoring=True)
     assert samples(site.fit()).y.tolist() == [[day, 1] for day in DAYS]
     assert samples(site.write(days=DAYS, event=cycle(0, 1)).fit()).y[:, 1].tolist() == cycle(0, 1)
+    (problem,) = site.write(days=DAYS, tot=cycle(0, 1)).fit().problems
+    assert "If one of tot tells censored rows" in problem.text
+    assert not site.fit(unmeasured=["event"]).problems
 
 
 @pytest.mark.parametrize("copy", [cycle("died", "seen"), cycle(*range(20))])
@@ -309,7 +312,13 @@ def test_a_stored_job_keeps_the_names_of_a_line_with_a_hash(site, preparation, n
 
 
 @pytest.mark.parametrize(
-    ("name", "kind"), [("CD4", "number"), ("baseline_cd8", "number"), ("dgns_cd_1", "category")]
+    ("name", "kind"),
+    [
+        ("CD4", "number"),
+        ("baseline_cd8", "number"),
+        ("days_to_icd", "number"),
+        ("dgns_cd_1", "category"),
+    ],
 )
 def test_counts_of_immune_cells_are_no_codes(site, name, kind):
     assert site.write(**{name: cycle(250, 410, 780)}).draft()[name].kind == kind
