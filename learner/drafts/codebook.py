@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import html
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from gossipd.inputs.columns import folded, matched, plain, yes_or_no
-from gossipd.inputs.units import unit_in
+from gossipd.inputs.columns import folded, matched, one_line, plain, yes_or_no
+from gossipd.inputs.units import is_unit, unit_in
 from gossipd.tasks.scoring import leaning
 from learner.data.tables.files.cells import number_text
 from learner.data.tables.files.codebook import Codebook, Entry
@@ -30,6 +30,12 @@ HEADINGS = (
     ("Field Label", "field_label"),
     ("Choices, Calculations, OR Slider Labels", "select_choices_or_calculations"),
 )
+NOTE = ("Field Note", "field_note")
+# The columns that REDCap adds to an export, and the cells of a form's FORM_complete.
+BOOKKEEPING = re.compile(
+    r"redcap_(event_name|repeat_instrument|repeat_instance|data_access_group|survey_identifier)"
+)
+FORM_STATES = {"", "0", "1", "2"}
 TAG = re.compile(r"</?[a-zA-Z][^<>]*>")
 
 
@@ -59,7 +65,9 @@ def _dictionary(path: str) -> Codebook:
             )
         cells.append([html.unescape(TAG.sub(" ", text)) for text in columns[here[0]].written])
     found = {}
-    for name, kind, description, choices in zip(*cells, strict=True):
+    notes = [columns[heading].written for heading in matched(NOTE, columns).values()]
+    cells.append([*notes[0]] if notes else [""] * len(cells[0]))
+    for name, kind, description, choices, note in zip(*cells, strict=True):
         pairs = (choice.partition(",") for choice in choices.split("|"))
         labels = {code.strip(): label for code, _, label in pairs}
         if kind == "checkbox":  # an export has a column for each box
@@ -69,8 +77,38 @@ def _dictionary(path: str) -> Codebook:
         elif kind in ("radio", "dropdown"):
             found[name] = Entry.of(description, labels, is_choice=True)
         else:
-            found[name] = Entry.of(description, {})
+            found[name] = replace(Entry.of(description, {}), unit=_unit(note))
     return found
+
+
+def _unit(note: str) -> str:
+    """The one unit in a note such as 'g/dL' or 'in kg; 999 = not measured', or ''."""
+    parts = re.split(r"[;()\[\]]|, ", one_line(html.unescape(TAG.sub("", note))))
+    units = {*filter(is_unit, (part.strip().removeprefix("in ") for part in parts))}
+    return units.pop() if len(units) == 1 else ""
+
+
+def without_bookkeeping(
+    drafted: Mapping[str, Draft], codebook: Codebook, table: Table, asked: Collection[str]
+) -> dict[str, Draft]:
+    """The same columns; those that REDCap adds are left out, unless they are `asked` for."""
+    added = {*filter(BOOKKEEPING.fullmatch, table.columns)}
+    if added or codebook or "record_id" in table.columns:
+        added |= {
+            heading
+            for heading, cells in table.columns.items()
+            if heading.endswith("_complete")
+            and heading not in codebook
+            and (codebook or "2" in cells.counts)  # else it may be a yes/no
+            and cells.counts.keys() <= FORM_STATES
+        }
+    why = "REDCap's bookkeeping; to use it, give --column NAME=category"
+    return {
+        name: Draft(Column("left out"), why, one.heading)
+        if one.heading in added and one.heading not in asked and not one.column.predict
+        else one
+        for name, one in drafted.items()
+    }
 
 
 def categories(codebook: Codebook, table: Table, predict: Sequence[str]) -> dict[str, str]:
@@ -127,10 +165,11 @@ def described(drafted: Mapping[str, Draft], codebook: Codebook, table: Table) ->
         if column.kind == "yes/no":
             answers = {yes_or_no(code): label for code, label in labels.items()}
             labels = {YES_OR_NO[said > 0]: label for said, label in answers.items() if said}
+        unit = unit_in(entry.description) or entry.unit
         column = replace(
             column,
             description=entry.description * (plain(entry.description) != plain(name)),
-            unit=column.unit or unit_in(entry.description) * (column.kind == "number"),
+            unit=column.unit or unit * (column.kind == "number"),
             labels={
                 value: label
                 for value in listed_values(column)

@@ -25,7 +25,13 @@ from learner.data.tables.losses import column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, by_column, unknown_columns
 from learner.drafts.amounts import with_amounts
-from learner.drafts.codebook import categories, codebook_of, described, event_values
+from learner.drafts.codebook import (
+    categories,
+    codebook_of,
+    described,
+    event_values,
+    without_bookkeeping,
+)
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.outcomes import draft_with_time, with_warnings
 from learner.job.choices import CODES, Choices
@@ -85,6 +91,7 @@ def drafted_columns(
     drafted = _without_dates(
         drafted, choices.kinds.keys() | by_column(own.date_numbers, table.columns, own)
     )
+    drafted = without_bookkeeping(drafted, codebook, meant, choices.kinds)
     found = _tried(table, drafted, own)
     drafted = _fitting(found, drafted, len(table))
     account.losses += _explained(found, drafted).losses

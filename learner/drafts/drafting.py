@@ -97,7 +97,7 @@ def draft(
             drafted = ids.get(name) or as_input(
                 name, cells := for_draft(cells), chosen.get(name, "")
             )
-        drafted = _with_codes(name, _without_rare(drafted, cells, group, fewest), cells)
+        drafted = with_codes(name, _without_rare(drafted, cells, group, fewest), cells)
         if name in predict and drafted.column.kind == "left out":
             raise Unclear(f"{name} cannot be predicted: {drafted.why}")
         found.append(replace(drafted, heading=name))
@@ -133,7 +133,7 @@ def by_name(drafts: Sequence[Draft]) -> dict[str, Draft]:
     )
 
 
-def _with_codes(name: str, drafted: Draft, cells: Cells) -> Draft:
+def with_codes(name: str, drafted: Draft, cells: Cells) -> Draft:
     """A draft whose `why` names the numbers that look like codes for missing values."""
     column = drafted.column
     if column.kind != "number" or not column.spread:
@@ -149,7 +149,7 @@ def _with_codes(name: str, drafted: Draft, cells: Cells) -> Draft:
         counts = {code: int((values == code).sum()) for code in codes}
         said = f"{suspicions.about_codes(counts)}; if so"
     flag = shlex.quote(f"{name}={','.join(map(number_text, codes or [0.0]))}")
-    return Draft(column, "; ".join(filter(None, [drafted.why, f"{said}, give --missing {flag}"])))
+    return Draft(column, "; ".join(filter(None, [f"{said}, give --missing {flag}", drafted.why])))
 
 
 def _identifiers(table: Table, settled: Sequence[str]) -> dict[str, Draft]:

@@ -90,6 +90,8 @@ def as_input(name: str, cells: Cells, chosen: str = "") -> Draft:
     found = _by_cells(name, cells)
     if found.column.kind not in SCALED or not found.column.spread:
         return found
+    if found.column.kind == "date" and numpy.isnan(cells.converted(number)).all():
+        return found
     if not meanings.names_codes(name) and not _are_diagnoses(cells):
         return found
     found = _of_texts(name, meanings.with_values(cells.counts), len(cells))

@@ -22,7 +22,8 @@ from learner.data.tables.files.cells import Cells, Numbers
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.matching import fit
-from learner.drafts.drafting import Draft, by_name, draft
+from learner.data.tables.suspicions import MAY_BE_MISSING
+from learner.drafts.drafting import Draft, by_name, draft, with_codes
 from learner.drafts.giveaways import giveaways
 from learner.drafts.meanings import with_values
 from learner.job.choices import Choices
@@ -67,7 +68,10 @@ def draft_with_time(
     found = by_name([*found.values(), event])
     names = {one.heading: name for name, one in found.items()}
     for source in set(sources) - choices.kinds.keys():
-        found[names[source]] = Draft(Column("left out"), "no input, but part of the time", source)
+        part = Draft(Column("number"), "no input, but part of the time")
+        if MAY_BE_MISSING in found[names[time]].why:  # the code may come from this column
+            part = with_codes(source, part, table.columns[source])
+        found[names[source]] = Draft(Column("left out"), part.why, source)
     column = found[names[time]].column
     if choices.since:
         column = replace(column, since=names[choices.since], unit="days")
@@ -168,14 +172,14 @@ def _said_by_words(name: str, column: Column) -> tuple[str, ...]:
 def with_warnings(
     table: Table, drafted: Mapping[str, Draft], values: Mapping[str, Numbers]
 ) -> dict[str, Draft]:
-    """The same columns; those that seem to give the outcome away say so first in their `why`.
-    `values` are those of a `Fit`."""
+    """The same columns; those that seem to give the outcome away, or to have codes for missing
+    values, say so first in their `why`. `values` are those of a `Fit`."""
     columns = {one.heading: one.column for one in drafted.values()}
     outcomes = {one.heading: values[name] for name, one in drafted.items() if one.column.predict}
     found = giveaways(columns, table.columns, outcomes)
     return {
         name: replace(one, why=f"{WARNING}{found[one.heading]}{'. ' * bool(one.why)}{one.why}")
         if one.heading in found
-        else one
+        else replace(one, why=WARNING * (MAY_BE_MISSING in one.why) + one.why)
         for name, one in drafted.items()
     }

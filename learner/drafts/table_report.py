@@ -32,6 +32,7 @@ from learner.drafts.columns import account_of
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.shares import far_shares
 from learner.job.columns import Column, OwnTable
+from learner.job.reasons import NO_COLUMN
 
 SHOWN_VALUES = 6
 # More columns than anybody reads.
@@ -119,6 +120,8 @@ def compare(
     lines += [f"  {problem}" for problem in found.problems]
     if any(OWN_SETTINGS in str(problem) for problem in found.problems):
         lines.append(f"  these settings are in {own.file}{first}")
+    if any(problem.code == NO_COLUMN for problem in found.problems):
+        lines.append("  to name your column for one of the job's: data check --match COLUMN=YOURS")
     if not found.problems:
         try:
             made = samples(found)

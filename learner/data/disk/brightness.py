@@ -85,9 +85,9 @@ def difference(found: Survey, usual: Sequence[float]) -> str:
     if white := found.better_white:
         effect = "too dark" if white < max(found.whites) else "partly all white"
         return (
-            f"the pictures seem to have {math.log2(white + 1):.0f} bits, but white is"
-            f" {max(found.whites):g} in the job, so the model sees them {effect}; save them with 8"
-            f" bits, or ask the job's author for data.image_white = {white:g}"
+            f"the pictures seem to have {math.log2(white + 1):.0f} bits, but"
+            f" {max(found.whites):g} counts as white, so the model sees them {effect}; save them"
+            f" with 8 bits, or ask the job's author for data.image_white = {white:g}"
         )
     if 0 < max(found.colour_tops, default=0) <= DARK:
         return (

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 import zlib
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import numpy
@@ -26,6 +26,7 @@ from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
 from learner.data.tables.files.notation import MOSTLY, named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import date_text, in_jobs_words
+from learner.data.tables.value_labels import by_labels
 from learner.job import reasons
 from learner.job.columns import DATE_NUMBERS, SPREADSHEET, YES_OR_NO, Column, OwnTable
 from learner.schema import toml_value
@@ -59,6 +60,17 @@ class Conversion:
     own: OwnTable
     problems: list[Problem] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+
+    def before_labels(self, cells: Cells) -> Cells:
+        """If some cells have the job's labels, replace the owner's words now and not in `values`,
+        which would take the code of a label for one of them."""
+        words = self.own.values.get(self.name)
+        if not words or by_labels(cells, self.column, map(str, words.values())) is None:
+            return cells
+        is_category = self.column.kind == "category"
+        cells = in_jobs_words(cells, words) if is_category else self._in_jobs_words(cells)
+        self.own = replace(self.own, values={self.name: {}})
+        return cells
 
     def values(self, cells: Cells, empty: Mask) -> Numbers:
         """The values as `matching.Fit` has them; `empty` are the rows that have none."""

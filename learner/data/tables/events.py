@@ -3,8 +3,9 @@
     "days" = {kind = "number", typical = 900, spread = 700, predict = true}
     "state" = {kind = "category", values = ["alive", "dead"], predict = true, events = ["dead"]}
 
-With `censored_at`, rows without the event have their time in that column; if both columns have one,
-the later counts. A row with the event never takes it from there: a last visit is no day of death.
+With `censored_at`, rows without the event have their time in that column; only if it is empty does
+the other count, unless that looks like a code for a missing value. A row with the event never takes
+its time from there: a last visit is no day of death.
 With `since`, the times are dates, and count in days from the date in that column.
 
 A time of 0 is a time. A negative one is none: its row is left out with a note.
@@ -20,6 +21,7 @@ from gossipd.inputs.columns import days, number
 from learner.data.tables.files.cells import Cells, Mask, Numbers
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import Table
+from learner.data.tables.suspicions import known_sample, missing_codes, placeholder_dates
 from learner.job.columns import Column
 
 
@@ -37,19 +39,31 @@ def followed(
     column, its `since`, and perhaps its `censored_at`. `has_event` is as `happened` returns it."""
 
     def read(source: str) -> Numbers:
-        convert = days if column.since else lambda text: number(text, column.unit)
-        return cells[source].converted(convert)
+        if not column.since:
+            return cells[source].converted(lambda text: number(text, column.unit))
+        dates = cells[source].converted(days)
+        placeholders[source] = placeholder_dates(dates)
+        return numpy.where(placeholders[source], numpy.nan, dates)
 
-    times, lacking = read(name), {}
-    no = "no date in" if column.since else "no"
-    if column.censored_at in cells:
-        times = numpy.where(has_event == 1, times, numpy.fmax(times, read(column.censored_at)))
-        lacking[f"{no} {column.censored_at}"] = numpy.isnan(times) & (has_event == 0)
-    lacking[f"{no} {name}"] = numpy.isnan(times)
+    def explain(source: str, rows: Mask) -> None:
+        if column.since:
+            lacking[f"a placeholder date in {source}"] = rows & placeholders[source]
+        lacking[f"no date in {source}" if column.since else f"no {source}"] = rows
+
+    placeholders: dict[str, Mask] = {}
+    lacking: dict[str, Mask] = {}
+    times = read(name)
+    starts = read(column.since) if column.since else numpy.zeros(len(times))
     if column.since:
-        starts = read(column.since)
-        times, lacking = times - starts, {f"{no} {column.since}": numpy.isnan(starts), **lacking}
-    return times, lacking
+        explain(column.since, numpy.isnan(starts))
+    if column.censored_at in cells:
+        last = read(column.censored_at)
+        codes = [] if column.since else [*missing_codes(known_sample(times))]
+        stands_in = numpy.isnan(last) & ~numpy.isin(times, codes)
+        times = numpy.where((has_event == 1) | stands_in, times, last)
+        explain(column.censored_at, numpy.isnan(times) & (has_event == 0))
+    explain(name, numpy.isnan(times))
+    return times - starts, lacking
 
 
 def without_negative(times: Numbers, table: Table) -> tuple[Numbers, str, bool]:

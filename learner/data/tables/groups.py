@@ -26,7 +26,7 @@ _WHO = (
 )
 _ID = "id|ids|identifier|nr|nbr|no|num|number|nummer|code|key|uuid|guid|ref|hash|name"
 # These are matched with names in lower case and without separators.
-WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|medicalrecord({_ID})")
+WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|recordid|medicalrecord({_ID})")
 PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|concept|itemid")
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")

@@ -75,6 +75,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
         account.add(Lost.CELLS, EMPTY, name=name, count=empty)
     if column.kind == "category":
         _count_merged(account, name, column, cells, values)
+        _count_shared_labels(account, name, cells)
     elif column.kind in rules.SCALED:
         _count_limited(account, name, column, cells, values)
 
@@ -96,6 +97,17 @@ def _count_merged(
     if merged := [" = ".join(sorted(texts)) for texts in spellings.values() if len(texts) > 1]:
         hint = f"; init {column_flag(name, 'codes')} keeps them apart" * (not column.exact)
         account.add(Lost.MERGED, named(merged) + hint, name=name)
+
+
+def _count_shared_labels(account: Account, name: str, cells: Cells) -> None:
+    if cells.coded is None:
+        return
+    codes: dict[str, list[str]] = {}
+    for label, code in sorted({*zip(cells, cells.coded, strict=True)}):
+        codes.setdefault(label, []).append(code)
+    if shared := [f"{' = '.join(same)} ({label})" for label, same in codes.items() if same[1:]]:
+        why = f"{named(shared)}; to keep these codes apart, give them different labels"
+        account.add(Lost.MERGED, why, name=name)
 
 
 def has_fractions(numbers: Numbers) -> bool:
@@ -158,7 +170,11 @@ def count_rows(
     targets = [name for name, column in columns.items() if column.predict]
     if not targets or not values.keys() >= set(targets):
         return []
-    lacking = {f"no {name}": numpy.isnan(values[name]) for name in targets}
+    lacking: dict[str, Mask] = {}
+    for name in targets:
+        listed_in = columns[name].listed_in
+        reason = f"an empty cell in {listed_in}" if listed_in else f"no {name}"
+        lacking[reason] = lacking.get(reason, False) | numpy.isnan(values[name])
     dropped = numpy.logical_or.reduce([*lacking.values()])
     if not dropped.any():
         return []
@@ -229,12 +245,13 @@ def _lost_classes(
 def _emptied_inputs(
     columns: Mapping[str, Column], values: Mapping[str, Numbers], dropped: Mask
 ) -> Iterator[Stop]:
+    join = "if a patient has several rows, join them into one; "
     for name, some in values.items():
         gaps = numpy.isnan(some)
         if not columns[name].predict and (gaps | dropped).all() and not gaps.all():
             yield Stop(
                 name,
                 "is empty in every usable row, and has values only in rows that are left out",
-                f"to do without it, add {column_flag(name, 'left out')}",
-                f"to do without it, write under [data]: unmeasured = {toml_value([name])}",
+                f"{join}to do without it, add {column_flag(name, 'left out')}",
+                f"{join}to do without it, write under [data]: unmeasured = {toml_value([name])}",
             )

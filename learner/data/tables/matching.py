@@ -275,14 +275,14 @@ def _absent(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> P
 def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: OwnTable) -> None:
     """Convert one column and note what is wrong with it."""
     words = [*map(str, own.values.get(name, {}).values())]
-    given, note = for_column(table.columns.pop(here), column, words)
+    conversion = Conversion(table, name, here, column, own)
+    given, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
     found.notes += [f"{name}: {note}"] * bool(note)
     cells = without_words(given, column, words)
     if column.kind == "picture":
         cells, said, are_many = picture_paths.located(table, given)
         _report(found, name, said, are_many)
     empty = missing(cells)
-    conversion = Conversion(table, name, here, column, own)
     found.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(found.account, name, column, given, values)
     if column.predict and (column.events or not events.time_and_event(found.columns)):

@@ -13,6 +13,7 @@ import numpy
 from gossipd.inputs.columns import ORIGIN, folded, matched, number
 from gossipd.inputs.missing_words import is_missing_word
 from learner.data.tables.files.cells import Cells, Mask, Numbers, of_places
+from learner.data.tables.files.notation import possible_dates
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
@@ -53,9 +54,13 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
 
 
 def _rows_with(cells: Cells, codes: set[str]) -> Mask:
-    """Which rows have one of the codes, as a number or as its label."""
+    """Which rows have one of the codes, as a number, a date or a label."""
     if cells.numbers is None:
         rows = cells.rows_with(text for text in cells.texts if folded(text) in codes)
+        for code in codes:  # the cells' dates have been rewritten
+            if not (dates := possible_dates(code)).isdisjoint(cells.texts):
+                same = cells if len(dates) == 1 else cells.written
+                rows |= same.rows_with(t for t in same.texts if t in dates or t.startswith(code))
     else:
         rows = numpy.isin(cells.numbers, [n for code in codes if (n := number(code)) is not None])
         if codes & NO_FINDING and numpy.isnan(cells.numbers).any():

@@ -8,13 +8,14 @@ Rules kept here:
 
 from __future__ import annotations
 
+import datetime
 import math
 from collections.abc import Sequence
 
 import numpy
 
-from gossipd.inputs.columns import UNUSUAL
-from learner.data.tables.files.cells import Numbers, Places, number_text
+from gossipd.inputs.columns import ORIGIN, UNUSUAL
+from learner.data.tables.files.cells import Mask, Numbers, Places, number_text
 from learner.data.tables.own_codes import FIRST_DAY, LAST_DAY, counted_days
 from learner.job.columns import DATE_NUMBERS, Column
 
@@ -36,6 +37,19 @@ MEASURED = 10  # a column with so many different numbers is a measurement
 NEAR_DAYS = (
     3652  # dates of one study are rarely further apart; the closest counts differ by so much
 )
+# Databases write for "no date" these days, and years such as 0001, 2999 and 9999. Other future
+# dates are real: they may be shifted for privacy, or count Buddhist years.
+NO_DATES = ("1753-01-01", "1800-01-01", "1899-12-30", "1899-12-31", "1900-01-01", "2099-12-31")
+REAL_DATES = ("1200-01-01", "2900-01-01")
+MAY_BE_MISSING = "may stand for a missing value"
+
+
+def placeholder_dates(dates: Numbers) -> Mask:
+    """Which of these days from 2000 stand for no date."""
+    first, last, *others = (
+        (datetime.date.fromisoformat(text) - ORIGIN).days for text in (*REAL_DATES, *NO_DATES)
+    )
+    return numpy.isin(dates, others) | (dates < first) | (dates > last)
 
 
 def known_sample(values: Numbers) -> Numbers:
@@ -192,4 +206,4 @@ def about_codes(codes: dict[float, int]) -> str:
     shown = (
         f"{number_text(code)} ({count} row{'s' * (count > 1)})" for code, count in codes.items()
     )
-    return f"{' and '.join(shown)} may stand for a missing value"
+    return f"{' and '.join(shown)} {MAY_BE_MISSING}"

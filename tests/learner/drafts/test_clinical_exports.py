@@ -341,3 +341,64 @@ def test_the_values_of_single_patients_stay_out_of_the_job_without_their_id(site
     ids = [n // 10 for n in range(ROWS)]
     site.write(patient_id=[f"p{n}" for n in ids], town=[f"t{n % 7}" for n in ids])
     assert not site.draft(kinds={"patient_id": "left out"})["town"].values
+
+
+def test_a_code_for_no_death_is_no_follow_up(site):
+    site.write(death=every(2, 9999, DAYS), last=["", *DAYS[1:]])
+    site.draft(time="death", censored_at="last")
+    assert samples(site.fit()).y[:, 0].tolist() == DAYS[1:]
+    site.write(death=DAYS, last=every(8, 9999, DAYS)).draft(time="death", censored_at="last")
+    assert "--missing last=9999" in site.drafts["last"].why
+
+
+@pytest.mark.parametrize("never", ["9999-12-31", "1900-01-01"])
+def test_a_placeholder_is_no_date(site, never):
+    ends = [*map(date, DAYS)]
+    site.write(dx=cycle(date(0)), death=every(2, never, ends), last=["", *ends[1:]])
+    with pytest.raises(Unclear, match=r"a placeholder date in death.*--censored-at"):
+        site.draft(time="death", since="dx")
+    site.draft(time="death", since="dx", censored_at="last")
+    assert samples(site.fit()).y[:, 0].tolist() == DAYS[1:]
+
+
+@pytest.mark.parametrize("code", ["31.12.9999", "01/02/2020"])
+def test_a_missing_date_is_named_as_it_is_written(site, code):
+    site.write(dx=cycle(code, *(day.replace(".", code[2]) for day in ("02.01.2020", "21.03.2020"))))
+    site.draft()
+    assert "dx: a calendar date" in site.said
+    site.draft(kinds={"dx": "date"}, missing={"dx": [code]})
+    assert "dx (40): empty" in site.said
+
+
+def test_a_likely_code_for_missing_is_a_warning(site):
+    site.write(weight=every(9, 999, AMOUNTS)).draft()
+    assert site.drafts["weight"].why.startswith("WARNING: 999 (14 rows)")
+
+
+def test_redcaps_own_columns_are_no_inputs(site):
+    site.write(redcap_event_name=cycle("a"), a_complete=cycle(2), rt_complete=cycle(0, 1, 1))
+    left_out = {name for name, one in site.draft().items() if one.kind == "left out"}
+    assert left_out == {"redcap_event_name", "a_complete"}
+    assert site.draft(kinds={"a_complete": "category"})["a_complete"].kind == "category"
+
+
+def test_a_patients_rows_are_to_be_joined(site):
+    ids = [n // 2 for n in range(ROWS)]
+    site.write(record_id=ids, y=cycle(0, "", 1, ""), bmi=every(2, "", AMOUNTS))
+    with pytest.raises(Unclear, match="several rows, join them"):
+        site.draft()
+    assert site.draft(kinds={"bmi": "left out"})["record_id"].kind == "group"
+
+
+def test_an_empty_list_is_named_by_its_column(site):
+    site.write(y=["", *cycle("Mass", "Mass|Edema", "No Finding")[1:]]).draft()
+    assert "1: an empty cell in y" in site.said
+
+
+@pytest.mark.parametrize("kind", ["category", "number"])
+def test_a_label_is_not_swapped_like_the_owners_codes(site, kind):
+    column = Column(kind, values=("1", "2") * (kind == "category"), labels={"1": "Male"})
+    table = read(str(site.write(sex=cycle(1, 2, "Male")).path))
+    found = fit(table, {"sex": column}, OwnTable(values={"sex": {"1": "2", "2": "1"}}))
+    one, two, male = found.values["sex"][:3]
+    assert male == two < one

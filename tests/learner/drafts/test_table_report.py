@@ -35,3 +35,4 @@ def test_what_the_owner_can_write_and_where(says):
     assert not fits
     assert 'write under [data.names]: "age" = ' in lines[1]
     assert lines[2] == "  these settings are in /etc/gossipd.toml"
+    assert "--match COLUMN=YOURS" in lines[3]

@@ -17,6 +17,7 @@ class Entry:
     description: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     is_choice: bool = False
+    unit: str = ""  # if it is not in the description
 
     @classmethod
     def of(cls, description: str, labels: Mapping[str, str], *, is_choice: bool = False) -> Entry:

@@ -7,6 +7,7 @@ ways is a question to the owner, not a guess.
 from __future__ import annotations
 
 import datetime
+import functools
 import re
 import unicodedata
 from collections import Counter
@@ -124,6 +125,12 @@ def plain_dates(cells: Cells, order: str = "") -> Cells:
                 f' dates = "{DAY_FIRST}" or "{MONTH_FIRST}"'
             )
     return cells.with_texts(lambda text: fitting[0].get(text, text))
+
+
+@functools.lru_cache(maxsize=256)
+def possible_dates(text: str) -> frozenset[str]:
+    """The days that a text may mean, as 2024-03-21."""
+    return frozenset(day for form in DATES if (day := _date(text, form)))
 
 
 def _date(text: str, form: str) -> str:
