@@ -214,7 +214,7 @@ def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start:
 
 def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
     """Check a table with the proposed matching. It fits only once that is accepted."""
-    from cli.peer.matching import FORMS, accept, corrected, side_by_side
+    from cli.peer.matching import FORMS, accept, corrected, side_by_side, warnings
     from learner.job.proposal import matching_of, merged
 
     own, text = own_table(arguments, start.config.own_table(job.name)), job.to_json()
@@ -242,6 +242,8 @@ def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -
         print("\n".join(map(printable, side_by_side(proposal))))
         print(f"to correct this: {FORMS}\n" + "\nwith this matching:" * is_new)
     status = _shown(checked)
+    for line in warnings(proposal):
+        print(printable(line))
     if is_new:
         return status if accept(arguments, start, job.name, matching) else 1
     if arguments.accept:

@@ -27,6 +27,8 @@ def corrected(
 ) -> Matching:
     """The stored matching with the flags --match and --factor. Raises SchemaError."""
     given: Matching = {part: {} for part in PARTS}
+    lists = {one["listed_in"] for one in columns.values() if one.get("listed_in")}
+    columns = {**{name: {} for name in lists}, **columns}
     for text in matches:
         name, rest = _column_in(text, columns, "--match")
         # The job's value may have an equals sign itself, as >=65 has.
@@ -87,6 +89,13 @@ def side_by_side(proposal: Proposal) -> Iterator[str]:
     if proposal.spare and not all(one.heading for one in proposal.matches):
         spare = [*proposal.spare[:SHOWN_COLUMNS], *"…" * (len(proposal.spare) > SHOWN_COLUMNS)]
         yield f"your other columns: {', '.join(spare)}"
+
+
+def warnings(proposal: Proposal) -> list[str]:
+    """What only the owner can judge. The lines are not escaped."""
+    lines = [f"warning: {one.column}: {why}" for one in proposal.matches for why in one.doubts]
+    more = len(lines) - SHOWN_COLUMNS
+    return lines[:SHOWN_COLUMNS] + [f"and {more} more warnings"] * (more > 0)
 
 
 def _changes(match: Match) -> list[str]:

@@ -6,7 +6,6 @@ import contextlib
 import csv
 import functools
 import io
-import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -113,17 +112,13 @@ def _predict(target: Target, arguments: Arguments) -> None:
 
 
 def _own_table(arguments: Arguments) -> dict[str, Any]:
-    """What the owner says of the table, with the matching for the model's job, which may be in the
-    file of the daemon's last start. Raises SchemaError."""
+    """What the owner says of the table, in the flags and in the file that the daemon reads, with
+    the matching for the model's job. Raises SchemaError."""
     from cli.results.model_code import facts_in  # imported here: few commands need them
-    from daemon.config.loading import load_config
 
     job = facts_in(arguments.file).get("job")
     name = str(job.get("name", "")) if isinstance(job, dict) else ""
-    own = load_config(arguments.config, flags={}, environ=os.environ).own_table(name)
-    if name and not arguments.config:
-        own["matching"] = next_start(arguments).config.data.matchings.get(name, own["matching"])
-    return own_table(arguments, own)
+    return own_table(arguments, next_start(arguments).config.own_table(name))
 
 
 def _base_folder(arguments: Arguments) -> str:

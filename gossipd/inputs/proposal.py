@@ -24,6 +24,8 @@ class Match:
     """By what the owner's numbers are proposed to be multiplied."""
     guesses: tuple[str, ...] = ()
     """The evidence for what follows from no name, label or unit."""
+    doubts: tuple[str, ...] = ()
+    """Why the two may differ although nothing is proposed, and the next step."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,6 @@
 """`gossipd data check` proposes a matching, and stores it where the daemon reads it."""
 
+import argparse
 import os
 import pkgutil
 import tomllib
@@ -9,6 +10,7 @@ import pytest
 
 from cli import gossipd
 from cli.peer import data
+from cli.results import prediction
 from daemon.config.matchings import with_matching
 from daemon.config.remembered import recall, remember
 from learner.schema import SchemaError
@@ -105,3 +107,45 @@ def test_what_cannot_be_edited_or_read_is_named(check):
     file.write_text("[data.matchings.ward.factors]\nweight = 0")
     with pytest.raises(SchemaError, match=r"data\.matchings\.ward\.factors\.weight"):
         start(file)
+
+
+def test_boxes_and_units_are_compared_by_the_dictionary(check):
+    box = 'c___{} = {{kind = "yes/no", description = "Has: {}"}}\n'
+    Path("job.toml").write_text(JOB + box.format(1, "Gout") + box.format(2, "CKD"))
+    Path("a.csv").write_text("weight,ill,Gout,CKD\n60,1,0,1\n80,0,1,0\n")
+    assert check()[1].count("proposed: this column") == 2
+    Path("a.csv").write_text("weight,ill,c___1,c___2\n60,1,0,1\n80,0,1,0\n")
+    Path("d.csv").write_text(
+        "field_name,field_type,field_label,select_choices_or_calculations,field_note\n"
+        'c,checkbox,Has,"1, CKD | 2, Gout",\nweight,text,at discharge,,in cm; 999 = unknown\n'
+    )
+    status, said = check("--codebook", "d.csv")
+    assert status == 1
+    assert "warning: weight: 'at discharge' here" in said
+    assert "warning: weight: in cm here, in kg" in said
+    assert check("--codebook", "d.csv", "--accept")[0] == check("--codebook", "d.csv")[0] == 0
+    assert start().config.data.matchings["ward"] == {"names": {"c___1": "c___2", "c___2": "c___1"}}
+
+
+def test_far_numbers_are_a_warning_until_confirmed(check):
+    Path("a.csv").write_text("weight,ill\n" + "40,yes\n48,no\n" * 10)
+    assert "warning: weight: about 44 here" in check()[1]
+    assert "warning:" not in check("--factor", "weight=1")[1]
+
+
+def test_a_list_of_labels_is_shown_and_matched(check):
+    label = '{} = {{kind = "yes/no", predict = true, listed_in = "found"}}\n'
+    Path("job.toml").write_text(JOB.partition("ill")[0] + label.format("A") + label.format("B"))
+    Path("a.csv").write_text("weight,Befund\n60,A|C\n80,A\n")
+    assert "a list of A, B" in check()[1]
+    assert check("--match", "found=Befund", "--match", "found:B=C", "--accept")[0] == 0
+    assert "is not used" not in check()[1]
+
+
+@pytest.mark.usefixtures("check")
+def test_predict_reads_the_file_of_the_last_start():
+    (file := Path("a.toml")).write_text("[data.missing]\nweight = [999]\n")
+    start().config.data_dir.mkdir(parents=True)
+    remember(start(file))
+    flags = argparse.Namespace(file=file, config=None, data_dir="", missing=[], date_numbers=[])
+    assert prediction._own_table(flags)["missing"] == {"weight": [999]}

@@ -10,7 +10,8 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
 
 from gossipd.inputs.columns import matched, usual
 from gossipd.inputs.proposal import Match, Proposal
@@ -22,8 +23,8 @@ from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import opened
 from learner.drafts.codebook import codebook_of, listed_values
 from learner.drafts.proposals.candidates import MOST_VALUES, Candidate
-from learner.drafts.proposals.names import proposed_names
-from learner.drafts.proposals.units import proposed_factor
+from learner.drafts.proposals.names import is_described_otherwise, moved_names, proposed_names
+from learner.drafts.proposals.units import doubted_unit, proposed_factor
 from learner.drafts.proposals.values import proposed_values
 from learner.job.columns import Column, OwnTable, read
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
@@ -64,7 +65,8 @@ def propose(
     }
     taken = {*pairs.values(), *sources}
     spare = {heading: one for heading, one in candidates.items() if heading not in taken}
-    renamed = proposed_names({n: one for n, one in used.items() if n not in pairs}, spare)
+    namesakes = {name: candidates[pairs[name]] for name in pairs if name not in own.names}
+    renamed = _renamed(used, pairs, namesakes, spare)
 
     matches = []
     for name, column in used.items():
@@ -78,8 +80,57 @@ def propose(
         factor, by_unit = (None, "") if is_set or values else proposed_factor(name, column, here)
         guesses = tuple(filter(None, (by_name, by_value, by_unit)))
         both = name, _meaning(column), heading, _own_meaning(here)
-        matches.append(Match(*both, name in renamed, values, factor, guesses))
+        doubts = _on_description(name, column, here) * (here is namesakes.get(name))
+        doubts += _on_unit(name, column, here) * (not (is_set or values or factor))
+        matches.append(Match(*both, name in renamed, values, factor, guesses, doubts))
+    matches += _label_lists(columns, own, candidates)
     return Proposal(tuple(matches), tuple(spare), earlier.items() <= own.names.items())
+
+
+def _renamed(
+    used: Mapping[str, Column],
+    pairs: Mapping[str, str],
+    namesakes: Mapping[str, Candidate],
+    spare: Mapping[str, Candidate],
+) -> dict[str, tuple[str, str]]:
+    """As `proposed_names`, also for the columns whose namesakes mean something else."""
+    doubted = {
+        name: column
+        for name, column in used.items()
+        if name in namesakes and is_described_otherwise(column, namesakes[name])
+    }
+    moved = moved_names(doubted, {**spare, **{pairs[name]: namesakes[name] for name in doubted}})
+    moved = {name: one for name, one in moved.items() if one[0] != pairs[name]}
+    taken = {heading for heading, _ in moved.values()}
+    free = {**spare, **{pairs[name]: namesakes[name] for name in moved}}
+    absent = {name: column for name, column in used.items() if name not in pairs}
+    return moved | proposed_names(absent, {h: one for h, one in free.items() if h not in taken})
+
+
+def _on_description(name: str, column: Column, here: Candidate) -> tuple[str, ...]:
+    said = (
+        f"{here.entry.description!r} here, {column.description!r} in the job; confirm or correct"
+        f" it with --match {shlex.quote(f'{name}=YOURS')}"
+    )
+    return (said,) * is_described_otherwise(column, here)
+
+
+def _on_unit(name: str, column: Column, here: Candidate) -> tuple[str, ...]:
+    why, flag = doubted_unit(column, here), shlex.quote(f"{name}=NUMBER")
+    return (f"{why}; for another unit give --factor {flag}, with 1 if yours is right",) * bool(why)
+
+
+def _label_lists(
+    columns: Mapping[str, Column], own: OwnTable, candidates: Mapping[str, Candidate]
+) -> Iterator[Match]:
+    for name in sorted({column.listed_in for column in columns.values()} - {""}):
+        labels = [label for label, column in columns.items() if column.listed_in == name]
+        meaning = f"a list of {_listed(labels, {})}"
+        heading = own.names.get(name) or matched([name], candidates).get(name, "")
+        if heading in candidates:
+            yield Match(name, meaning, heading, _own_meaning(candidates[heading]))
+        elif not matched(labels, candidates):
+            yield Match(name, meaning)
 
 
 def _meaning(column: Column) -> str:

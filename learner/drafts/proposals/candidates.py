@@ -33,8 +33,8 @@ class Candidate:
 
     @cached_property
     def unit(self) -> str:
-        """That in its heading or description, or ''."""
-        return unit_in(self.heading) or unit_in(self.entry.description)
+        """That in its heading or codebook, or ''."""
+        return unit_in(self.heading) or unit_in(self.entry.description) or self.entry.unit
 
     @cached_property
     def is_empty(self) -> bool:

@@ -45,9 +45,37 @@ def proposed_names(
     return found
 
 
+def is_described_otherwise(column: Column, here: Candidate) -> bool:
+    """Whether both have a description, and these differ."""
+    both = column.description, here.entry.description
+    return all(both) and words.meaning(both[0]) != words.meaning(both[1])
+
+
+def moved_names(
+    doubted: Mapping[str, Column], free: Mapping[str, Candidate]
+) -> dict[str, tuple[str, str]]:
+    """As `proposed_names`, by descriptions alone: two forms may number their boxes differently."""
+    by_topic: dict[str, list[Candidate]] = {}
+    for here in free.values():
+        by_topic.setdefault(words.topic(here.entry.description), []).append(here)
+    scores = {
+        (name, here.heading): words.SIMILAR if is_described_otherwise(column, here) else 1.0
+        for name, column in doubted.items()
+        for here in by_topic.get(words.topic(column.description), ())
+    }
+    return {
+        name: (heading, "a similar description" * (scores[name, heading] < 1))
+        for name, heading in best_pairs(scores, words.MARGIN).items()
+    }
+
+
 def _by_name(name: str, column: Column, here: Candidate) -> float:
     if column.kind == "number" and not column.levels and not len(here.numbers):
         return 0.0
+    if words.topic(column.description or name) == words.topic(
+        here.entry.description or here.heading
+    ):
+        return 1.0
     pairs = itertools.product((name, column.description), (here.heading, here.entry.description))
     return max(itertools.starmap(words.similarity, pairs))
 

@@ -6,12 +6,13 @@ import re
 import unicodedata
 from collections import Counter
 
-from learner.data.tables.suspicions import other_unit
+from learner.data.tables.suspicions import FEWEST, middle, other_unit
 from learner.drafts.proposals.candidates import Candidate
 from learner.job.columns import Column
 
 PREFIXES = {"f": -15, "p": -12, "n": -9, "μ": -6, "u": -6, "mc": -6, "m": -3, "c": -2, "d": -1}
 PREFIXES |= {"": 0, "h": 2, "k": 3}
+NOTABLE_SPREADS = 2.0  # half of the owner's rows lie where a fortieth of the job's do
 DAY_S = 86_400
 OTHERS = {
     "lb lbs pound pounds": ("g", 453.59237),
@@ -79,6 +80,22 @@ def proposed_factor(name: str, column: Column, here: Candidate) -> tuple[float |
         if (factor := conversion(own, jobs, mass)) and here.distance(column, factor) < 1
     }
     return next(iter(fitting.items())) if len(fitting) == 1 else (None, "")
+
+
+def doubted_unit(column: Column, here: Candidate) -> str:
+    """Why numbers for which no factor is known may need one, or ''."""
+    if column.kind != "number" or not len(here.numbers):
+        return ""
+    if here.unit and column.unit:
+        is_same = conversion(here.unit, column.unit) == 1
+        return "" if is_same else f"in {here.unit} here, in {column.unit} in the job"
+    if len(here.numbers) < FEWEST or column.log_around or column.levels or column.predict:
+        return ""
+    median, typical = middle(here.numbers, column)
+    if not 0 < NOTABLE_SPREADS * column.spread < abs(median - typical):
+        return ""
+    own = f"{median:.3g} {here.unit}".strip()
+    return f"about {own} here, {typical:g} ± {column.spread:g} in the job"
 
 
 def conversion(own: str, jobs: str, molar_mass: float = 0.0) -> float | None:

@@ -50,6 +50,11 @@ def meaning(text: str) -> str:
     return MEANINGS.get(letters, letters)
 
 
+def topic(description: str) -> str:
+    """The `meaning` of a description; of a checkbox, 'Comorbidity: COPD', that of its choice."""
+    return meaning(description.rpartition(": ")[2])
+
+
 def are_different(one: str, other: str) -> bool:
     """Whether both words are known, and do not mean the same."""
     first, second = meaning(one), meaning(other)
