@@ -5,7 +5,9 @@ import math
 
 import pytest
 import torch
+import trio
 
+from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training.loop import Loop
 from learner.job.settings import Gossip, Partition, Training
@@ -71,6 +73,25 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
             assert last["consensus_distance"] > 0.01
             # Up to as many again make the last bits equal.
             assert exchanges * 2600 <= merged["bytes_sent"] < (2 * exchanges + 1) * 2600
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("late", range(5))
+async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monkeypatch, late):
+    run, before = MergeAtEnd.run, []
+
+    async def delayed(merge, start_from):
+        (peer,) = (peer for peer in running if peer.local is merge._local)
+        before.append(peer.model().clone())
+        await trio.sleep(0.5 * (peer is running[late]))
+        return await run(merge, start_from)
+
+    monkeypatch.setattr(MergeAtEnd, "run", delayed)
+    async with peers() as start:
+        running = await started(start, merging_job, NAMES[:5])
+        await finished(running)
+        for peer in running:
+            torch.testing.assert_close(peer.model(), torch.stack(before).mean(0))
 
 
 @pytest.mark.long

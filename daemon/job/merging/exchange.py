@@ -97,6 +97,14 @@ class MergeExchange:
         steps = sorted(note.step for note in notes if note is not None)
         return steps[(len(steps) - 1) // 2] if steps else 0
 
+    def first_step(self, period: int) -> int:
+        """Where a late peer begins: with the slowest neighbour, which may be waiting for it, unless
+        that one is more than a `period` of steps behind the others."""
+        usual, links = self.others_step, self._local.overlay.links
+        notes = map(self._local.view.merging, filter(self._takes_part, links))
+        steps = [note.step for note in notes if note is not None and note.step >= usual - period]
+        return max(1, min([usual, *steps]))
+
     @property
     def is_alone(self) -> bool:
         """Whether no neighbour takes part any more."""

@@ -78,7 +78,8 @@ class MergeAtEnd:
         local, began, traffic = self._local, trio.current_time(), self._local.overlay.traffic()
         await self._links()
         self._masses = [float(local.sizes.own)] * self._fragments
-        first = step = self._begun(max(1, self.exchange.others_step)) * self._fragments
+        period = self._graph.period * self._fragments
+        first = step = self._begun(self.exchange.first_step(period)) * self._fragments
         models, distance, quiet, agrees = 0, None, 0, False
         merged = local.progress.merged = {"models": 0, "equal": False}
         while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
