@@ -8,6 +8,7 @@ import gc
 import json
 import os
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import trio
 from hypothesis import HealthCheck, settings
 
 from gossipd.bases.hub import cache
+from tests.forks import client as forks
 
 # Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -38,6 +40,9 @@ def hide_the_hub():
 
 if OUTSIDE not in os.environ:  # else this is a worker of xdist
     hide_the_hub()
+    if sys.platform == "linux":
+        os.environ[forks.SETTINGS] = forks.settings(os.environ["XDG_CACHE_HOME"])
+FORKS = os.environ.get(forks.SETTINGS)
 
 settings.register_profile(
     "tests",
@@ -65,6 +70,20 @@ def hub(request, monkeypatch):
         monkeypatch.setenv(name, value)
 
 
+def pytest_addoption(parser):
+    parser.addoption("--cold", action="store_true", help="start no program from a fork server")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    """The programs of long tests are forks, also those that their fixtures start."""
+    os.environ.pop(forks.SETTINGS, None)
+    is_cold = item.config.option.cold or item.get_closest_marker("cold")
+    if FORKS and item.get_closest_marker("long") and not is_cold:
+        forks.install()
+        os.environ[forks.SETTINGS] = FORKS
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
     """Import without the garbage collector, and let it skip the million objects that remain: each
@@ -80,11 +99,14 @@ def pytest_collection():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """The tests of a file in these folders share networks or observations, so one worker gets
-    them."""
+    """One worker gets the tests of a file that share networks or observations. These take the
+    longest, so they begin first."""
     for item in items:
-        if item.path.parent.name in ("releases", "deploy", "examples"):
+        fixtures = item._fixtureinfo.name2fixturedefs.values()
+        shares = "system" in item.path.parts and any(one[-1].scope == "module" for one in fixtures)
+        if shares or item.path.parent.name in ("releases", "deploy", "examples"):
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
+    items.sort(key=lambda item: not item.get_closest_marker("xdist_group"))
 
 
 class Progress:

@@ -26,10 +26,10 @@ def test_the_jobs_train_scripts_with_four_peers(file):
 @pytest.mark.parametrize(
     ("example", "figure"), [("language_model", "bits_per_byte"), ("segmentation", "dice")]
 )
-def test_four_scripts_train_together(example, figure, tmp_path):
+def test_the_scripts_train_together(example, figure, tmp_path):
     text = (EXAMPLES / example / "job.toml").read_text()
     short = tmp_path / "job.toml"
-    short.write_text(re.sub(r"(rounds|local_steps) = \d+", r"\1 = 2", text))
+    short.write_text(re.sub(r"(rounds|local_steps|parts|min_peers) = \d+", r"\1 = 2", text))
     train = f"{sys.executable} {EXAMPLES / example / 'train.py'}"
     done = subprocess.run(
         [sys.executable, "-P", "-m", "cli.gossipd", "local", short, "--train", train, "--json"],

@@ -21,6 +21,7 @@ from typing import Any
 
 from cli.local.daemons import end_process, is_finished
 from gossipd.client import ControlError, Target, call
+from tests.forks import client as forks
 from tests.system.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -92,6 +93,8 @@ class Reader:
         """Run a step; a daemon stays. Raises CalledProcessError, TimeoutExpired, TimeoutError."""
         for example, ours in EXAMPLES.items():
             step = step.replace(example, ours)
+        if step.startswith("make demo") and forks.SETTINGS in os.environ:
+            step = "gossipd demo --rounds 90"  # a peer that starts cold would join after the end
         step = re.sub(
             r"\b(TICKET|PEER|RUN)\b(?: \[.*\])?", lambda word: self._look_up(word[1]), step
         )
@@ -100,23 +103,32 @@ class Reader:
         elif re.match(r"[^#]*--(follow|watch)\b", step):
             self._look(step)
         elif step.startswith(("from ", "import ")):
-            self._run([sys.executable, "-c", step])
+            (self.folder / "step.py").write_text(step)
+            self._run([sys.executable, "step.py"])
         elif step.endswith("# repeat until training is finished"):
             wait_until(lambda: is_finished(self.ask("train.status")), COMMAND_S, step)
-            self._run(["bash", "-c", step])
+            self._run(self._command(step))
         else:
-            self._run(["bash", "-c", step])
+            self._run(self._command(step))
 
     def ask(self, method: str, **params: object) -> Any:
         """The control API of the daemon at home."""
         return call(Target(self.home / "control.sock"), method, params)
+
+    def _command(self, step: str) -> list[str]:
+        """gossipd's own programs get their words from a shell, but do not run behind it, so that
+        they can be forks. `test_start_page` types its commands into a shell."""
+        if not step.startswith("gossip") or re.search("[|<>;&]", step.partition("#")[0]):
+            return ["bash", "-c", step]
+        program, *words = self._run(["bash", "-c", f"printf '%s\\n' {step}"]).splitlines()
+        return [sys.executable, "-P", "-m", f"cli.{program}", *words]
 
     def _run(self, command: list[str]) -> str:
         done = subprocess.run(
             command, cwd=self.folder, env=self._environment(self.home), timeout=COMMAND_S,
             stdin=subprocess.DEVNULL, capture_output=True, text=True,
         )  # fmt: skip
-        assert done.returncode == 0, f"{command[-1]}\n{done.stdout}\n{done.stderr}"
+        assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
         return done.stdout.strip()
 
     def _start(self, step: str) -> None:
@@ -141,7 +153,7 @@ class Reader:
     def _open(self, step: str, directory: Path) -> subprocess.Popen[bytes]:
         with (self.folder / f"{directory.name}.log").open("ab") as log:
             return subprocess.Popen(
-                ["bash", "-c", f"exec {step}"], cwd=self.folder, env=self._environment(directory),
+                self._command(step), cwd=self.folder, env=self._environment(directory),
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
             )  # fmt: skip
 

@@ -34,7 +34,7 @@ def _jump(number: int = 0, frame: FrameType | None = None) -> None:
 
 
 def _run() -> int:
-    # Before Trio is imported: it takes `perf_counter` by name.
+    assert "trio" not in sys.modules, "Trio has already taken `perf_counter` by name"
     _patch("time", "wall")
     _patch("monotonic", "monotonic")
     _patch("perf_counter", "monotonic")

@@ -93,23 +93,14 @@ def open_proxied(swarm: Swarm, count: int, *, seed: int) -> Iterator[ProxiedSwar
 
 
 def owner_of(port: int) -> int | None:
-    """Which child of this process holds the end of a TCP connection that has this local port."""
+    """Which process holds the end of a TCP connection that has this local port."""
     inodes = {
         f"socket:[{words[9]}]"
         for line in Path("/proc/net/tcp").read_text().splitlines()[1:]
         if int((words := line.split())[1].rpartition(":")[2], 16) == port
     }
-    for pid in _children():
+    for pid in sorted(map(int, filter(str.isdigit, os.listdir("/proc"))), reverse=True):
         with contextlib.suppress(OSError):  # it has just closed something, or ended
             if not inodes.isdisjoint(map(os.readlink, Path(f"/proc/{pid}/fd").iterdir())):
                 return pid
     return None
-
-
-def _children() -> Iterator[int]:
-    me = str(os.getpid())
-    for status in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):
-            # pid (name) state parent …
-            if status.read_text().rpartition(")")[2].split()[1] == me:
-                yield int(status.parent.name)

@@ -285,6 +285,7 @@ def start_on(swarm, host, name, *flags):
 # Out of time.
 
 
+@pytest.mark.cold
 def test_a_daemon_whose_clocks_jump_accuses_nobody_and_keeps_its_links(swarm):
     first = swarm.start("p0")
     told = swarm.folder / "jump"
@@ -306,6 +307,7 @@ def test_a_daemon_whose_clocks_jump_accuses_nobody_and_keeps_its_links(swarm):
     assert_sound(peers)
 
 
+@pytest.mark.cold
 def test_a_daemon_that_starts_in_1970_says_so_and_finds_its_network_when_its_clock_is_set(swarm):
     peers = swarm.found(3)
     told, last = swarm.folder / "jump", peers[2]

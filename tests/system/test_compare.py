@@ -14,8 +14,7 @@ from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from tests.system.waiting import wait_until
 
-# `compare` trains at low priority: it would wait for every other test.
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = pytest.mark.long
 
 
 def ctl(peer, *words):

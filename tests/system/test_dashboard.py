@@ -29,8 +29,9 @@ TRY_SOCKET = """([address, token]) => new Promise((done) => {
 })"""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def chromium():
+    """One for each test, because a window that stays open keeps drawing."""
     with browser() as found:
         yield found
 

@@ -32,6 +32,7 @@ def build(input_shape, classes, **options):
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.xdist_group("documents")  # their daemons may take the default port
 @pytest.mark.parametrize("name", [name for name, text in TEXTS.items() if steps(text)])
 def test_every_command_of_a_document_can_be_run(name, tmp_path_factory):
     todo = [step for step in steps(TEXTS[name]) if not step.startswith(NOT_HERE)]

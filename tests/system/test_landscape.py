@@ -11,7 +11,6 @@ pytest.importorskip("matplotlib")
 
 
 @pytest.mark.long
-@pytest.mark.alone  # at low priority it waits for every other test
 def test_a_picture_shows_this_peer_and_its_neighbours(network, tmp_path):
     peers = [network.start("a", "--job", str(network.job()))]
     peers += [network.start(name) for name in "bc"]

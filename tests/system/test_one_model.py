@@ -13,8 +13,7 @@ from learner.data import dataset
 from learner.job.reading import job_from_json
 from tests.system.waiting import wait_until
 
-# `compare` trains at low priority: it would wait for every other test.
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = pytest.mark.long
 
 JOB = """
 [model]

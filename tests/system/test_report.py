@@ -8,8 +8,7 @@ import pytest
 from tests.system.browser import assert_accessible, browser
 from tests.system.waiting import wait_until
 
-# `compare` trains at low priority: it would wait for every other test.
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = pytest.mark.long
 
 TALL = {"width": 1000, "height": 1350}
 JOB = """

@@ -15,7 +15,7 @@ from tests.system.waiting import wait_until
 
 NEW, START_S, ALONE_S = "", 40, 1.0
 
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture
@@ -73,6 +73,7 @@ def upgrades(tmp_path_factory):
         yield Upgrades(tmp_path_factory.mktemp("up"), stack)
 
 
+@pytest.mark.alone  # it limits the time without a partner
 def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, before):
     job = upgrades.folder / "job.toml"
     job.write_text(JOB.format(rounds=100_000) + "min_peers = 2\n")
@@ -110,6 +111,7 @@ def test_an_old_and_a_new_peer_train_a_job_to_the_end(upgrades, before, founder)
     assert upgrades.distance() < 0.05
 
 
+@pytest.mark.alone  # its peers need the same pace
 @pytest.mark.parametrize("algorithm", ["qg-dsgdm", "ad-psgd"])
 def test_an_old_and_a_new_peer_train_without_waiting(upgrades, before, algorithm):
     """Earlier versions mix the newest message, or average with one partner."""

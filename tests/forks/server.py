@@ -1,0 +1,155 @@
+"""Imports modules once, and forks a process for each request of `client.py`.
+
+    python server.py OWNER SOURCE MODULE…
+
+The standard input is the listening socket. A connection brings a request and its open files. It
+gets the fork's id, and later its wait status. When the process OWNER has ended, the server kills
+its forks and ends.
+"""
+
+import atexit
+import fcntl
+import gc
+import importlib
+import io
+import json
+import os
+import runpy
+import select
+import signal
+import socket
+import sys
+import tempfile
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+HERE = Path(__file__).parent
+
+
+def load(source, modules):
+    sys.path.insert(0, source)
+    finders = [*sys.meta_path]
+    # An editable installation would supply today's modules where a release has none of that name.
+    sys.meta_path[:] = [f for f in finders if "__editable__" not in getattr(f, "__module__", "")]
+    for name in modules:
+        with suppress(ImportError):  # a fork that needs the module reports it
+            if name == "torchvision":
+                importlib.import_module("gossipd.bases.libraries").torchvision()
+            importlib.import_module(name)
+    sys.meta_path += [finder for finder in finders if finder not in sys.meta_path]
+    sys.path.remove(source)
+
+
+def serve(listener, owner):
+    """Returns only in a fork: its request and files."""
+    forks = {}  # the connection for each id
+    woken, wake = os.pipe2(os.O_NONBLOCK)
+    signal.set_wakeup_fd(wake)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    while os.path.exists(f"/proc/{owner}"):
+        ready = select.select([listener, woken], [], [], 1)[0]
+        if woken in ready:
+            os.read(woken, 4096)
+        while forks and (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            with forks.pop(ended[0]) as connection, suppress(OSError):
+                connection.send(b"%d" % ended[1])
+        if listener not in ready:
+            continue
+        connection = listener.accept()[0]
+        text, files, _, _ = socket.recv_fds(connection, 1 << 18, 64)
+        if not text:  # the client was killed
+            connection.close()
+        elif pid := os.fork():
+            forks[pid] = connection
+            for file in files:
+                os.close(file)
+        else:
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            for file in (woken, wake, *(one.detach() for one in (listener, *forks.values()))):
+                os.close(file)
+            request = json.loads(text)
+            if request.pop("new_session"):
+                os.setsid()
+            with connection:
+                connection.send(b"%d" % os.getpid())
+            return request | {"files": dict(zip(request["files"], files, strict=True))}
+    for pid in forks:
+        os.kill(pid, signal.SIGKILL)
+    os._exit(0)
+
+
+def prepare(files, cwd, env, path):
+    """Give the fork what a new interpreter would have."""
+    copies = {n: fcntl.fcntl(file, fcntl.F_DUPFD, max(files) + 1) for n, file in files.items()}
+    for file in files.values():
+        os.close(file)
+    for number, file in copies.items():
+        os.dup2(file, number)
+        os.close(file)
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        old = getattr(sys, name)
+        raw = open(number, old.mode + "b", 0 if number and old.write_through else -1, closefd=False)  # noqa: SIM115
+        by_line = number == 2 or raw.isatty()
+        new = io.TextIOWrapper(raw, old.encoding, old.errors, None, by_line, old.write_through)
+        setattr(sys, name, new)
+        setattr(sys, f"__{name}__", new)
+    os.chdir(cwd)
+    os.environ.clear()
+    os.environ.update(env)
+    tempfile.tempdir = None
+    sys.path[:0] = path
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    os.nice = lambda _: 0  # at a low priority, it would wait for every other test
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.seed()
+    if random := sys.modules.get("numpy.random"):
+        random.seed()
+
+
+def run(argv):
+    """Run the program. Returns its exit code."""
+    try:
+        if argv[0] == "-m":
+            sys.argv = argv[1:]
+            sys.modules.pop(argv[1], None)
+            runpy.run_module(argv[1], run_name="__main__", alter_sys=True)
+        else:
+            sys.argv = argv
+            runpy.run_path(os.path.abspath(argv[0]), run_name="__main__")
+    except SystemExit as end:
+        if isinstance(end.code, int | None):
+            return end.code or 0
+        print(end.code, file=sys.stderr)
+    except BaseException as error:
+        sys.last_value = error
+        sys.excepthook(type(error), error, error.__traceback__)
+    else:
+        return 0
+    return 1
+
+
+def main(owner, source, *modules):
+    if os.fork():
+        return
+    os.setsid()
+    gc.disable()
+    runpy.run_path(str(HERE / "client.py"))["install"]()  # a release has other `tests`
+    load(source, modules)
+    gc.freeze()
+    gc.enable()
+    request = serve(socket.socket(fileno=os.dup(0)), owner)
+    argv = request.pop("argv")
+    prepare(**request)
+    code = run(argv)
+    threading._shutdown()
+    atexit._run_exitfuncs()
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError):
+            stream.flush()
+    os._exit(code)  # freeing the modules would copy all their memory
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
