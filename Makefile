@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*/*/))
 
 .PHONY: install install-dev install-all wheel demo test test-all test-long test-system test-alone \
-	test-quick types reference site check-python clean
+	test-core test-quick types reference site check-python clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -35,7 +35,9 @@ install-all: $(TRAINERS)
 demo: $(PROGRAM)
 	$(BIN)/gossipd demo
 
-test: types
+test: types test-core
+
+test-core: $(INSTALLED)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/python -m pytest -n 2 --dist loadfile
@@ -46,17 +48,19 @@ types: $(INSTALLED)
 test-all: test test-long test-system test-alone
 
 test-long: $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rs --ignore tests/system
+	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rsfE --ignore tests/system
 
 # Real daemons run apart from the tests that compute: they notice within a second that another
 # daemon does not answer.
 test-system: $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 --dist loadfile -m "long and not alone" -rs tests/system
+	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rsfE tests/system
 
-# The tests of faults mostly wait, so two can run at a time.
+# The tests of faults mostly wait, so three can run at a time.
+WAITING := $(patsubst %,tests/system/test_%.py,expiry chaos)
+ALONE = $(shell grep -rl --include 'test_*.py' mark.alone tests | sort)
 test-alone: $(TRAINERS)
-	$(BIN)/python -m pytest -m alone -rs --ignore tests/system/test_chaos.py
-	$(BIN)/python -m pytest -n 2 -m alone -rs tests/system/test_chaos.py
+	$(BIN)/python -m pytest -m alone -rsfE $(filter-out $(WAITING),$(ALONE))
+	$(BIN)/python -m pytest -n 3 --dist loadgroup -m alone -rsfE $(WAITING)
 
 # The reference in docs/, from the code.
 reference: $(INSTALLED)
