@@ -259,7 +259,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_secure_sums(job, source)
     problems += check_partition(job.partition, source)
     problems += check_data(job, source)
-    problems += check_pictures(as_table(job.model), as_table(job.data), source)
+    problems += check_pictures(job.model, job.data, source)
     problems += check_columns(job.data, source)
     problems += check_outside(job, source)
     problems += _check_gossip(job.gossip, source)

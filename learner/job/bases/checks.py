@@ -72,13 +72,14 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
     return problems
 
 
-def check_pictures(model: dict[str, Any], data: dict[str, Any], source: str) -> list[Problem]:
-    """The mistakes in the settings for pictures, and in what a column of pictures needs."""
+def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
+    """The mistakes in the settings for pictures, and in what a column of pictures needs. `model`
+    and `data` are a job's sections."""
     problems = []
     pairs = {
-        "data.image_window": (data["image_window"], "a centre and a width above 0", "[40, 400]"),
+        "data.image_window": (data.image_window, "a centre and a width above 0", "[40, 400]"),
         "data.image_brightness": (
-            data["image_brightness"],
+            data.image_brightness,
             "a mean and a spread above 0",
             "[0.5, 0.1]",
         ),
@@ -86,15 +87,15 @@ def check_pictures(model: dict[str, Any], data: dict[str, Any], source: str) -> 
     for key, (pair, what, example) in pairs.items():
         if pair and not (len(pair) == 2 and all(map(math.isfinite, pair)) and pair[1] > 0):
             problems.append(Problem(source, key, f"must be {what}", f"such as {example}"))
-    columns = [one for one in data["columns"].values() if isinstance(one, dict)]
+    columns = [one for one in data.columns.values() if isinstance(one, dict)]
     has_column = any(one.get("kind") == "picture" for one in columns)
-    if (has_column or data["image_brightness"]) and data["preparation"] < WHOLE:
+    if (has_column or data.image_brightness) and data.preparation < WHOLE:
         what = "a column of pictures" if has_column else "data.image_brightness"
         problems.append(Problem(source, "data.preparation", f"must be {WHOLE} for {what}"))
-    if has_column and (not model["base"] or model["pinned"].get("kind") == TEXTS):
+    if has_column and (not model.base or model.pinned.get("kind") == TEXTS):
         message = "a column of pictures needs a base for pictures"
         problems.append(Problem(source, "model.base", message, "such as facebook/dinov2-small"))
-    elif has_column and model["trained"] != "head":
+    elif has_column and model.trained != "head":
         hint = 'write "head"; to fine-tune, use a folder for each class, or a training script'
         message = "the base of a column of pictures stays frozen"
         problems.append(Problem(source, "model.trained", message, hint))
