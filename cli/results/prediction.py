@@ -6,6 +6,7 @@ import contextlib
 import csv
 import functools
 import io
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,7 @@ from cli.tables import number, pairs, percent, table
 from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 from gossipd.inputs.columns import NUMBER, UNSEEN
+from gossipd.inputs.preparation import WHOLE
 from gossipd.inputs.value_labels import class_labels, with_label
 from gossipd.tasks import Task, task_named
 from gossipd.tasks.metrics import shown, title_of
@@ -113,12 +115,19 @@ def _predict(target: Target, arguments: Arguments) -> None:
 
 def _own_table(arguments: Arguments) -> dict[str, Any]:
     """What the owner says of the table, in the flags and in the file that the daemon reads, with
-    the matching for the model's job. Raises SchemaError."""
+    the matching for the model's job. Older models get the file that their release read, because
+    another one's factors would change their answers. Raises SchemaError."""
     from cli.results.model_code import facts_in  # imported here: few commands need them
+    from daemon.config.loading import load_config
 
-    job = facts_in(arguments.file).get("job")
+    facts = facts_in(arguments.file)
+    job, version = facts.get("job"), facts.get("preparation")
     name = str(job.get("name", "")) if isinstance(job, dict) else ""
-    return own_table(arguments, next_start(arguments).config.own_table(name))
+    if isinstance(version, int) and version >= WHOLE:
+        config = next_start(arguments).config
+    else:
+        config = load_config(arguments.config, flags={}, environ=os.environ)
+    return own_table(arguments, config.own_table(name))
 
 
 def _base_folder(arguments: Arguments) -> str:

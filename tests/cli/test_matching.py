@@ -25,7 +25,8 @@ MATCHING = {"names": {"weight": "Gewicht (g)", "ill": "krank"}, "factors": {"wei
 
 
 @pytest.fixture
-def check(tmp_path, monkeypatch, capsys):
+def check(tmp_path_factory, monkeypatch, capsys):
+    tmp_path = tmp_path_factory.mktemp("m")  # short: a Unix socket's name holds 103 bytes
     monkeypatch.chdir(tmp_path)
     for name in ("XDG_CONFIG_HOME", "XDG_DATA_HOME"):
         monkeypatch.setenv(name, str(tmp_path / name))
@@ -143,9 +144,11 @@ def test_a_list_of_labels_is_shown_and_matched(check):
 
 
 @pytest.mark.usefixtures("check")
-def test_predict_reads_the_file_of_the_last_start():
+@pytest.mark.parametrize(("version", "missing"), [(4, {"weight": [999]}), (3, {})])
+def test_predict_reads_the_file_of_the_last_start_for_new_models(monkeypatch, version, missing):
+    monkeypatch.setattr("cli.results.model_code.facts_in", lambda _: {"preparation": version})
     (file := Path("a.toml")).write_text("[data.missing]\nweight = [999]\n")
     start().config.data_dir.mkdir(parents=True)
     remember(start(file))
     flags = argparse.Namespace(file=file, config=None, data_dir="", missing=[], date_numbers=[])
-    assert prediction._own_table(flags)["missing"] == {"weight": [999]}
+    assert prediction._own_table(flags)["missing"] == missing

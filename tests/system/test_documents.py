@@ -41,6 +41,9 @@ def test_every_command_of_a_document_can_be_run(name, tmp_path_factory):
         write_files(reader.folder, TEXTS[name])
         if any(step.startswith(("gossipctl", "curl")) for step in todo) and TOUR not in todo:
             reader.do(TOUR)  # its reader has taken it before
+        if name == "matching.md":  # its reader has got a job from the founder
+            (reader.folder / "job.toml").unlink()
+            reader.do("gossipd init --data ward.csv --predict outcome")
         for step in todo:
             reader.do(step)
         reader.assert_sound()
