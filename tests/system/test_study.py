@@ -32,7 +32,7 @@ class Year:
         self.sites, self.rows, self.author = {}, {}, "North"
         self.trained = {}  # by run and site: its rows, and the rounds in which it took steps
         self.inherited = {}  # by run: the sites of the runs that it continues
-        self.interrupted = None  # a run and a site whose history lacks a round that it has begun
+        self.interrupted = set()  # runs and sites whose history may lack a round that they began
         self.hashes = {}  # by run: of the first model that was exported
 
     def table(self, site, rows):
@@ -138,7 +138,7 @@ class Year:
         for one in found["sites"]:
             rows, rounds = truth[one["name"]]
             assert one["records"] + one["held_out"] == rows, site
-            assert 0 <= one["rounds"] - rounds <= ((run, one["name"]) == self.interrupted), site
+            assert 0 <= one["rounds"] - rounds <= ((run, one["name"]) in self.interrupted), site
         assert [one["name"] for one in found["inherited"]] == self.inherited[run], site
         assert found["signed_by"] == sorted(truth), site
         assert found["model_sha256"] == self.hashes.setdefault(run, found["model_sha256"]), site
@@ -185,7 +185,8 @@ def a_site_is_off_for_some_rounds(year, is_secure):
     """With secure aggregation the draft needs all sites, so the others wait."""
     year.until("trains", lambda site: year.status(site)["round"] >= 3, ["East"])
     year.stop("East")
-    year.interrupted = year.run, "East"
+    # Its last sum may be complete for some sites only. The others take that round's model.
+    year.interrupted = {(year.run, site) for site in (ROWS if is_secure else ["East"])}
     at = year.status("North")["round"]
     if is_secure:
         year.until("waits", lambda site: year.status(site)["state"] == "waiting")
@@ -215,7 +216,7 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     job = year.folder / "job.toml"
     text = job.read_text().replace('"East"]', '"East", "West"]')
     text = text.replace("min_peers = 4", "min_peers = 5").replace("passes = 30", "rounds = 10")
-    job.write_text(re.sub(r'"admitted" = .*', '"admitted" = {kind = "left out"}', text))
+    job.write_text(re.sub(r'"weight" = .*', '"weight" = {kind = "left out"}', text))
     year.ctl("North", "job", "submit", job)
     year.approve_in_turn()
     corrected = year.finish()

@@ -127,7 +127,7 @@ def test_owners_agree_on_one_scale(network):
     before = north.call("job.show")["job"]["data"]["columns"]["age"]
     for peer in (north, south):
         shown = peer.call("data.figures")
-        assert set(shown["figures"]) == {"admitted", "age", "creatinine", "weight"}
+        assert set(shown["figures"]) == {"age", "creatinine", "weight"}
         peer.call("data.share", run=shown["run"], figures=shown["figures"])
     wait_until(lambda: len(north.call("data.scales")["owners"]) == 2, START_S, "north has both")
     scales = north.call("data.scales")
