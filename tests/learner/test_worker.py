@@ -32,6 +32,7 @@ def ask(sock, message, payload=b""):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 def test_a_worker_process_trains_and_mixes_and_exits_when_its_channel_closes(
     process, configure, small_job
 ):
