@@ -87,7 +87,7 @@ def draft(
         if table.unclear.get(name) == NO_NAME:
             continue
         if question := table.unclear.get(name, "" if one_line(name) else "its name is invisible"):
-            drafted = Draft(Column("left out"), question)
+            drafted = Draft(Column("left out"), question, quotes_cell=name in table.unclear)
         elif name in files:
             drafted = files[name]
         elif name in predict:
@@ -262,7 +262,8 @@ def as_toml(columns: Mapping[str, Draft]) -> str:
             or (key in ("typical", "spread") and column.kind in ("number", "date"))
         }
         pairs = [f"{key} = {_value(value)}" for key, value in given.items()]
-        why = " ".join(drafted.why.split())
+        why = "unclear: see gossipd data check" if drafted.quotes_cell else drafted.why
+        why = " ".join(why.split())
         lines.append(f"{toml_value(name)} = {{{', '.join(pairs)}}}" + (f"  # {why}" if why else ""))
     return "\n".join(lines) + "\n"
 

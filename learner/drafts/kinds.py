@@ -71,6 +71,7 @@ class Draft:
     column: Column
     why: str = ""
     heading: str = field(default="", compare=False)  # its name in the table
+    quotes_cell: bool = False  # then `why` is for the owner alone, and not for the job
     is_retyped: bool = False  # its cells look like another kind; `why` tells
 
 

@@ -67,6 +67,8 @@ def propose(
     spare = {heading: one for heading, one in candidates.items() if heading not in taken}
     namesakes = {name: candidates[pairs[name]] for name in pairs if name not in own.names}
     renamed = _renamed(used, pairs, namesakes, spare)
+    moved = {pairs[name] for name in renamed if name in namesakes}
+    spare |= {heading: one for heading, one in candidates.items() if heading in moved}
 
     matches = []
     for name, column in used.items():

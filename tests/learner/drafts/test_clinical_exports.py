@@ -402,3 +402,9 @@ def test_a_label_is_not_swapped_like_the_owners_codes(site, kind):
     found = fit(table, {"sex": column}, OwnTable(values={"sex": {"1": "2", "2": "1"}}))
     one, two, male = found.values["sex"][:3]
     assert male == two < one
+
+
+def test_an_ambiguous_date_is_quoted_to_the_owner_and_not_in_the_job(site):
+    site.write(died=cycle("03/04/1951", "05/06/1951")).draft()
+    assert "1951" in site.said
+    assert "1951" not in as_toml(site.drafts)
