@@ -236,7 +236,12 @@ def as_a_program(monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.usefixtures("as_a_program")
-@pytest.mark.parametrize("form", FORMS, ids=lambda form: form.name)
+@pytest.mark.parametrize(
+    "form",
+    # `rounds` finds the learners among the daemons' children.
+    [pytest.param(form, marks=[pytest.mark.cold] * (form.name == "rounds")) for form in FORMS],
+    ids=lambda form: form.name,
+)
 def test_a_benchmark_gives_its_figures(form, tmp_path, capsys):
     missing = [name for name in form.needs if importlib.util.find_spec(name) is None]
     if missing := missing + [name for name in form.programs if shutil.which(name) is None]:

@@ -82,7 +82,11 @@ def _start(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *r
     request |= {"files": [*files], "new_session": new_session or group == 0}
     with _connect(request.pop("source"), request.pop("modules"), request["env"]) as server:
         socket.send_fds(server, [json.dumps(request).encode()], [*files.values()])
-        self.pid, self._child_created = int(server.recv(32)), True
+        try:
+            self.pid, self._child_created = int(server.recv(32)), True
+        except (ValueError, ConnectionError):
+            log = Path(f"{server.getpeername()}.log").read_text()
+            raise RuntimeError(f"the fork server has ended:\n{log}") from None
         ending = server.detach()
 
     def waitpid(pid, flags):
@@ -156,9 +160,11 @@ def _connect(source, modules, env):
         key += sorted(one for one in env.items() if one[0].startswith("HF_"))
     known, digest = json.loads(env[SETTINGS]), hashlib.sha256(repr(key).encode())
     name = f"{known['folder']}/forks-{digest.hexdigest()[:8]}"
-    with open(f"{name}.log", "a") as log:
-        fcntl.flock(log, fcntl.LOCK_EX)
-        if not os.path.exists(name):
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with open(f"{name}.lock", "a") as lock, open(f"{name}.log", "a") as log:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if connection.connect_ex(name):
+            Path(name).unlink(missing_ok=True)  # of a caller that a test has killed
             with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
                 listener.bind(name)
                 listener.listen(128)
@@ -172,7 +178,5 @@ def _connect(source, modules, env):
                     stderr=log,
                     check=True,
                 )
-        fcntl.flock(log, fcntl.LOCK_UN)  # the server keeps the file open
-    connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    connection.connect(name)
+            connection.connect(name)
     return connection

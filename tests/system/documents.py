@@ -94,6 +94,7 @@ class Reader:
         for example, ours in EXAMPLES.items():
             step = step.replace(example, ours)
         if step.startswith("make demo") and forks.SETTINGS in os.environ:
+            assert ".venv/bin/gossipd demo" in self._run(["make", "--dry-run", "demo"])
             step = "gossipd demo --rounds 90"  # a peer that starts cold would join after the end
         step = re.sub(
             r"\b(TICKET|PEER|RUN)\b(?: \[.*\])?", lambda word: self._look_up(word[1]), step

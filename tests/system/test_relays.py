@@ -80,6 +80,7 @@ def test_a_relay_that_stops_to_answer_costs_nobody_else_its_place(closed):
 
 
 @pytest.mark.long
+@pytest.mark.cold  # a masked sum of peers with different seeds of `hash`
 def test_members_that_close_their_doors_later_are_linked_through_another_one(closed):
     web = closed(4, open_ones=4)
     for name in ("p2", "p3"):
