@@ -86,8 +86,10 @@ def trial(scenario: Scenario, seed: int) -> Trial:
 
 def _drafted(source: str, scenario: Scenario, seed: int) -> Job:
     """The job that `gossipd init` drafts, which has to find the patients' column itself. Without
-    its penalty the models overfit, which is where figures are most easily too good."""
-    job = job_from_toml(draft_job(source, [TARGET], "", OwnTable(), 2), source="job.toml")
+    its penalty the models overfit, which is where figures are most easily too good. Numbers are
+    fitted by least squares, which `_truth` assumes."""
+    text = draft_job(source, [TARGET], "", OwnTable(), 2).replace(", never_negative = true", "")
+    job = job_from_toml(text, source="job.toml")
     return replace(
         job,
         seed=seed,
