@@ -38,6 +38,7 @@ def encoder(tmp_path, monkeypatch, own_caches):  # noqa: F811
     monkeypatch.setattr(
         pinning, "pin", lambda name, say: replace(base, name=name, revision="a" * 40)
     )
+    monkeypatch.setattr("gossipd.exports.finding.lacking", lambda _: "")  # `counted` needs no timm
     monkeypatch.chdir(tmp_path)
     save_pictures(tmp_path / "scans", ROWS)
     with counted() as found:
