@@ -20,6 +20,7 @@ from overlay.membership.revocations import MAX_REVOCATIONS
 from overlay.membership.signatures import seal
 from overlay.wire.revocation import MAX_REASON
 
+LEAST_ID_BESIDE_NAME = 4  # letters; ids begin with a shorter name by chance
 JOBLESS = (
     "new members do not take the network's job, because its author was revoked, and this peer"
     " cannot submit it again: {error}; let somebody who may submit jobs do it"
@@ -168,16 +169,18 @@ def peer_named(node: Node, word: str, *, besides: Iterable[str] = ()) -> str:
         if "mistyped" in str(error):
             raise RpcError(Code.UNKNOWN_PEER, str(error)) from None
     # An id has priority over a name, because any peer can choose any name.
-    found = [word] if word in known else [
-        peer for peer, name in known.items()
-        if word and (word in (name, name.rpartition(":")[0]) or peer.startswith(word))
-    ]  # fmt: skip
+    named = [p for p, name in known.items() if word and word in (name, name.rpartition(":")[0])]
+    begun = [peer for peer in known if word and peer.startswith(word) and peer not in named]
+    if named and len(word) < LEAST_ID_BESIDE_NAME:
+        begun = []
+    kinds = [[word]] if word in known else [named, begun]
     # So has a site, which only an issuer can give.
     of_site = [r.peer_id for r in records if word and site_of(r.chain) == word]
-    found = [peer for peer in of_site if peer not in node.overlay.members.revocations] or found
-    if len(found) > 1:  # prefer live members to those that have left
-        table = node.overlay.members
-        found = [peer for peer in found if table.is_live(peer)] or found
+    table = node.overlay.members
+    if of_site := [peer for peer in of_site if peer not in table.revocations]:
+        kinds = [of_site]
+    # Live members come before those that have left, but an absent peer's name never means an id.
+    found = [peer for kind in kinds for peer in [*filter(table.is_live, kind)] or kind]
     if len(found) != 1:
         reason = f"{len(found)} known peers are" if found else "no known peer is"
         message = f"{reason} called {word[:64]!r}; gossipctl members lists them"
