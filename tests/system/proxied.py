@@ -8,6 +8,7 @@ put on everything that one daemon hears, or says, whoever opened the connection.
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -92,15 +93,18 @@ def open_proxied(swarm: Swarm, count: int, *, seed: int) -> Iterator[ProxiedSwar
         yield ProxiedSwarm(swarm, proxies)
 
 
-def owner_of(port: int) -> int | None:
-    """Which process holds the end of a TCP connection that has this local port."""
+def owner_of(port: int, to: int) -> int | None:
+    """Which process has connected from this port `to` that one. Several connections may have the
+    same local port."""
     inodes = {
         f"socket:[{words[9]}]"
-        for line in Path("/proc/net/tcp").read_text().splitlines()[1:]
-        if int((words := line.split())[1].rpartition(":")[2], 16) == port
+        for _ in range(2)  # the kernel may skip a line while other connections end
+        for words in map(str.split, Path("/proc/net/tcp").read_text().splitlines()[1:])
+        if [int(end.rpartition(":")[2], 16) for end in words[1:3]] == [port, to]
     }
     for pid in sorted(map(int, filter(str.isdigit, os.listdir("/proc"))), reverse=True):
-        with contextlib.suppress(OSError):  # it has just closed something, or ended
-            if not inodes.isdisjoint(map(os.readlink, Path(f"/proc/{pid}/fd").iterdir())):
-                return pid
+        for descriptor in glob.glob(f"/proc/{pid}/fd/*"):
+            with contextlib.suppress(OSError):  # just closed; the others still count
+                if os.readlink(descriptor) in inodes:
+                    return pid
     return None

@@ -108,8 +108,8 @@ class _Connection:
 class TcpProxy:
     """Carries connections to `upstream` (a port on loopback) while its block lasts.
 
-    Port 0: connections wait until it is told whom it stands before. `whose(port)` names the client
-    behind a new connection's port, so that a behaviour can be meant for one client only.
+    Port 0: connections wait until it is told whom it stands before. `whose(port, to)` names the
+    client behind a new connection, so that a behaviour can be meant for one client only.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class TcpProxy:
         upstream: int = 0,
         *,
         seed: int = 0,
-        whose: Callable[[int], Hashable] = lambda port: None,
+        whose: Callable[[int, int], Hashable] = lambda port, to: None,
     ) -> None:
         self._upstream = upstream
         self.port = 0
@@ -260,7 +260,8 @@ class TcpProxy:
             client, (_, port) = self._listener.accept()
             client.setblocking(False)
             self._accepted += 1
-            self._connections.append(_Connection(self._accepted, self._whose(port), client))
+            whose = self._whose(port, self.port)
+            self._connections.append(_Connection(self._accepted, whose, client))
 
     def _open_upstreams(self) -> None:
         for connection in list(self._connections):

@@ -142,7 +142,7 @@ def test_a_hole_may_be_one_way(proxy, hole):
 def test_a_fault_may_be_meant_for_one_client(echo):
     mine = set()
     with (
-        TcpProxy(echo, whose=lambda port: "me" if port in mine else "you") as proxy,
+        TcpProxy(echo, whose=lambda port, to: "me" if port in mine else "you") as proxy,
         socket.socket() as sock,
         dial(proxy) as other,
     ):
