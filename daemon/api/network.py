@@ -20,7 +20,6 @@ from overlay.membership.revocations import MAX_REVOCATIONS
 from overlay.membership.signatures import seal
 from overlay.wire.revocation import MAX_REASON
 
-LEAST_ID_BESIDE_NAME = 4  # letters; ids begin with a shorter name by chance
 JOBLESS = (
     "new members do not take the network's job, because its author was revoked, and this peer"
     " cannot submit it again: {error}; let somebody who may submit jobs do it"
@@ -171,8 +170,6 @@ def peer_named(node: Node, word: str, *, besides: Iterable[str] = ()) -> str:
     # An id has priority over a name, because any peer can choose any name.
     named = [p for p, name in known.items() if word and word in (name, name.rpartition(":")[0])]
     begun = [peer for peer in known if word and peer.startswith(word) and peer not in named]
-    if named and len(word) < LEAST_ID_BESIDE_NAME:
-        begun = []
     kinds = [[word]] if word in known else [named, begun]
     # So has a site, which only an issuer can give.
     of_site = [r.peer_id for r in records if word and site_of(r.chain) == word]

@@ -73,6 +73,5 @@ def test_ids_outside_the_member_table_can_be_given():
 
 
 def test_the_name_of_an_absent_peer_is_not_taken_for_the_beginning_of_another_id():
-    assert named("c", NAMES | {B: "c"}, gone=(B,)) == named("c", NAMES | {B: "c"}) == B
     with pytest.raises(RpcError, match="2 known peers"):
-        named("cccc", NAMES | {B: "cccc"}, gone=(B,))
+        named("c", NAMES | {B: "c"}, gone=(B,))

@@ -66,7 +66,7 @@ async def test_added_jobs_stay_when_their_author_is_revoked(tmp_path_factory, sm
             await call(b, "job.remove", name="removed")
             while len(a.catalogue.shown()) > 1:  # noqa: ASYNC110
                 await trio.sleep(0.02)
-        answer = await call(a, "network.revoke", peer="b")
+        answer = await call(a, "network.revoke", peer=b.overlay.my_id)
         assert answer["added_jobs"].startswith("this member added 'kept'. Members that have")
         await check(a)
     async with running(folder / "a") as a:
