@@ -17,6 +17,7 @@ from typing import Any
 import numpy
 import pyarrow
 import torch
+from scipy import special
 from sklearn import metrics
 
 import gossipd
@@ -24,6 +25,7 @@ from benchmarks.honesty.scenarios import TARGET, Scenario, save
 from daemon.job.monitors.choice import Choice
 from daemon.job.state.round_result import RoundResult
 from gossipd.inputs.columns import inputs_of, read_columns, width
+from gossipd.tasks.amounts import KNEE
 from learner.data.held_out.history import FILE
 from learner.data.tables.encoding import write_inputs
 from learner.drafts.drafted_job import draft_job
@@ -79,16 +81,17 @@ def trial(scenario: Scenario, seed: int) -> Trial:
         about = {"job": job.to_json(), "source": source, "data_dir": "", "part": 0, "own": {}}
         (folder / "about.json").write_text(json.dumps(about | {"round": ROUNDS, "run": RUN}))
         shown = compared(folder, limit_s=600, export=True, only=FIGURES)
-        x, y = _as_arrays(scenario.table(FRESH, random, rows=1), job)
+        x, y = as_arrays(scenario.table(FRESH, random, rows=1), job)
         known = [name for name in MODELS if name in shown["models"]]
-        return Trial(shown, {name: _truth(folder / f"{name}.safetensors", x, y) for name in known})
+        with torch.no_grad():
+            said = {one: gossipd.load(folder / f"{one}.safetensors").network()(x) for one in known}
+        return Trial(shown, {name: truth(outputs, y, job) for name, outputs in said.items()})
 
 
 def _drafted(source: str, scenario: Scenario, seed: int) -> Job:
     """The job that `gossipd init` drafts, which has to find the patients' column itself. Without
-    its penalty the models overfit, which is where figures are most easily too good. Numbers are
-    fitted by least squares, which `_truth` assumes."""
-    text = draft_job(source, [TARGET], "", OwnTable(), 2).replace(", never_negative = true", "")
+    its penalty the models overfit, which is where figures are most easily too good."""
+    text = draft_job(source, [TARGET], "", OwnTable(), 2)
     job = job_from_toml(text, source="job.toml")
     return replace(
         job,
@@ -124,7 +127,7 @@ class _Site:
             self.ask(messages.Export(str(file), self._choice.on))
 
 
-def _as_arrays(table: pyarrow.Table, job: Job) -> tuple[torch.Tensor, Any]:
+def as_arrays(table: pyarrow.Table, job: Job) -> tuple[torch.Tensor, Any]:
     """Inputs and targets, scaled as the job says."""
     columns = job.data.columns
     names = read_columns(columns)
@@ -133,21 +136,34 @@ def _as_arrays(table: pyarrow.Table, job: Job) -> tuple[torch.Tensor, Any]:
     for name, part in zip(names, numpy.split(x, ends[:-1], 1), strict=True):
         write_inputs(part, Column(**columns[name]), table[name].to_numpy().astype(float))
     y, target = table[TARGET].to_numpy(), columns[TARGET]
-    is_number = target["kind"] == "number"
-    y = (y - target["typical"]) / target["spread"] if is_number else y == "yes"
-    return torch.from_numpy(x), y
+    if target["kind"] != "number":
+        return torch.from_numpy(x), y == "yes"
+    origin = 0.0 if target.get("never_negative") else target["typical"]
+    return torch.from_numpy(x), (y - origin) / target["spread"]
 
 
-def _truth(file: Path, x: torch.Tensor, y: Any) -> dict[str, float]:
-    model = gossipd.load(file)
-    with torch.no_grad():
-        outputs = model.network()(x).double()
-    if outputs.shape[1] == 1:
+def truth(outputs: torch.Tensor, y: Any, job: Job) -> dict[str, float]:
+    """The figures of a network's outputs for the targets of `as_arrays`, without gossipd's code."""
+    target, outputs = Column(**job.data.columns[TARGET]), outputs.double()
+    if target.never_negative:
+        return _of_amounts(outputs[:, 0].numpy(), y)
+    if target.kind == "number":
         said = outputs[:, 0].numpy()
         return {"r2": metrics.r2_score(y, said), "loss": metrics.mean_squared_error(y, said)}
-    risk = outputs.softmax(1)[:, list(model.classes).index("yes")].numpy()
+    risk = outputs.softmax(1)[:, list(target.classes).index("yes")].numpy()
     return {
         "auroc": float(metrics.roc_auc_score(y, risk)),
         "accuracy": float(((risk > 0.5) == y).mean()),
         "loss": float(-numpy.log(numpy.where(y, risk, 1 - risk)).mean()),
     }
+
+
+def _of_amounts(outputs: Any, y: Any) -> dict[str, float]:
+    """The deviance is twice the integral of (y − t) / min(t / KNEE, 1), from the answer to y."""
+
+    def integral(t: Any) -> Any:
+        below, above = numpy.minimum(t, KNEE), numpy.maximum(t, KNEE)
+        return KNEE * (special.xlogy(y, below) - below) - (y - above) ** 2 / 2
+
+    said = numpy.where(outputs < 0, KNEE * numpy.exp(outputs / KNEE), KNEE + outputs)
+    return {"r2": metrics.r2_score(y, said), "loss": 2 * (integral(y) - integral(said)).mean()}
