@@ -5,6 +5,7 @@ import io
 import os
 import stat
 import tarfile
+from types import SimpleNamespace
 
 import pytest
 
@@ -163,3 +164,19 @@ def test_a_damaged_database_is_named(tmp_path):
         tar.add(tmp_path / "alice" / "state.db", "state.db")
     with pytest.raises(BackupFailed, match="cannot be unpacked: file is not a database"):
         restore(tmp_path / "copy.tar", tmp_path / "new")
+
+
+def test_another_archive_is_not_unpacked(data_dir, tmp_path):
+    with tarfile.open(tmp_path / "other.tar", "w") as tar:
+        tar.add(data_dir / CHECKPOINT, "weights")
+    with pytest.raises(BackupFailed, match="is no copy of a data directory"):
+        restore(tmp_path / "other.tar", tmp_path / "new")
+    assert not any((tmp_path / "new").iterdir())
+
+
+def test_a_copy_that_would_fill_the_disk_is_not_unpacked(data_dir, tmp_path, monkeypatch):
+    back_up(data_dir, tmp_path / "copy.tar")
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=100))
+    with pytest.raises(BackupFailed, match="make room"):
+        restore(tmp_path / "copy.tar", tmp_path / "new")
+    assert not any((tmp_path / "new").iterdir())

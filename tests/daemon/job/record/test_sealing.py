@@ -8,7 +8,7 @@ import safetensors.torch
 import torch
 
 from cli.gossipctl import main
-from daemon.job.record.sealing import NotVerified, seal, verify
+from daemon.job.record.sealing import FORMAT, NotVerified, seal, verify
 from daemon.job.record.statements import NOTICE, TOPIC, Part, Record, Signed, Statement
 from learner.model import checkpoint
 from overlay.membership.signatures import MemberSigner, NoSigner
@@ -118,3 +118,17 @@ def test_files_without_signatures_are_not_verified(file, capsys):
     assert main(["verify", str(file)]) == main(["verify", str(file.parent)]) == 1
     errors = capsys.readouterr().err
     assert all(why in errors for why in ("has no record", "no certificates", "cannot read"))
+
+
+def test_signed_statements_do_not_pass_without_their_authority(file, record):
+    seal(file, record, NoSigner("a"))
+    with pytest.raises(NotVerified):
+        verify(file)
+
+
+def test_a_record_of_a_later_format_asks_for_an_upgrade(file, record, signers, monkeypatch):
+    with monkeypatch.context() as later:
+        later.setattr("daemon.job.record.sealing.FORMAT", FORMAT + 1)
+        seal(file, record, signers[0])
+    with pytest.raises(NotVerified, match="upgrade this one"):
+        verify(file)

@@ -127,3 +127,7 @@ async def test_personal_layers_of_a_secure_run_do_not_leave(peers, small_job):
         assert await fetch_model(b, a, "model 1") == await fetch_model(a, late, "model 1")
         with pytest.raises(JobRejected, match=r"Keep them in model\.personal"):
             await a.job.submit(personal(plain(small_job)))
+        # An author without that run is not refused, and the members start anew.
+        first = await first_models(running, personal(plain(small_job, min_peers=5)))
+        assert first == [first[0]] * 3
+        assert not any(peer.progress.earlier for peer in running)
