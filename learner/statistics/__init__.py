@@ -1,0 +1,1 @@
+"""What a study computes from totals over its sites: statistics, and the model's evaluation."""
