@@ -14,6 +14,7 @@ from typing import Any
 
 from gossipd.bases.pin import is_folder
 from learner.job.algorithms import those
+from learner.job.analysis import check_analysis
 from learner.job.bases.checks import check_pictures, check_pin, check_posted, check_use
 from learner.job.bases.pinning import MODEL_DEFAULTS, base_for, located, written_base
 from learner.job.brought_code import beside, check_code, with_code
@@ -261,6 +262,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_data(job, source)
     problems += check_pictures(job.model, job.data, source)
     problems += check_columns(job.data, source)
+    problems += check_analysis(job, source)
     problems += check_outside(job, source)
     problems += _check_gossip(job.gossip, source)
     problems += _check_robust(job, source)

@@ -22,6 +22,7 @@ from learner.job.data_sources import DOWNLOAD, is_local
 from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
 from learner.job.sections.model import AS_RELEASED, BY_OUTPUTS, MODELS, Model
+from learner.job.sections.statistics import Statistics
 from learner.job.sections.study import Study
 from learner.job.sections.training import Privacy, Training
 from learner.job.secure_sums import LEAST_MEMBERS
@@ -47,6 +48,7 @@ __all__ = [
     "Partition",
     "Privacy",
     "Robust",
+    "Statistics",
     "Study",
     "Training",
 ]
@@ -317,6 +319,18 @@ class Job:
     robust: Robust = section(Robust)
     privacy: Privacy = section(Privacy)
     study: Study = section(Study)
+    statistics: Statistics = section(Statistics)
+
+    @property
+    def has_statistics(self) -> bool:
+        """Whether it asks for built-in statistics; a script's own totals are none."""
+        asked = self.statistics
+        return asked.table_one or asked.curves or asked.regression != "none"
+
+    @property
+    def trains(self) -> bool:
+        """Whether it trains a model."""
+        return not self.statistics.only
 
     def rests(self, round: int) -> bool:
         """Whether round `round` only mixes."""

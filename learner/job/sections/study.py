@@ -37,6 +37,13 @@ class Study:
         since=STUDIES_SINCE,
         continues=True,
     )
+    evaluation: str = setting(
+        "none",
+        "after training, evaluate on all sites' records together: held-out, or cross-validation"
+        " (five folds, and each site left out once; for tables and frozen bases)",
+        choices=("none", "held-out", "cross-validation"),
+        since=STUDIES_SINCE,
+    )
 
     @property
     def expected(self) -> tuple[str, ...]:

@@ -1,0 +1,138 @@
+"""Which columns a job's statistics are about, and what can be wrong with them. No numpy."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from learner.job import columns as meaning
+from learner.job.columns import Column
+from learner.job.sections.statistics import Statistics
+from learner.job.settings import Job
+from learner.schema import Problem, SchemaError, suggestion
+
+KINDS = ("number", "date", "yes/no", "category")
+MOST_TERMS = 200  # each step of a regression sends and stores the square of this
+# At least so many steps in a spread of the times, so that the days of a long study stay apart.
+TIME_STEPS = 500
+
+Mistake = tuple[str, str, str]  # the key, what is wrong, and what would be right
+
+
+@dataclass(frozen=True, slots=True)
+class Analysis:
+    """A job's section [statistics], with the defaults that follow from its `columns`."""
+
+    settings: Statistics
+    columns: Mapping[str, Column]
+
+    @classmethod
+    def of(cls, job: Job) -> Analysis:
+        """Of a job that has its columns. Raises SchemaError."""
+        return cls(job.statistics, meaning.read(job.data.columns))
+
+    @property
+    def predicted(self) -> list[str]:
+        """The predicted columns."""
+        return sorted(name for name, column in self.columns.items() if column.predict)
+
+    @property
+    def outcome(self) -> str:
+        """The outcome's column; of a time to an event, that of the event."""
+        events = [name for name in self.predicted if self.columns[name].events]
+        return events[0] if events else self.settings.outcome or self.predicted[0]
+
+    @property
+    def time(self) -> str:
+        """The column with the time to an event, or ''."""
+        if not self.columns[self.outcome].events:
+            return ""
+        return next(name for name in self.predicted if name != self.outcome)
+
+    @property
+    def time_step(self) -> float:
+        """To multiples of which the curves round times."""
+        power = math.floor(math.log10(self.columns[self.time].spread / TIME_STEPS))
+        return self.settings.time_step or float(f"1e{power}")
+
+    @property
+    def inputs(self) -> list[str]:
+        """The input columns of which there can be statistics."""
+        return sorted(n for n, one in self.columns.items() if one.kind in KINDS and not one.predict)
+
+    @property
+    def terms(self) -> list[str]:
+        """The columns of the regression."""
+        return list(dict.fromkeys(self.settings.terms)) or self.inputs
+
+    @property
+    def dividing(self) -> list[str]:
+        """The inputs whose values the job lists, so that each can have a curve."""
+        return [n for n in self.inputs if self.columns[n].classes or self.columns[n].levels]
+
+    @property
+    def regressions(self) -> tuple[str, ...]:
+        """The regressions that suit the outcome."""
+        outcome = self.columns[self.outcome]
+        if outcome.kind == "number":
+            return ("linear", "poisson")
+        return ("cox",) if self.time else ("logistic",) if len(outcome.classes) == 2 else ()
+
+
+def check_analysis(job: Job, source: str) -> list[Problem]:
+    """Every mistake in `study.evaluation` and [statistics]."""
+    mistakes = list(_of_job(job))
+    if job.has_statistics and job.data.columns:
+        try:
+            analysis = Analysis.of(job)
+            meaning.tasks_for(analysis.columns)
+        except (SchemaError, ValueError):  # `check_columns` reports them
+            pass
+        else:
+            mistakes += [(f"statistics.{key}", a, b) for key, a, b in _of_columns(analysis)]
+    return [Problem(source, *mistake) for mistake in mistakes]
+
+
+def _of_job(job: Job) -> Iterator[Mistake]:
+    settings, evaluates = job.statistics, job.study.evaluation != "none"
+    asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
+    for key in filter(asked.get, asked):
+        if job.privacy.active:
+            yield key, "exact totals have no noise, so ε would not cover them", "leave it out"
+        if len(job.study.sites) < 2:
+            yield key, "totals need a roster of two or more sites", "name them in study.sites"
+    if job.has_statistics and not (job.data.columns or job.data.attached):
+        yield "statistics", "need data.columns", "gossipd init --data FILE --statistics drafts them"
+    if settings.only and not asked["statistics"]:
+        yield "statistics.only", "leaves nothing to do", "set table_one, regression or curves"
+    if settings.script and not job.trains_script:
+        yield "statistics.script", "needs the owners' script", 'set model.name = "script"'
+    if evaluates and (job.trains_script or not job.trains):
+        yield "study.evaluation", "needs a model that gossipd trains itself", "leave it out"
+    if settings.curves_by and not settings.curves:
+        yield "statistics.curves_by", "is for curves", "set statistics.curves = true"
+
+
+def _of_columns(analysis: Analysis) -> Iterator[Mistake]:
+    settings = analysis.settings
+    if (name := settings.outcome) and name not in analysis.predicted:
+        yield "outcome", f"{name!r:.80} is not predicted", suggestion(name, analysis.predicted)
+        return
+    if settings.regression not in (possible := (*analysis.regressions, "none")):
+        yield "regression", f"does not suit {analysis.outcome}", f"take {' or '.join(possible)}"
+    for name in sorted(set(settings.terms) - set(analysis.inputs)):
+        wrong = f"{name!r:.80} is no input of kind {', '.join(KINDS)}"
+        yield "terms", wrong, suggestion(name, analysis.inputs)
+    for name, value in settings.references.items():
+        column = analysis.columns.get(name)
+        if column is None or not column.classes:
+            yield "references", f"{name!r:.80} is no category", "leave it out"
+        elif value not in column.classes:
+            wrong = f"{value!r:.80} is no value of {name}"
+            yield "references", wrong, suggestion(str(value), column.classes)
+    if settings.curves and not analysis.time:
+        yield "curves", "need a time to an event", "draft the job with --time"
+    if (name := settings.curves_by) and name not in analysis.dividing:
+        wrong = f"{name!r:.80} is no input with listed values"
+        yield "curves_by", wrong, suggestion(name, analysis.dividing)
