@@ -56,6 +56,7 @@ class Fit:
     notes: list[str] = field(default_factory=list)
     values: dict[str, Numbers] = field(default_factory=dict)
     texts: dict[str, Cells] = field(default_factory=dict)
+    unlisted: dict[str, Cells] = field(default_factory=dict)  # a category's cells, if it has others
     unused: list[str] = field(default_factory=list)
     missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
     group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
@@ -290,6 +291,8 @@ def _read(found: Fit, table: Table, name: str, column: Column, here: str, own: O
     if column.kind in rules.WRITTEN:
         found.texts[name] = cells.as_texts
     if column.kind == "category":  # "none" may be one of its values
+        if ((values < 0) | (values >= len(column.values))).any():
+            found.unlisted[name] = cells.as_texts
         empty = numpy.isnan(values)
     if count := int(empty.sum()):
         found.missing[name] = count
