@@ -180,6 +180,7 @@ class Predict(Question[Table]):
     threshold: float | None
     event: str
     base: str
+    site: str = ""
 
 
 @dataclass(frozen=True)

@@ -43,6 +43,10 @@ OLD_LIMITS = (
     " files or reaching your other programs; restart the daemon before you approve."
 )
 MOST_CHANGES, MOST_COLUMNS = 12, 30
+BASE_RATE = (
+    "your site's base rate (how frequent or high the outcome is) to the other members and to all"
+    " who get the model, because each site has its own intercept"
+)
 OPEN = "none: neighbours can learn about single records from the models (docs/privacy.md)"
 SUM_ONLY = "no differential privacy: nothing limits what the sums tell about single records"
 
@@ -209,6 +213,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             *_columns(job["data"].get("columns") or {}),
             ("sends", sends),
             ("tells", _told(job)),
+            ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
             ("never sends", "your records"),
             ("privacy", limit if privacy["mechanism"] != "none" else SUM_ONLY if sums else OPEN),
             ("budget", answer.get("budget")),

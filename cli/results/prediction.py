@@ -67,6 +67,12 @@ def add_commands(commands: Commands) -> None:
         help="of two classes, the one that threshold and sensitivity are for (default: the job's)",
     )
     command.add_argument(
+        "--site",
+        default="",
+        metavar="NAME",
+        help="the site of the study whose base rate the answers assume (default: a new site)",
+    )
+    command.add_argument(
         "--network", default="", metavar="CODE",
         help="package.module:function or net.py:function that makes the network, for a model of"
              " own code",
@@ -173,6 +179,7 @@ def _answers(
         threshold=arguments.threshold,
         event=arguments.event,
         base=base,
+        site=arguments.site,
     )
     found = ask(question, reach=network.reach)
     if arguments.output is not None and arguments.records:
@@ -341,6 +348,8 @@ def about(facts: dict[str, Any]) -> str:
         ("loss", number(loss)),
         *others,
         ("on held-out", figures.get("records")),
+        ("of the site", facts.get("figures_at") if figures else None),
+        ("intercepts for", ", ".join(map(str, facts.get("site_intercepts", ())))),
         ("predicts", ", ".join([*predicted, *facts.get("predicts", ())])),
         (
             "classes",

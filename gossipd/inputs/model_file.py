@@ -25,6 +25,7 @@ from gossipd.inputs.networks import BUILT_IN, built_in, count_weights, of_torchv
 from gossipd.inputs.pictures import PictureDamaged, pixels
 from gossipd.inputs.preparation import NEWEST, UNNAMED
 from gossipd.inputs.rows import is_frame, rows_of
+from gossipd.inputs.site_intercepts import TENSOR, at_site, with_intercepts
 from gossipd.inputs.value_labels import class_named, without_labels
 from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
@@ -46,6 +47,38 @@ class Model:
     def __init__(self, facts: Mapping[str, Any], tensors: dict[str, Tensor]) -> None:
         self.facts, self.tensors = facts, tensors
         self._network: nn.Module | None = None
+        self._site = ""
+
+    @property
+    def sites(self) -> tuple[str, ...]:
+        """The sites that have trained an intercept of their own; see `assume_site`."""
+        return tuple(name for name, row in self._intercepts().items() if row.any())
+
+    @property
+    def site(self) -> str:
+        """The site for which the model answers, '' for a new one."""
+        return self._site
+
+    def assume_site(self, site: str) -> None:
+        """Answer with the base rate of one of the `sites`. At first, and with '', the model answers
+        for a new site, with the mean of their intercepts. Raises ValueError."""
+        known = {name.casefold(): name for name in self.sites}
+        if site and site.casefold() not in known:
+            others = f"name one of {printable(', '.join(self.sites))}, or " * bool(known)
+            raise ValueError(f"the model has no intercept for {site!r}: {others}name no site")
+        self._site = known.get(site.casefold(), "")
+        if self._network is not None:
+            at_site(self._network, self._site)
+
+    def _intercepts(self) -> dict[str, Tensor]:
+        """Each site's row. Raises ValueError."""
+        if not (names := self.facts.get("site_intercepts")):
+            return {}
+        rows = next((one for name, one in self.tensors.items() if name.endswith(TENSOR)), None)
+        shape = (len(names), self.facts.get("outputs")) if isinstance(names, list | tuple) else None
+        if rows is None or rows.shape != shape:
+            raise ValueError("the model's file is damaged: its sites do not fit its intercepts")
+        return dict(zip(map(str, names), rows, strict=True))
 
     @property
     def classes(self) -> tuple[str, ...]:
@@ -167,7 +200,7 @@ class Model:
                 tuple(self.facts["shape"]), self.facts["outputs"], **self.facts["model"]["options"]
             )
         self._fill(made, self._state(made))
-        self._network = made.eval()
+        self._network = at_site(made, self._site).eval()
         return self._network
 
     def _maker(self, given: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
@@ -186,7 +219,7 @@ class Model:
                     "the weights are not of this network: the file describes a larger one than it"
                     " has; export it again"
                 )
-            return built_in(name, columns)
+            return with_intercepts(built_in(name, columns), [*self._intercepts()])
         if not name.startswith("torchvision:"):
             raise ValueError(f"give the function that makes the network: {printable(name)}")
         from torchvision import models

@@ -100,6 +100,8 @@ class Dataset:
     """The pretrained base that has made the inputs of pictures or texts."""
     bases_dir: str = ""
     """Where it is: a peer's folder of bases, '' for this user's."""
+    site: str = ""
+    """The site in `model.site_intercepts` whose records these are, or ''."""
 
     def __post_init__(self) -> None:
         if len(self.choosing) != len(self.y_test):

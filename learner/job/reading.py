@@ -40,6 +40,7 @@ from learner.job.combinations import (
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
 from learner.job.references import is_code_reference
+from learner.job.sections.model import check_intercepts
 from learner.job.sections.study import check_study
 from learner.job.secure_sums import check_secure_sums, with_defaults
 from learner.job.settings import FEW_A_ROUND, MODELS, Gossip, Job
@@ -215,6 +216,7 @@ def _check_posted(job: Job, source: str) -> list[Problem]:
 
 def _cross_check(job: Job, source: str) -> list[Problem]:
     problems = _check_texts(job, source) + check_study(job.study, source)
+    problems += check_intercepts(job.model, source, is_private=job.privacy.active)
     if unsound := check_pin(job.model.base, job.model.pinned, source):
         problems += unsound
         job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise

@@ -25,6 +25,7 @@ from gossipd.bases import tuned
 from gossipd.bases.pin import Base
 from gossipd.inputs.columns import Columns, with_features
 from gossipd.inputs.networks import BUILT_IN, built_in, cnn, linear, mlp, of_torchvision, table
+from gossipd.inputs.site_intercepts import with_intercepts
 from learner import imports, seeds
 from learner.encoders import encoder_of
 from learner.errors import LearnerError
@@ -198,7 +199,7 @@ def _factory(model: job.Model, columns: Columns | None) -> Callable[..., Any]:
     if is_brought(name):
         return references.load_text(name, model.code, kind="model")
     if name in BUILT_IN:
-        return built_in(name, columns)
+        return with_intercepts(built_in(name, columns), model.site_intercepts)
     if name.startswith("torchvision:"):
         return _torchvision_factory(name.partition(":")[2])
     if references.is_code_reference(name):

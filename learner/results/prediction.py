@@ -49,17 +49,20 @@ def answered(
     threshold: float | None = None,
     event: str = "",
     base: str = "",
+    site: str = "",
 ) -> dict[str, Any]:
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
     of the table; `keep`: the columns to show beside the answers; `network`: the function that makes
     a network of own code; `code`: the text of its file, for `net.py:function`; `trained_by`: the
     job's file, for a model with weights only; `threshold`, `event`: see `Model.decide`; `base`: the
-    folder of the model's base. Raises LearnerError, SchemaError, ValueError, OSError."""
+    folder of the model's base; `site`: see `Model.assume_site`. Raises LearnerError, SchemaError,
+    ValueError, OSError."""
     model = gossipd.load(file, base=base, download=False)
     if not records:
         return {"facts": model.facts}
-    notes: list[str] = []
+    model.assume_site(site)
+    notes = [_assumed_site(model)] if model.sites else []
     build = _failures_of(network)(partial(_build, model, network, code))
     if isinstance(model, BareModel):
         notes += complete(
@@ -104,7 +107,17 @@ def answered(
         "threshold": threshold,
         "units": {name: column.get("unit", "") for name, column in columns.items()},
         **({"labels": labels} if (labels := class_labels(columns)) else {}),
+        **({"site": model.site or None} if model.sites else {}),
     }
+
+
+def _assumed_site(model: gossipd.Model) -> str:
+    if model.site:
+        return f"the answers assume the base rate of {model.site}"
+    return (
+        "the answers assume a new site, with an average base rate; for records of"
+        f" {', '.join(model.sites)}, add --site NAME"
+    )
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from typing import Any
 from torch import nn
 
 from gossipd.inputs.preparation import AS_STORED
+from gossipd.inputs.site_intercepts import at_site
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -70,6 +71,7 @@ def answer(question: SavedModel) -> dict[str, Any]:
         return {"path": question.export, "size_bytes": size}
     held_out = _data(job, question)
     module = _model(job, found, meaning_of(job, held_out), question.bases)
+    at_site(module, found.meaning.get("figures_at", ""))
     if not len(held_out.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
     objective = Objective.of(job)

@@ -193,6 +193,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     found: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
     if job.data.source == "none":
         return found
+    if job.model.site_intercepts:
+        found |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
     if job.model.base:
         found["base"] = job.model.pinned | (
             {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}

@@ -20,6 +20,11 @@ from learner.training.device import choose
 
 logger = logging.getLogger("learner")
 
+NO_INTERCEPT = (
+    "this peer stands for no site in model.site_intercepts, so the model assumes the other sites'"
+    " average base rate here; the job's author can add your site"
+)
+
 
 class RunData:
     """The `dataset` of a learner. Which earlier run it goes on with is known only once the model is
@@ -40,7 +45,10 @@ class RunData:
         self.dataset, self._history = data.load_job_for_run(
             job, command.source, command.data_dir, own, self._past, setting
         )
+        self.dataset = replace(self.dataset, site=command.site)
         self.notes = (*self.dataset.notes, *data.privacy_notes(job, self.dataset))
+        if job.model.site_intercepts and not command.site:
+            self.notes += (NO_INTERCEPT,)
         self.changed, self.since = "", 0
         self._has_failed = False
 

@@ -15,6 +15,7 @@ from torch import Tensor, nn
 from gossipd.bases.adapters import ORIGINALS
 from gossipd.inputs.limits import beyond_memory
 from gossipd.inputs.networks import WEIGHT_BYTES
+from gossipd.inputs.site_intercepts import at_site
 from gossipd.script.frozen import mark
 from learner import seeds
 from learner.aggregation.distances import exact_norm
@@ -121,9 +122,10 @@ def one_peer_on(
 def model_for(job: Job, data: Dataset, part: int = 0) -> nn.Module:
     """The job's initial model for these data. Raises LearnerError."""
     shape, columns = data.input_shape, job.data.columns
-    return models.build(
+    model = models.build(
         job.model, shape, data.classes, job.seed, part, columns=columns, bases_dir=data.bases_dir
     )
+    return at_site(model, data.site)
 
 
 def many_peers(

@@ -16,6 +16,7 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.bases.bodies import Body
+from gossipd.inputs.site_intercepts import SiteIntercepts
 from gossipd.inputs.table_network import Bends, Beside
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import UpcomingBatches
@@ -32,7 +33,7 @@ from learner.training.torch_internals import WORDS_OF_STATE, has_hooks, random_s
 # Cheap layers that depend only on weights and input: computing many peers at once is faster.
 PLAIN = (
     nn.Sequential, nn.Linear, nn.Flatten, nn.Identity, nn.ReLU, nn.LeakyReLU, nn.Tanh, nn.Sigmoid,
-    nn.GELU, nn.SiLU, nn.ELU, Bends, Beside,
+    nn.GELU, nn.SiLU, nn.ELU, Bends, Beside, SiteIntercepts,
 )  # fmt: skip
 
 
@@ -245,6 +246,8 @@ class ManyPeers:
                 if layers is not None:
                     layers[name] = inputs, outputs.requires_grad_()
                 inputs, beside = outputs if beside is None else beside.joined(inputs, outputs), None
+            elif isinstance(layer, SiteIntercepts):
+                inputs = inputs + layer.chosen(parts[f"{name}.intercepts"])[:, None]
             elif isinstance(layer, nn.Flatten):
                 inputs = inputs.flatten(2)
             elif not isinstance(layer, nn.Sequential):

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor
 
+from gossipd.inputs import site_intercepts
 from learner.job.settings import Job, Optimizer
 from learner.model.vector import Layout
 from learner.training.torch_internals import plain
@@ -81,6 +82,10 @@ class Penalty:
         if job.model.base and job.model.trained == "all":  # it would pull pretrained weights to 0
             for entry, part in zip(layout.entries, layout.parts(self._applies), strict=True):
                 part.mul_(entry.name.startswith("head."))
+        for entry, part in zip(layout.entries, layout.parts(self._applies), strict=True):
+            if job.model.site_intercepts and entry.name.endswith(site_intercepts.TENSOR):
+                # At most a standard normal prior: base rates differ more than a weight may.
+                part.fill_(min(1.0, 1 / job.optimizer.penalty))
 
     def added(
         self,

@@ -81,6 +81,8 @@ async def repeat(
     sites = tuple(site for site in (*study.sites, *new) if site not in dropped)
     if study.sites:
         settings = _for_sites(settings, replace(study, sites=sites, without=()))
+        if settings.model.site_intercepts and not continues:  # a continued model keeps its shape
+            settings = replace(settings, model=replace(settings.model, site_intercepts=sites))
     else:
         settings = _for_peers(settings, len(learners))
     seed = int.from_bytes(hashlib.sha256(posted.run.encode()).digest()[:4]) >> 1

@@ -50,10 +50,24 @@ class Configuration:
     ) -> None:
         self._local, self._board, self._config = local, board, config
         self._store, self._attachments = local.store, attachments
+        self._site: str | None = None  # what the last learner was told
 
     def folder(self, posted: PostedJob) -> Path:
         """Where the run's checkpoints are."""
         return checkpoint_dir(self._config.data_dir, posted.run)
+
+    def has_site_changed(self) -> bool:
+        """Whether the learner trains another intercept than this peer's, which has got its site
+        since. True once for each change."""
+        posted = self._board.posted
+        if posted is None or self._site in (None, self._site_in(posted.job)):
+            return False
+        self._site = None
+        return True
+
+    def _site_in(self, job: Job) -> str:
+        me, sites = self._local.overlay.my_id, self._local.sites
+        return next((one for one in job.model.site_intercepts if me in sites.members_of(one)), "")
 
     # Before the learner loads the job.
 
@@ -84,6 +98,7 @@ class Configuration:
         self._local.progress.part = part
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
         text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
+        self._site = self._site_in(job)
         return Configure(
             job=text,
             source=config.data.source,
@@ -102,6 +117,7 @@ class Configuration:
             script_socket=str(config.script_socket),
             own=config.own_table(job.name),
             bases=str(config.bases_dir),
+            site=self._site,
         )
 
     async def _remember_private_data(self, posted: PostedJob) -> list[str]:

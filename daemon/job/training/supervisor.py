@@ -121,6 +121,9 @@ class Supervisor:
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self.restart()
+            if self._configuration.has_site_changed():
+                await self.save()
+                self.restart()
             if local.stopped_for_all and not was_stopped:
                 await self.save(evaluates=True)
                 await self.finish_script(f"the job was stopped {local.stopped_for_all}")

@@ -5,9 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from learner.schema import setting
+from learner.job.sections.study import why_no_sites
+from learner.schema import Problem, setting
 
-MODELS = ("linear", "mlp", "table", "cnn", "convnet", "values", "script")
+NETWORKS = ("linear", "mlp", "table", "cnn", "convnet")
+MODELS = (*NETWORKS, "values", "script")
 # The versions of `model.freezing`.
 AS_RELEASED, BY_OUTPUTS = 1, 2
 
@@ -57,6 +59,12 @@ class Model:
         " state_dict, patterns such as *norm*, or head (the layer that gives the outputs)",
         since=16,
     )
+    site_intercepts: tuple[str, ...] = setting(
+        (),
+        "the sites of a study that have an intercept of their own, in a built-in network. It shows"
+        " the others a site's base rate (docs/studies.md)",
+        since=19,
+    )
     code: str = setting(
         "",
         "the text of FILE.py; gossipctl job submit reads it in the folder of the job file, and"
@@ -105,3 +113,16 @@ class Model:
             ' load trained weights in your own code, or set model.trained = "all". For random'
             " weights on purpose, set model.freezing = 1"
         )
+
+
+def check_intercepts(model: Model, source: str, *, is_private: bool) -> list[Problem]:
+    """Why the job cannot have its `site_intercepts`."""
+    key = "model.site_intercepts"
+    if not model.site_intercepts:
+        return []
+    if model.name not in NETWORKS:
+        return [Problem(source, key, f"is for the networks {', '.join(NETWORKS)}", "leave it out")]
+    if is_private:
+        return [Problem(source, key, "would get the noise of all private sites", "leave it out")]
+    wrong = why_no_sites(model.site_intercepts)
+    return [Problem(source, key, wrong)] if wrong else []

@@ -69,7 +69,8 @@ def compared(
     if export and posted.privacy.active:
         raise LearnerError("job", NOT_PRIVATE)
     job = replace(posted, privacy=Privacy())  # these models stay on this machine
-    own = _own_data(job, about, folder)
+    site = facts_in(folder / f"{LAST}.safetensors").get("figures_at", "")
+    own = replace(_own_data(job, about, folder), site=site)
     began, scoring, trained = time.monotonic(), scoring_of(job, own), about["round"]
 
     def answers(module: torch.nn.Module) -> Predictions:

@@ -1,0 +1,57 @@
+"""An intercept for each site of a study, as the last layer of a built-in network.
+
+Sites differ in how frequent an outcome is. With one intercept, a model explains that by whatever
+else differs between them. Here each site trains its own row, and all rows are averaged like other
+weights. A new site gets the mean of the trained rows (Debray et al., Stat. Med. 32, 2013).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+LAYER = "sites"
+TENSOR = f"{LAYER}.intercepts"
+
+
+class SiteIntercepts(nn.Module):
+    """Outputs [..., k] plus the intercept of `site`. Any name outside `names` is a new site."""
+
+    def __init__(self, names: Sequence[str], outputs: int) -> None:
+        super().__init__()
+        self.names, self.site = tuple(names), ""
+        self.intercepts = nn.Parameter(torch.zeros(len(names), outputs))
+
+    def forward(self, x: Tensor) -> Tensor:
+        return x + self.chosen(self.intercepts)
+
+    def chosen(self, rows: Tensor) -> Tensor:
+        """The site's intercept [..., k], of the rows [..., sites, k]."""
+        if self.site in self.names:
+            return rows[..., self.names.index(self.site), :]
+        trained = rows.any(-1).sum(-1, keepdim=True)
+        return rows.detach().sum(-2) / trained.clamp(min=1)
+
+
+def with_intercepts(
+    make: Callable[..., nn.Module], names: Sequence[str]
+) -> Callable[..., nn.Module]:
+    """The function that makes a built-in network, followed by intercepts for these sites."""
+
+    def made(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> nn.Module:
+        layers = make(input_shape, outputs, **options)
+        layers.add_module(LAYER, SiteIntercepts(names, outputs))
+        return layers
+
+    return made if names else make
+
+
+def at_site(network: nn.Module, site: str) -> nn.Module:
+    """Let the network answer for this site from now on; '' is a new one."""
+    for layer in network.modules():
+        if isinstance(layer, SiteIntercepts):
+            layer.site = site
+    return network
