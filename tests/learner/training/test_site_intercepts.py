@@ -59,7 +59,7 @@ def test_an_export_serves_each_site_and_a_new_one(exported):
 
 
 def test_predict_says_which_site_it_assumes(exported, tmp_path):
-    (table := tmp_path / "new.csv").write_text("age\n0\n")
+    (table := tmp_path / "new.csv").write_text("id,age\n1,0\n")
     new, south = (answered(str(exported), str(table), {}, site=site) for site in ("", "South"))
     assert (new["site"], new["rows"][0]["answer"]) == (None, "no")
     assert "assume a new site" in new["notes"][0]
