@@ -352,7 +352,7 @@ def _by_names(model: Model, table: Table, source: str) -> tuple[Any, Any, list[A
     if targets and task_named(model.facts["target"]).has_classes:
         texts = table.columns[here[plain(targets[0])]]
         right = [text if text in model.classes or not model.classes else None for text in texts]
-    elif targets == [*model.facts["predicts"]]:
+    elif targets and targets == [*model.facts["predicts"]]:
         y = numpy.stack([_numbers(table, here[plain(name)]) for name in targets], 1)
         right = [
             dict(zip(targets, row.tolist(), strict=True)) if numpy.isfinite(row).all() else None
