@@ -28,10 +28,11 @@ class Statistics:
     terms: tuple[str, ...] = _setting(
         (), "the columns of the regression; default: all inputs but texts and pictures"
     )
-    references: dict[str, Any] = _setting(
+    references: dict[str, Any] = setting(
         {},
         'the value with which a category\'s others are compared, as in {ward = "north"}; default:'
         " its first",
+        since=STUDIES_SINCE,
     )
     site_effects: bool = _setting(
         True, "an intercept for each site; cox is stratified by site in any case"

@@ -1,0 +1,43 @@
+"""All statistics that a job asks for, as one computation (docs/statistics.md)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+
+from learner.job.analysis import Analysis
+from learner.job.settings import Job
+from learner.metadata.statistics import StudyStatistics
+from learner.statistics.categories import with_common_levels
+from learner.statistics.computation import Computation, Group
+from learner.statistics.kaplan_meier import curves
+from learner.statistics.regression.fitting import regression
+from learner.statistics.rows import Rows
+from learner.statistics.table_one import table_one
+
+
+def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistics]:
+    """From this site's `read_rows`. What cannot be computed is named in the result."""
+    analysis, asked = Analysis.of(job), job.statistics
+    limits = [group.least_records * (at == group.own) for at in range(len(group.sites))]
+    total = yield np.array([len(rows), rows.patients, rows.without_outcome, *limits], np.int64)
+    records, patients, without_outcome, *limits = total.tolist()
+    least, is_grouped = max(limits), patients < records
+    found = StudyStatistics(records, without_outcome, least)
+    notes = found.notes
+    if patients < max(2, least):
+        notes.append(f"There are no statistics: under {max(2, least)} records have an outcome.")
+        return found
+    rows = yield from with_common_levels(rows, group, least)
+    if asked.table_one:
+        table = yield from table_one(rows, analysis.outcome, least, notes, is_grouped=is_grouped)
+        found = replace(found, table_one=table)
+    if asked.regression != "none":
+        strictest = replace(group, least_records=least)
+        terms, fit = yield from regression(rows, analysis, strictest, notes)
+        found = replace(found, regression=terms, regression_fit=fit)
+    if asked.curves:
+        drawn = yield from curves(rows, analysis, least, notes, is_grouped=is_grouped)
+        found = replace(found, curves=drawn)
+    return found
