@@ -82,6 +82,8 @@ class DraftJob(Question[str]):
     sites: list[str] = field(default_factory=list)
     epsilon: float = 0.0
     choices: Table = field(default_factory=dict)
+    statistics: bool = False
+    trains: bool = True
 
 
 @dataclass(frozen=True)

@@ -31,6 +31,7 @@ def add_command(commands: Any) -> None:
         "gossipd init --data ward.csv --predict outcome", "gossipd init --data /data/scans",
         "gossipd init --data cohort.csv --predict died --time days",
         "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich",
+        "gossipd init --data ward.csv --predict outcome --sites Cleveland,Zurich --statistics",
         "gossipd init --data ward.csv --predict outcome --epsilon 3 --owners 4 --rows 5000",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip
@@ -38,6 +39,11 @@ def add_command(commands: Any) -> None:
     init.add_argument(
         "directory", nargs="?", type=Path, default=Path(), help="default: the current folder"
     )
+    for add in (_add_data, _add_time, _add_study, _add_privacy, add_codebook, add_notation):
+        add(init)
+
+
+def _add_data(init: argparse.ArgumentParser) -> None:
     init.add_argument(
         "--data", metavar="SOURCE", help="draft the job from a table or a folder of images"
     )
@@ -66,6 +72,18 @@ def add_command(commands: Any) -> None:
         help="the pretrained model for pictures or free text: its name on the Hugging Face Hub, or"
         " its folder. By default, init chooses one and downloads it (docs/pretrained.md)",
     )
+    init.add_argument(
+        "--column",
+        action="append",
+        default=[],
+        type=_column,
+        metavar="NAME=KIND",
+        help=f"the kind of a column: {', '.join(KINDS)}. Codes are a category in which capitals and"
+        " zeros count. A date is an input only with this flag or --date-numbers; repeatable",
+    )
+
+
+def _add_time(init: argparse.ArgumentParser) -> None:
     init.add_argument(
         "--time",
         default="",
@@ -97,15 +115,9 @@ def add_command(commands: Any) -> None:
         action="store_true",
         help="with --time and instead of --predict: the event happened in every row",
     )
-    init.add_argument(
-        "--column",
-        action="append",
-        default=[],
-        type=_column,
-        metavar="NAME=KIND",
-        help=f"the kind of a column: {', '.join(KINDS)}. Codes are a category in which capitals and"
-        " zeros count. A date is an input only with this flag or --date-numbers; repeatable",
-    )
+
+
+def _add_study(init: argparse.ArgumentParser) -> None:
     init.add_argument(
         "--owners",
         type=int,
@@ -124,6 +136,16 @@ def add_command(commands: Any) -> None:
         help="the institutions of a study, yours first, with commas between them: the first round"
         " waits for all of them (docs/studies.md)",
     )
+    init.add_argument(
+        "--statistics",
+        action="store_true",
+        help="with --sites: also draft Table 1, a regression and, with --time, survival curves over"
+        " all sites (docs/statistics.md)",
+    )
+    init.add_argument("--no-model", action="store_true", help="with --statistics: train no model")
+
+
+def _add_privacy(init: argparse.ArgumentParser) -> None:
     init.add_argument(
         "--secure-aggregation",
         action="store_true",
@@ -154,8 +176,6 @@ def add_command(commands: Any) -> None:
         help="no figure in the job, or that others get later, rests on fewer records"
         f" (share.least_records; default: {LEAST_RECORDS})",
     )
-    add_codebook(init)
-    add_notation(init)
 
 
 class _Owners(argparse.Action):
@@ -216,27 +236,12 @@ def _base(text: str) -> str:
 def _init(arguments: argparse.Namespace) -> int:
     job, config = arguments.directory / "job.toml", arguments.directory / "gossipd.toml"
     start = f"to start with them: gossipd start --config {config} --job {job}"
-    if arguments.event and not arguments.time:
-        sys.exit("gossipd: --event needs --time; for two classes, set data.event in job.toml")
-    if (arguments.censored_at or arguments.since or arguments.no_censoring) and not arguments.time:
-        sys.exit("gossipd: --censored-at, --since and --no-censoring need --time")
-    if arguments.column and arguments.data is None:
-        sys.exit("gossipd: --column needs --data")
-    if arguments.time and (arguments.data is None or arguments.kind):
-        sys.exit("gossipd: --time needs --data and --predict, and no --kind")
+    _check_flags(arguments)
     if arguments.sites:
         _settle_sites(arguments)
     if arguments.secure_aggregation:
         _settle_owners(arguments)
     if arguments.data is None:
-        if arguments.epsilon:
-            sys.exit("gossipd: --epsilon needs --data, from which the private settings follow")
-        if arguments.rows:
-            sys.exit("gossipd: --rows needs --data; or set training.rows in job.toml afterwards")
-        if arguments.base or arguments.classes:
-            sys.exit("gossipd: --base and --classes need --data; or set them in job.toml")
-        if arguments.least_records != LEAST_RECORDS:
-            sys.exit("gossipd: --least-records needs --data; or set it in gossipd.toml afterwards")
         if not (status := _write(arguments.directory, _explained(arguments))):
             print(start)
         return status
@@ -255,6 +260,31 @@ def _init(arguments: argparse.Namespace) -> int:
         f"{start}"
     )
     return 0
+
+
+def _check_flags(arguments: argparse.Namespace) -> None:
+    """Exits if a flag lacks another."""
+    if arguments.event and not arguments.time:
+        sys.exit("gossipd: --event needs --time; for two classes, set data.event in job.toml")
+    if (arguments.censored_at or arguments.since or arguments.no_censoring) and not arguments.time:
+        sys.exit("gossipd: --censored-at, --since and --no-censoring need --time")
+    if arguments.column and arguments.data is None:
+        sys.exit("gossipd: --column needs --data")
+    if arguments.time and (arguments.data is None or arguments.kind):
+        sys.exit("gossipd: --time needs --data and --predict, and no --kind")
+    if arguments.statistics and (arguments.data is None or not arguments.sites):
+        sys.exit("gossipd: --statistics needs --data, and --sites as in --sites Cleveland,Zurich")
+    if arguments.no_model and (not arguments.statistics or arguments.epsilon or arguments.base):
+        sys.exit("gossipd: --no-model needs --statistics, and neither --epsilon nor --base")
+    if arguments.data is None:
+        if arguments.epsilon:
+            sys.exit("gossipd: --epsilon needs --data, from which the private settings follow")
+        if arguments.rows:
+            sys.exit("gossipd: --rows needs --data; or set training.rows in job.toml afterwards")
+        if arguments.base or arguments.classes:
+            sys.exit("gossipd: --base and --classes need --data; or set them in job.toml")
+        if arguments.least_records != LEAST_RECORDS:
+            sys.exit("gossipd: --least-records needs --data; or set it in gossipd.toml afterwards")
 
 
 def _settle_sites(arguments: argparse.Namespace) -> None:
@@ -302,6 +332,7 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
     flags = "predict", "kind", "owners", "rows", "time", "classes", "base", "secure_aggregation"
     wishes = {name: getattr(arguments, name) for name in flags} | {"events": arguments.event}
     wishes |= {"sites": arguments.sites, "epsilon": arguments.epsilon}
+    wishes |= {"statistics": arguments.statistics, "trains": not arguments.no_model}
     times = arguments.censored_at, arguments.since, arguments.no_censoring
     wishes["choices"] = asdict(Choices(dict(arguments.column), *times))
     text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))

@@ -47,6 +47,8 @@ def drafted(question: DraftJob) -> str:
             secure_aggregation=question.secure_aggregation,
             sites=question.sites,
             epsilon=question.epsilon,
+            statistics=question.statistics,
+            trains=question.trains,
             say=lambda line: print(f"gossipd: {printable(line)}", file=sys.stderr, flush=True),
         )
     return text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8

@@ -6,7 +6,7 @@ import re
 import tomllib
 import unicodedata
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from gossipd.bases.pin import PICTURES, Base
@@ -16,7 +16,7 @@ from gossipd.inputs.preparation import NEWEST
 from gossipd.tasks import Task
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.account import Account
-from learner.drafts import bases
+from learner.drafts import bases, study
 from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
 from learner.drafts.private import PrivateDraft
 from learner.drafts.wide import Adjustment, adjustment
@@ -41,14 +41,7 @@ TRAINING = """\
 [training]
 {why}min_peers = {owners}  # training waits until so many owners are there
 """
-STUDY = """\
-[study]
-title = ""  # what the study asks; owners read these three before they approve
-purpose = ""
-contact = ""
-sites = {sites}  # the first round waits for all; the first is yours
-
-"""
+INTERCEPTS = "site_intercepts = {sites}  # each has its own base rate, which the others see\n"
 SECURE = "secure_aggregation = true  # owners get only the sum of the updates (docs/privacy.md)\n"
 ALL_OWNERS = """\
 # The smallest group. Name all owners if a round covers all rows of one: else the sums with and
@@ -88,20 +81,23 @@ PRIVATE = Network("linear", "few weights, because each gets noise")
 
 @dataclass(frozen=True, slots=True)
 class Wishes:
-    """The owner's flags that matter for both tables and pictures; see `draft_job`. The
-    `account` collects what the job leaves out."""
+    """The owner's flags about the data; see `draft_job`. The `account` collects what the job
+    leaves out."""
 
     classes: Sequence[str]
     base: str
     say: Say
     least: int
     account: Account
+    has_statistics: bool
+    trains: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Sections:
     """The job from [model] on. `wish` is that of --base, the loss is `shared_by` so many columns,
-    and `data` are the lines of [data]. `counts`: see `PrivateDraft`; only a table has them."""
+    and `data` are the lines of [data]. `counts`: see `PrivateDraft`; only a table has them,
+    and the section `statistics`."""
 
     network: Network
     base: Base | None
@@ -111,9 +107,15 @@ class Sections:
     data: str
     counts: Sequence[int] = ()
     wide: Adjustment = field(default_factory=Adjustment)
+    statistics: str = ""
 
-    def text(self, private: PrivateDraft | None = None) -> str:
-        """As TOML."""
+    @property
+    def evaluation(self) -> str:
+        """Folds, where a run is cheap."""
+        return "held-out" if self.network is SMALL else "cross-validation"
+
+    def text(self, private: PrivateDraft | None = None, sites: Sequence[str] = ()) -> str:
+        """As TOML, for a roster of `sites`."""
         network, base, task = PRIVATE if private else self.network, self.base, self.task
         named, pin = bases.as_toml(base, self.wish) if base else ("", "")
         share = 1 if network is TABLE and not base else LESS
@@ -124,6 +126,8 @@ class Sections:
         optimizer = private.optimizer() if private else usual
         line = f'name = "{network.name}"  # {network.comment}'
         options = "" if private else self.wide.options
+        if len(sites) > 1 and not private and not task.has_events:
+            options = INTERCEPTS.format(sites=toml_value(list(sites))) + options
         return f"[model]\n{named}{line}\n{options}\n{optimizer}\n[data]\n{self.data}{pin}"
 
 
@@ -144,6 +148,8 @@ def draft_job(
     secure_aggregation: bool = False,
     sites: Sequence[str] = (),
     epsilon: float = 0.0,
+    statistics: bool = False,
+    trains: bool = True,
     say: Say = lambda _: None,
 ) -> str:
     """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: the
@@ -151,46 +157,69 @@ def draft_job(
     predicts the time until that in `predict` has one of the `events`. `classes` are those that
     other owners may have. `base` is a name, a folder's path, or `bases.DEFAULT`; each may be
     downloaded. With a roster of `sites`, training goes on while `owners` of them are there. With
-    an `epsilon`, the job has differential privacy, and guesses `rows` that are 0. `say` gets lines
-    for the owner alone, and last the account of what is left out. Raises LearnerError."""
-    if epsilon and time:
+    an `epsilon`, the job has differential privacy, and guesses `rows` that are 0. A study with
+    `statistics` has a model only if it `trains`. `say` gets lines for the owner alone, and last the
+    account of what is left out. Raises LearnerError."""
+    form, _, path = source.partition(":")
+    has_choices = choices not in (None, Choices())
+    for_tables = {"--time": bool(time), "--column": has_choices, "--statistics": statistics}
+    _check_flags(source, [flag for flag, is_given in for_tables.items() if is_given], epsilon)
+    base = base if trains else bases.NO_BASE
+    wishes = Wishes(classes, base, say, least, Account(), statistics and not epsilon, trains)
+    if form == "csv":
+        rest, weights = _of_table(path, predict, kind, own, time, events, choices, wishes)
+    else:
+        rest, weights = _of_images(Path(path).expanduser(), wishes)
+    everybody = len(sites) or owners
+    private = _private(rest, path, epsilon, everybody, rows) if epsilon else None
+    notes = [*private.notes(), *[study.NOT_PRIVATE] * bool(sites)] if private else []
+    for line in (*notes, *wishes.account.lines()):
+        say(line)
+    name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
+    roster = study.study_section(sites, "", is_private=bool(private))
+    privacy = (private.privacy() if private else "") + SECURE * secure_aggregation
+    head = f"{START}name = {name}\n\n{roster}{rest.statistics}"
+    head += f"[privacy]\n{privacy}\n" * bool(privacy)
+    if not trains:
+        return f"{head}[data]\n{rest.data}"
+    training = _training(weights, owners, everybody, rows, private, is_secure=secure_aggregation)
+    return head + training + rest.text(private, sites)
+
+
+def _check_flags(source: str, for_tables: Sequence[str], epsilon: float) -> None:
+    """Raises LearnerError if there is no job for this source and these flags."""
+    form = source.partition(":")[0]
+    if epsilon and "--time" in for_tables:
         raise LearnerError(
             "job",
             "--epsilon cannot protect a time to an event, whose loss compares records with each"
             " other; leave out --time, and predict whether the event came by a fixed time",
         )
-    form, _, path = source.partition(":")
-    wishes = Wishes(classes, base, say, least, Account())
-    if form == "csv":
-        rest, weights = _of_table(path, predict, kind, own, time, events, choices, wishes)
-    elif form != "folder":
+    if form not in ("csv", "folder"):
         raise LearnerError(
             "data",
             f"{source}: a job can be drafted from a table or a folder of images; check the path."
             " Volumes, sound and other files need a training script (docs/scripts.md)",
         )
-    elif time or choices not in (None, Choices()):
-        flag = "--time" if time else "--column"
-        raise LearnerError("data", f"{source}: {flag} is for tables; leave it out")
-    else:
-        rest, weights = _of_images(Path(path).expanduser(), wishes)
-    name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
-    training = TRAINING.format(owners=owners, why=ALL_OWNERS * (secure_aggregation and not epsilon))
-    study = STUDY.format(sites=toml_value(list(sites))) if sites else ""
-    owners = len(sites) or owners
-    private = _private(rest, path, epsilon, owners, rows) if epsilon else None
-    exchange = masked_exchange(weights) if secure_aggregation else exchange_for(weights, owners)
-    privacy = SECURE * secure_aggregation
+    if form == "folder" and for_tables:
+        raise LearnerError("data", f"{source}: {for_tables[0]} is for tables; leave it out")
+
+
+def _training(
+    weights: int,
+    needed: int,
+    owners: int,
+    rows: int,
+    private: PrivateDraft | None,
+    *,
+    is_secure: bool,
+) -> str:
+    """The sections that say how the `owners` train, while the `needed` ones are there."""
+    exchange = masked_exchange(weights) if is_secure else exchange_for(weights, owners)
+    training = TRAINING.format(owners=needed, why=ALL_OWNERS * (is_secure and not private))
     if private:
-        for line in private.notes():
-            say(line)
-        privacy, training = private.privacy() + privacy, training + private.length()
-    else:
-        training = WEIGHTING + training + _length(rows, owners, exchange)
-    for line in wishes.account.lines():
-        say(line)
-    head = f"{START}name = {name}\n\n{study}" + f"[privacy]\n{privacy}\n" * bool(privacy)
-    return f"{head}{training}\n{exchange.section}{rest.text(private)}"
+        return f"{training}{private.length()}\n{exchange.section}"
+    return f"{WEIGHTING}{training}{_length(rows, owners, exchange)}\n{exchange.section}"
 
 
 def _private(rest: Sections, path: str, epsilon: float, owners: int, rows: int) -> PrivateDraft:
@@ -280,7 +309,11 @@ def _of_table(
     counts = [len(table)]
     if task.has_classes:
         counts = class_counts(table, drafted, own)
-    return Sections(network, choice.base, wishes.base, task, shared_by, data, counts, wide), weights
+    rest = Sections(network, choice.base, wishes.base, task, shared_by, data, counts, wide)
+    if wishes.has_statistics:
+        section = study.statistics_section(table, drafted, trains=wishes.trains)
+        rest = replace(rest, statistics=section)
+    return rest, weights
 
 
 def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:

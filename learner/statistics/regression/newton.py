@@ -22,8 +22,8 @@ from learner.statistics.rows import Mask
 
 MOST_STEPS = 200
 # Squared lengths of a step, in standard errors. Below FLAT, a variance that still grows by GROWTH
-# belongs to an infinite estimate: then it grows by e in each step.
-SETTLED, FLAT, GROWTH = 1e-13, 1e-7, 1.5
+# belongs to an infinite estimate: then each whole step multiplies it by e.
+SETTLED, FLAT, GROWTH = 1e-13, 1e-7, 0.5
 NOISE = 1e-10  # of a log likelihood, as a share of it
 
 
@@ -90,11 +90,12 @@ def totalled(point: Floats, own: Derivatives, floor: Floats) -> Computation[Stat
 
 def maximum(evaluate: Evaluate, state: State, longest: float) -> Computation[tuple[State, Mask]]:
     """The state at the maximum, and which coefficients are infinite; the others are then at their
-    limits. No coefficient moves by more than `longest` in a step. Raises NotEstimable."""
+    limits. A step is at most `longest`, or doubles the largest coefficient. Raises NotEstimable."""
     share, grows = 1.0, np.zeros_like(state.solved.kept)
     for _ in range(MOST_STEPS):
-        if (size := share * np.abs(state.solved.x).max(initial=0)) > longest:
-            share *= longest / size
+        limit = max(longest, np.abs(state.point[:-1]).max())
+        if (size := share * np.abs(state.solved.x).max()) > limit:
+            share *= limit / size
         found = yield from evaluate(state.point + share * state.step)
         noise = NOISE * (1 + abs(state.value))
         if found is None or found.value < state.value - noise:
@@ -105,7 +106,7 @@ def maximum(evaluate: Evaluate, state: State, longest: float) -> Computation[tup
                 return state, grows
             share /= 2
             continue
-        grows = np.diag(found.solved.inverse) > GROWTH * np.diag(state.solved.inverse)
+        grows = np.diag(found.solved.inverse) > (1 + share * GROWTH) * np.diag(state.solved.inverse)
         if found.length < (max(FLAT, noise) if grows.any() else SETTLED):
             return found, grows
         state, share = found, 1.0
