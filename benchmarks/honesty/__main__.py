@@ -1,6 +1,8 @@
 """Check what `gossipctl compare` shows against the truth from fresh records.
 
-    python -m benchmarks.honesty [--trials 200] [SCENARIO …]
+    python -m benchmarks.honesty [--trials 200] [--study] [SCENARIO …]
+
+With --study, check the cross-validation that `gossipctl results` shows instead.
 
 For each scenario:
 - SHOWN − TRUE: the mean difference in the main figure (AUROC or R²), in points, for each model;
@@ -26,6 +28,7 @@ from typing import Any
 import torch
 
 from benchmarks import harmful_neighbours
+from benchmarks.honesty import study
 from benchmarks.honesty.scenarios import SCENARIOS, TRUE_GAIN, Scenario
 from benchmarks.honesty.trials import FIGURES, MODELS, Trial, trial
 from cli.tables import percent, table
@@ -114,7 +117,7 @@ def tables(summaries: Sequence[Summary]) -> str:
         paid = (f"{sum(some)} of {len(some)}" for some in verdicts)
         rows[2].append((name, f"{one.gain:+.3f}", *paid))
     heads = (
-        ("SHOWN − TRUE", "HELD OUT", *map(str.upper, MODELS)),
+        ("SHOWN − TRUE", "RECORDS", *map(str.upper, MODELS)),
         ("COVERED", *map(str.upper, keys)),
         ("PAID", "TRUE GAIN", "WITHOUT A GAIN", "WITH A GAIN", "OF ABOUT 0.1"),
     )
@@ -142,18 +145,20 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {names}")
     parser.add_argument("--trials", type=int, default=200)
     parser.add_argument("--first", type=int, default=0, metavar="SEED", help="of the first trial")
+    parser.add_argument("--study", action="store_true", help="check a study's evaluation")
     given = parser.parse_args(arguments)
     if (unknown := set(given.scenarios) - set(names)) or given.trials < 1:
         parser.error(f"there is no scenario {min(unknown)!r}" if unknown else "too few trials")
     torch.set_num_threads(1)
     chosen, summaries = given.scenarios or names, []
+    run = study.trial if given.study else trial
     for scenario in (one for one in SCENARIOS if one.name in chosen):
         seeds = range(given.first, given.first + given.trials)
-        summaries.append(Summary.of(scenario, [trial(scenario, seed) for seed in seeds]))
+        summaries.append(Summary.of(scenario, [run(scenario, seed) for seed in seeds]))
         print(f"{scenario.name}: done after {time.process_time():.0f} CPU s", file=sys.stderr)
     print(tables(summaries))
     misses = [f"{one.scenario.name}: {miss}" for one in summaries for miss in one.misses()]
-    if NEIGHBOURS in chosen:
+    if NEIGHBOURS in (given.scenarios if given.study else chosen):
         text, more = neighbours(given.trials)
         print(f"\n{text}")
         misses += more

@@ -59,27 +59,39 @@ def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
     outlived_by = first.numpy()[is_event]
     if not (pairs := int(outlived_by.sum())):
         return math.nan
-    lower, equal = _lower_and_equal(ranks, outlived_by, ranks[is_event])
-    return (lower + equal / 2) / pairs
+    return float(_below(ranks, outlived_by, ranks[is_event]).sum()) / pairs
 
 
-def _lower_and_equal(
-    ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]
-) -> tuple[int, int]:
-    """How many of `ranks[:ends[i]]` are below `values[i]`, and how many equal it, summed over i.
+def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]:
+    """For each of n ≥ 1 records, float64 [2, n]: of the pairs of `concordance` that it is in, the
+    concordant ones, and all."""
+    order, first, end = (one.numpy() for one in _latest_first(time, event))
+    ranks = numpy.unique(score.numpy()[order], return_inverse=True)[1]
+    is_event = event.numpy()[order] > 0
+    found = numpy.zeros((2, len(order)))
+    if is_event.any():
+        earlier = is_event.sum() - is_event.cumsum()[end - 1]
+        found[:, order] = earlier - _below(ranks[is_event][::-1], earlier, ranks), earlier
+        outlived_by = first[is_event]
+        found[:, order[is_event]] += _below(ranks, outlived_by, ranks[is_event]), outlived_by
+    return found
+
+
+def _below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) -> NDArray[Any]:
+    """For each i, how many of `ranks[:ends[i]]` are below `values[i]`. An equal one counts half.
 
     A wavelet matrix (Claude, Navarro & Ordóñez, 2015): the ranks are sorted by one bit after the
     other, and each range follows those that agree with its value so far."""
-    starts, lower = numpy.zeros_like(ends), 0
-    for bit in reversed(range(int(ranks.max()).bit_length())):
+    starts, lower = numpy.zeros_like(ends), numpy.zeros(len(ends))
+    for bit in reversed(range(int(max(ranks.max(), values.max())).bit_length())):
         is_zero, has_one = (ranks >> bit) & 1 == 0, (values >> bit) & 1 == 1
         zeros = numpy.concatenate([[0], is_zero.cumsum()])
-        lower += int((zeros[ends] - zeros[starts])[has_one].sum())
+        lower += (zeros[ends] - zeros[starts]) * has_one
         starts, ends = (
             numpy.where(has_one, zeros[-1] + at - zeros[at], zeros[at]) for at in (starts, ends)
         )
         ranks = numpy.concatenate([ranks[is_zero], ranks[~is_zero]])
-    return lower, int((ends - starts).sum())
+    return lower + (ends - starts) / 2
 
 
 def log_cumulative_hazard(score: Tensor, time: Tensor, event: Tensor, until: Tensor) -> Tensor:

@@ -78,6 +78,25 @@ class Spread:
     has_mistakes: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Moments:
+    """What an interval needs of `count` shifts: the standard `error`, the sums of the `third` and
+    `fourth` powers of shift / error, and the size of the `largest` shift."""
+
+    count: int
+    error: float
+    third: float
+    fourth: float
+    largest: float
+
+    @classmethod
+    def of(cls, shifts: Sequence[float]) -> Moments:
+        """See `Spread`."""
+        error = math.hypot(*shifts)
+        third, fourth = (sum((one / (error or 1)) ** power for one in shifts) for power in (3, 4))
+        return cls(len(shifts), error, third, fourth, max(map(abs, shifts)))
+
+
 class Blocks:
     """Held-out records, dealt into blocks. Models that are measured on them can be compared."""
 
@@ -155,27 +174,36 @@ class Blocks:
 
 def estimate(spread: Spread, bounds: Bounds) -> Estimate:
     """A figure with its interval."""
-    value, error, (lowest, highest) = spread.value, math.hypot(*spread.shifts), bounds
-    if spread.is_exact:
-        low = high = value
-    elif bounds == SHARE:
-        low, high = _of_share(spread)
+    value, moments = spread.value, Moments.of(spread.shifts)
+    low = high = value
+    if not spread.is_exact:
+        low, high = interval(value, moments, bounds, groups=spread.groups, records=spread.records)
+    return Estimate(value, low, high, moments.error, _holds(spread, bounds))
+
+
+def interval(
+    value: float, moments: Moments, bounds: Bounds, *, groups: int, records: int
+) -> Bounds:
+    """The interval of a figure that rests on so many `groups` with `records`."""
+    lowest, highest = bounds
+    if bounds == SHARE:
+        low, high = _of_share(value, moments, groups, records)
     else:
-        below, above = _reach(spread.shifts)
+        below, above = _reach(moments)
         # Near a bound, the error of a figure grows with its distance from the bound.
         if 0 < (room := value - lowest) < math.inf:
-            below, above = -room * math.expm1(-below / room), _grown(above, room, spread.shifts)
+            below, above = -room * math.expm1(-below / room), _grown(above, room, moments)
         elif 0 < (room := highest - value) < math.inf:
-            below, above = _grown(below, room, spread.shifts), -room * math.expm1(-above / room)
+            below, above = _grown(below, room, moments), -room * math.expm1(-above / room)
         low, high = value - below, value + above
-    return Estimate(value, max(lowest, low), min(highest, high), error, _holds(spread, bounds))
+    return max(lowest, low), min(highest, high)
 
 
 def difference(one: Spread, other: Spread, bounds: Bounds) -> Estimate:
     """One model's figure minus another's, both of the same `Blocks`."""
     value = one.value - other.value
     shifts = [mine - theirs for mine, theirs in zip(one.shifts, other.shifts, strict=True)]
-    below, above = _reach(shifts)
+    below, above = _reach(Moments.of(shifts))
     if bounds == SHARE:
         least_below, least_above = _reach_of_shares(one, other)
         below, above = max(below, least_below), max(above, least_above)
@@ -190,12 +218,11 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
     return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
 
 
-def _of_share(spread: Spread) -> Bounds:
-    share, variance = spread.value, math.hypot(*spread.shifts) ** 2
-    records = float(spread.groups)
+def _of_share(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
+    variance, records = moments.error**2, float(groups)
     if variance > 1e-18 and 0 < share < 1:
-        freedom = min(spread.groups, len(spread.shifts)) - 1
-        records = min(share * (1 - share) / variance, MOST_EFFECTIVE * spread.records)
+        freedom = min(groups, moments.count) - 1
+        records = min(share * (1 - share) / variance, MOST_EFFECTIVE * rows)
         records *= (Z / student(freedom)) ** 2
     middle = (share * records + Z**2 / 2) / (records + Z**2)
     half = Z * math.sqrt(middle * (1 - middle) / (records + Z**2))
@@ -219,27 +246,25 @@ def _reach_of_shares(one: Spread, other: Spread) -> Bounds:
     )
 
 
-def _reach(shifts: Sequence[float]) -> Bounds:
+def _reach(moments: Moments) -> Bounds:
     """How far Student's interval reaches down and up."""
-    if not (error := math.hypot(*shifts)):
+    if not (error := moments.error):
         return 0.0, 0.0
-    skew = sum((shift / error) ** 3 for shift in shifts)
-    tail = abs(skew) * (2 * Z**2 + 1) / 6 * error
-    short, long = student(len(shifts) - 1) * error, _quantile(shifts) * error + tail
-    return (short, long) if skew > 0 else (long, short)
+    tail = abs(moments.third) * (2 * Z**2 + 1) / 6 * error
+    short, long = student(moments.count - 1) * error, _quantile(moments) * error + tail
+    return (short, long) if moments.third > 0 else (long, short)
 
 
-def _grown(reach: float, room: float, shifts: Sequence[float]) -> float:
+def _grown(reach: float, room: float, moments: Moments) -> float:
     """`reach`, or that of the interval for the logarithm of `room`, if it is longer. Few records
     mostly lack the largest losses, so there is room for one more block like the most extreme."""
-    logarithmic = room * math.expm1(min(Z * math.hypot(*shifts) / room, 10.0))
-    return max(reach, logarithmic) + max(map(abs, shifts))
+    logarithmic = room * math.expm1(min(Z * moments.error / room, 10.0))
+    return max(reach, logarithmic) + moments.largest
 
 
-def _quantile(shifts: Sequence[float]) -> float:
-    """Student's quantile, with the degrees of freedom that the variance of `shifts` has."""
-    count, error = len(shifts), math.hypot(*shifts)
-    uneven = sum((shift / error) ** 4 for shift in shifts) - 1 / count
+def _quantile(moments: Moments) -> float:
+    """Student's quantile, with the degrees of freedom that the variance of the shifts has."""
+    count, uneven = moments.count, moments.fourth - 1 / moments.count
     return student(min(count - 1, 2 / uneven) if uneven > 0 else count - 1)
 
 

@@ -76,7 +76,7 @@ class Survival(Task):
 
     def misfits(self, outputs: Tensor, y: Tensor) -> Tensor:
         """Poisson's loss for the number of events that the model expects of each record."""
-        expected = _log_expected(outputs[:, 0], y)
+        expected = log_expected(outputs[:, 0], y)
         return (expected.exp() - expected.where(y[:, 1] > 0, 0.0)).float()
 
     def main_figure(self, width: int) -> str:
@@ -87,7 +87,7 @@ class Survival(Task):
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
         """With the events minus those expected without a model, the lead is a log-rank test."""
-        return outputs, (y[:, 1] - _log_expected(y.new_zeros(len(y)), y).exp())[:, None]
+        return outputs, (y[:, 1] - log_expected(y.new_zeros(len(y)), y).exp())[:, None]
 
     def baseline(
         self, seen: Predictions, columns: Mapping[str, Mapping[str, Any]], least: int
@@ -142,7 +142,7 @@ class Survival(Task):
         return outputs, outputs.new_tensor([[*truth.values()] for truth in truths])
 
 
-def _log_expected(score: Tensor, y: Tensor) -> Tensor:
+def log_expected(score: Tensor, y: Tensor) -> Tensor:
     """The logarithm of each record's cumulative hazard at its own time, float64 [n]."""
     from gossipd.tasks.hazards import log_cumulative_hazard
 

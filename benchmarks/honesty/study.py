@@ -1,0 +1,86 @@
+"""One trial of a study's evaluation: two sites train the job that `gossipd init` drafts, unchanged,
+and cross-validate it.
+
+The truth of "last" is that of the final model, which is none of the five that were validated. The
+truth of "alone" is the mean of the models that the sites have trained alone.
+"""
+
+from __future__ import annotations
+
+import statistics
+import tempfile
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from pathlib import Path
+
+import numpy
+import torch
+from torch import nn
+
+from benchmarks.honesty.scenarios import TARGET, Scenario, save
+from benchmarks.honesty.trials import FRESH, Trial, as_arrays, truth
+from learner import algorithms
+from learner.data.dataset import Dataset, load_job
+from learner.drafts.drafted_job import draft_job
+from learner.job.columns import OwnTable
+from learner.job.reading import job_from_toml
+from learner.job.settings import Job
+from learner.metadata.study_evaluation import ALONE, CONSTANT, StudyEvaluation
+from learner.statistics.computation import Group, run_together
+from learner.statistics.evaluation.answers import answers_of
+from learner.statistics.evaluation.figures import figures_of
+from learner.training.assembly import one_peer_on
+from learner.training.evaluation import scoring_of
+
+SITES = ("own", "partner")
+
+
+def trial(scenario: Scenario, seed: int) -> Trial:
+    """Equal seeds give equal trials."""
+    random = numpy.random.default_rng([seed, *scenario.name.encode()])
+    sizes = scenario.patients + scenario.added, scenario.partner_patients
+    with tempfile.TemporaryDirectory(prefix="honesty-") as folder:
+        sources = {
+            site: save(scenario.table(size, random), Path(folder, f"{site}.parquet"))
+            for site, size in zip(SITES, sizes, strict=True)
+        }
+        text = draft_job(sources[SITES[0]], [TARGET], "", OwnTable(), 2, sites=SITES)
+        job = replace(job_from_toml(text, source="job.toml"), seed=seed)
+        data = [replace(load_job(job, source), site=site) for site, source in sources.items()]
+    final, groups = trained(job, data), [Group(SITES, own, 10) for own in range(len(SITES))]
+    answers = run_together([answers_of(job, *one) for one in zip(data, final, groups, strict=True)])
+    scoring = scoring_of(job, data[0])
+    found, _ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
+    x, y = as_arrays(scenario.table(2 * FRESH, random, rows=1), job)
+    first = len(x) * sizes[0] // sum(sizes)
+    with torch.no_grad():
+        last = truth(torch.cat([final[0](x[:first]), final[1](x[first:])]), y, job)
+    each = [(truth(model(x), y, job), len(one.y)) for one in answers for model in one.models[ALONE]]
+    figures, weights = zip(*each, strict=True)
+    alone = {key: statistics.fmean([one[key] for one in figures], weights) for key in last}
+    return Trial(_as_comparison(found), {"last": last, "alone": alone})
+
+
+def trained(job: Job, sites: Sequence[Dataset]) -> list[nn.Module]:
+    """Each site's final model after the job's rounds in a complete graph."""
+    trainers = [one_peer_on(job, data, part) for part, data in enumerate(sites)]
+    running = [algorithms.build(trainer, job) for trainer in trainers]
+    records = torch.tensor([[len(data.y_train) for data in sites]])
+    for number in range(1, job.training.rounds + 1):
+        for trainer in trainers:
+            trainer.use_sites(int(records.sum()), len(sites))
+            trainer.begin(number)
+        mean = records / records.sum() @ torch.cat([one.message(number) for one in running])
+        for one in running:
+            one.receive(mean)
+    return [trainer.module() for trainer in trainers]
+
+
+def _as_comparison(found: StudyEvaluation) -> dict[str, object]:
+    shown, main = asdict(found), found.main
+    has_paid = all(found.joint_minus[one][main].side(main) > 0 for one in (ALONE, CONSTANT))
+    models = {
+        "last": {"figures": shown["figures"], "over_alone": shown["joint_minus"][ALONE]},
+        "alone": {"figures": shown["within_sites"][ALONE]},
+    }
+    return {"main": main, "records": found.records, "models": models, "verdict": "paid" * has_paid}

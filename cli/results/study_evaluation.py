@@ -1,0 +1,51 @@
+"""The evaluation of a study's model, for `gossipctl results` and the report."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from cli.report.document import Block, Paragraph, Plot, Table
+from gossipd.tasks.metrics import title_of
+from learner.metadata.study_evaluation import JOINT, TITLES, Figure, StudyEvaluation, sentences
+
+
+def blocks(evaluation: Mapping[str, Any]) -> list[Block]:
+    """Sentences, tables and plots for `StudyEvaluation.to_json`."""
+    found = StudyEvaluation.from_json(evaluation)
+    shown: list[Block] = [Paragraph(" ".join(sentences(found)))]
+    if not found.figures:
+        return shown
+    shown.append(_table(found, "all records", {JOINT: found.figures}))
+    if found.within_sites:
+        shown.append(_table(found, "within sites", found.within_sites))
+        shown.append(_table(found, "the joint model minus", found.joint_minus))
+    if found.roc:
+        axes = "1 − specificity", "sensitivity"
+        shown.append(Plot("ROC curve of all sites", axes, {TITLES[JOINT]: found.roc}, "chance"))
+    return [*shown, _calibration(found)] if found.calibration else shown
+
+
+def _table(found: StudyEvaluation, head: str, models: Mapping[str, Mapping[str, Figure]]) -> Table:
+    order = [model for model in TITLES if model in models]
+    names = sorted(models[order[0]], key=lambda name: (name != found.main, name))
+    rows = [
+        (title_of(name, found.event), *(models[one][name].text(name, found.unit) for one in order))
+        for name in names
+        if name != "loss" or "log_loss" not in names  # they are the same
+    ]
+    return Table((head, *(TITLES[model] for model in order)), rows)
+
+
+def _calibration(found: StudyEvaluation) -> Block:
+    if "log_loss" in found.figures:
+        points = [(one.predicted, one.observed) for one in found.calibration]
+        axes = f"predicted probability{f' of {found.event}' * bool(found.event)}", "observed share"
+        lines = {TITLES[JOINT]: points}
+        return Plot("Calibration of all sites", axes, lines, "ideal", has_marks=True)
+    what = "events per record" if "c_index" in found.figures else "mean"
+    rows = [
+        (f"{one.predictions:,}", f"{one.predicted:,.6g}", f"{one.observed:,.6g}")
+        for one in found.calibration
+    ]
+    return Table(("records, by rising prediction", f"predicted {what}", f"observed {what}"), rows)

@@ -1,0 +1,190 @@
+"""The evaluation of a study's model on all sites' records, and what people are told about it.
+
+`learner.statistics.evaluation` computes it. It is the same at every site. No numpy, no torch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from gossipd.tasks.metrics import METRICS, is_larger_better, shown, title_of
+
+if TYPE_CHECKING:
+    from learner.job.settings import Job
+
+CROSS_VALIDATION, HELD_OUT = "cross-validation", "held-out"
+JOINT, CONSTANT, ALONE, NEW_SITE = "joint", "constant", "alone", "new_site"
+TITLES = {
+    JOINT: "the joint model",
+    CONSTANT: "the constant answer",
+    ALONE: "each site alone",
+    NEW_SITE: "the model of the other sites",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Figure:
+    """A value with its 95 % interval, which is None where it would not hold."""
+
+    value: float
+    low: float | None = None
+    high: float | None = None
+
+    def text(self, name: str, unit: str = "") -> str:
+        """'0.874 (0.846 to 0.898)', for the metric with this name."""
+        value = shown(name, self.value, unit)
+        if self.low is None or self.high is None:
+            return value
+        return f"{value} ({shown(name, self.low)} to {shown(name, self.high)})"
+
+    def side(self, name: str) -> int:
+        """Of a difference in this metric: 1 if it is shown to be a gain, −1 a loss, else 0."""
+        if self.low is None or self.high is None:
+            return 0
+        return ((self.low > 0) - (self.high < 0)) * (1 if is_larger_better(name) else -1)
+
+
+@dataclass(frozen=True, slots=True)
+class Calibrated:
+    """The means of so many similar `predictions`, and of what was observed for them."""
+
+    predicted: float
+    observed: float
+    predictions: int
+
+
+@dataclass(frozen=True, slots=True)
+class StudyEvaluation:
+    """`method` is the one that was used; the `notes` say why, if the job names another."""
+
+    method: str
+    records: int
+    groups: int
+    main: str = "loss"
+    """The name of the metric that matters most."""
+    event: str = ""
+    unit: str = ""
+    figures: dict[str, Figure] = field(default_factory=dict)
+    """Of the joint model on all records together, by metric."""
+    within_sites: dict[str, dict[str, Figure]] = field(default_factory=dict)
+    """By model and metric. Records are compared only with others of their site."""
+    joint_minus: dict[str, dict[str, Figure]] = field(default_factory=dict)
+    """The joint model's figures within sites, minus those of each other model."""
+    roc: tuple[tuple[float, float], ...] = ()
+    """(1 − specificity, sensitivity)."""
+    calibration: tuple[Calibrated, ...] = ()
+    """Probabilities, numbers in their unit, or expected events."""
+    notes: tuple[str, ...] = ()
+
+    def to_json(self) -> dict[str, Any]:
+        """Each of the `figures` is a key of its own."""
+        found: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
+        return {**found.pop("figures"), **found}
+
+    @classmethod
+    def from_json(cls, given: Mapping[str, Any]) -> StudyEvaluation:
+        """The inverse of `to_json`. Raises msgspec.ValidationError."""
+        figures = {
+            name: one for name, one in given.items() if name in (*METRICS, "accuracy", "loss")
+        }
+        return msgspec.convert({**given, "figures": figures}, cls)
+
+
+def sentences(found: StudyEvaluation) -> list[str]:
+    """The answer for people, with the notes."""
+    if (figure := found.figures.get(main := found.main)) is None:
+        return [*found.notes]
+    is_held_out, title = found.method == HELD_OUT, title_of(main)
+    records = f"{found.records:,} {'held-out ' * is_held_out}records"
+    records += f" ({found.groups:,} groups)" * (found.groups != found.records)
+    lines = [
+        f"On the {records} of all sites, the joint model's {title} is {figure.text(main)}.",
+        "They are too few for an interval."
+        if figure.low is None
+        else "Brackets give 95 % intervals.",
+    ]
+    if not is_held_out:
+        lines.append(
+            "This is five-fold cross-validation: the job's model was trained anew five times, and"
+            " each record was predicted by the one that had not seen it."
+        )
+    within = found.within_sites.get(JOINT, {})
+    if main in ("auroc", "r2"):
+        rest = f"; within sites it is {within[main].text(main)}" if main in within else ""
+        lines.append(f"This {title} includes knowing the site, where base rates differ{rest}.")
+    elif main == "c_index":
+        lines.append("It compares records only with others of their site.")
+    name = main if main in within else "loss"
+    lines += [_compared(found, one, name) for one in (CONSTANT, ALONE) if one in found.joint_minus]
+    if NEW_SITE in found.joint_minus:
+        lines.append(_at_new_site(found, name))
+    return [*lines, *found.notes]
+
+
+def _compared(found: StudyEvaluation, other: str, name: str) -> str:
+    gains = found.joint_minus[other]
+    gain, side = gains[name], gains[name].side(name)
+    verdict = {1: "better", 0: "not shown to be better or worse", -1: "worse"}[side]
+    mine, theirs = (shown(name, found.within_sites[one][name].value) for one in (JOINT, other))
+    text = (
+        f"Within sites, the joint model is {verdict} than {TITLES[other]}: {title_of(name)} {mine}"
+        f" against {theirs}, a difference of {gain.text(name)}."
+    )
+    if (by_loss := gains["loss"].side("loss")) not in (0, side):
+        text += f" Its loss is clearly {'better' if by_loss > 0 else 'worse'}."
+    return text
+
+
+def _at_new_site(found: StudyEvaluation, name: str) -> str:
+    figure = found.within_sites[NEW_SITE][name].text(name)
+    text = f"At a site that was left out of training, the {title_of(name)} is {figure}."
+    if found.joint_minus[NEW_SITE]["loss"].side("loss") > 0:
+        text += " The loss there is clearly worse, so a new site should check the calibration."
+    return text
+
+
+def revealed(job: Job) -> list[str]:
+    """What an owner must know about the evaluation's totals before approving the job."""
+    if job.study.evaluation == "none":
+        return []
+    is_held_out, sites = job.study.evaluation == HELD_OUT, len(job.study.expected)
+    records = "held-out records" if is_held_out else "records, also the held-out ones"
+    lines = [
+        f"For the evaluation, every site gets totals over all sites' {records}: their number, the"
+        " models' errors, and the outcomes in ranges of the prediction. A range can hold a single"
+        " record, so a member who knows a person's inputs may learn that person's outcome."
+    ]
+    if not is_held_out:
+        lines.append(
+            "Cross-validation trains five more models, and every site gets their averages in each"
+            " round."
+            + " Their intercepts show this site's base rate in each fold."
+            * bool(job.model.site_intercepts)
+        )
+    is_secure = job.privacy.secure_aggregation
+    if not is_held_out and not why_none_left_out(job, sites):
+        unmasked = {
+            2: " With two sites, it is the other site's own model.",
+            3: " With three sites, its sum has two contributors, so each sees the other's model.",
+        }
+        lines.append(
+            "One more model is trained without each site. It shows that site's number of records,"
+            f" and roughly how they change the joint model.{unmasked.get(sites, '')}"
+        )
+    if sites > 2 and not is_secure:
+        lines.append(
+            "If only two sites have an outcome, each can work out the other's figure for it."
+        )
+    return lines
+
+
+def why_none_left_out(job: Job, sites: int) -> str:
+    """Why the job forbids sums over all but one of so many sites; '' if it does not."""
+    least = max(3, job.training.min_peers)
+    if job.privacy.secure_aggregation and sites <= least:
+        return f"secure aggregation allows no sum of fewer than {least} sites"
+    return ""

@@ -1,0 +1,166 @@
+"""The models that the sites train for a study's evaluation."""
+
+import itertools
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from benchmarks.honesty.study import trained
+from learner.data.dataset import Dataset
+from learner.job.settings import Job
+from learner.metadata.study_evaluation import revealed
+from learner.statistics.computation import Group, run_together
+from learner.statistics.evaluation import evaluate
+from learner.statistics.evaluation.answers import answers_of
+from learner.statistics.evaluation.plan import MOST_VALUES, plan_for
+from learner.statistics.evaluation.training import UNIT, mean_of, trained_together
+from learner.training.assembly import model_for, one_peer_on
+
+SITES = ("a", "b", "c")
+
+
+def job_with(**changes):
+    job = Job()
+    usual = {
+        "algorithm": {"name": "qg-dsgdm", "weighting": "samples"},
+        "model": {"name": "linear", "site_intercepts": SITES},
+        "optimizer": {"penalty": 10.0, "schedule": "cosine"},
+        "training": {"rounds": 2, "local_steps": 2},
+        "study": {"sites": SITES, "evaluation": "cross-validation"},
+    }
+    for name, settings in (*usual.items(), *changes.items()):
+        job = replace(job, **{name: replace(getattr(job, name), **settings)})
+    return job
+
+
+def site(own, records, task="class"):
+    x = torch.randn(records, 4, generator=torch.Generator().manual_seed(own))
+    x, score = x[:, :3], 2 * x[:, :1] + x[:, 3:] + own - 1
+    y = {
+        "class": (score[:, 0] > 0).long(),
+        "labels": torch.cat([score > 0, score > 1], 1).float(),
+        "value": score,
+        "amount": score.relu(),
+        "survival": torch.cat([score.exp(), x[:, 1:2] < 1], 1),
+    }[task]
+    held, outputs = records // 2, 1 + (task in ("class", "labels"))
+    return Dataset(x[held:], y[held:], x[:held], y[:held], outputs, site="abcd"[own])
+
+
+def sites_of(task="class"):
+    return [site(own, records, task) for own, records in enumerate((60, 40, 2))]
+
+
+def run(computation, job, sites):
+    return run_together(
+        [
+            computation(job, data, model_for(job, data), Group(SITES, own, 5))
+            for own, data in enumerate(sites)
+        ]
+    )
+
+
+def planned(job, weights=10, sites=3, records=20):
+    names, data = tuple(map(str, range(sites))), site(0, records)
+    each = [plan_for(job, data, weights, Group(names, own, 5)) for own in range(sites)]
+    return run_together(each)[0]
+
+
+@pytest.mark.parametrize("task", ["class", "labels", "value", "amount", "survival"])
+@pytest.mark.parametrize(("method", "records"), [("cross-validation", 102), ("held-out", 51)])
+def test_all_sites_get_the_same_answer(task, method, records):
+    job = job_with(data={"target": task}, study={"evaluation": method})
+    first, *others = run(evaluate, job, sites_of(task))
+    assert others == [first, first]
+    assert (first.method, first.records, first.notes) == (method, records, ())
+    assert [*first.joint_minus] == ["constant", "alone", *["new_site"] * (records == 102)]
+
+
+def test_a_replay_gives_the_same_outputs_and_groups_stay_in_one_fold():
+    groups = torch.arange(60) // 3
+    sites = [
+        replace(site(own, 60), train_groups=groups[:30], test_groups=groups[30:])
+        for own in range(3)
+    ]
+    first, again = (run(answers_of, job_with(), sites)[0] for _ in range(2))
+    assert all(first.outputs[name].equal(one) for name, one in again.outputs.items())
+    assert (first.folds.view(-1, 3) == first.folds[::3, None]).all()
+    assert first.folds.bincount().tolist() == [12] * 5
+
+
+def test_no_model_has_seen_the_outcome_that_it_predicts():
+    sites = sites_of()
+    before = run(answers_of, job_with(), sites)[0]
+    sites[0].y_train[0] ^= 1
+    after = run(answers_of, job_with(), sites)[0]
+    for name in ("joint", "constant"):
+        is_same = (before.outputs[name] == after.outputs[name]).all(1)
+        assert is_same.equal(before.folds == before.folds[0])
+    assert before.outputs["new_site"].equal(after.outputs["new_site"])
+
+
+def together(job, sites):
+    return run_together(
+        [
+            trained_together(
+                job, data, [torch.arange(len(data.y_train))], Group(SITES, own, 5), leaves_out=True
+            )
+            for own, data in enumerate(sites)
+        ]
+    )[0]
+
+
+def test_training_through_totals_gives_the_models_of_real_training(monkeypatch):
+    job, sites = job_with(training={"rounds": 4}), sites_of()  # a batch has all records
+    start = one_peer_on(job, sites[0], 0).x[0]
+    monkeypatch.setattr("learner.statistics.evaluation.training._start", lambda *_: start)
+    models, x = together(job, sites), sites[0].x_test
+    for row, some in ((0, sites), (2, sites[::2])):
+        real = trained(job, some)[0](x).softmax(1)
+        assert (models.outputs(row, x).softmax(1) - real).abs().max() < 1e-4
+
+
+def test_models_without_a_site_begin_apart_also_if_the_layer_begins_at_zero():
+    job = job_with(model={"name": "table", "options": {"hidden": 0}}, optimizer={"lr": 0.0})
+    for one, other in itertools.combinations(together(job, sites_of()).trainers[0].x, 2):
+        assert one.dist(other) > 0.1
+
+
+def test_the_mean_is_right_to_a_unit_over_the_whole_range():
+    rows = torch.tensor([[1999.0, -1999.0, 0.0, -1999.0, 1999.0, -1e-5, 0.3]])
+    shares = torch.tensor([[0.25], [0.75]], dtype=torch.float64)
+    found, _ = run_together([mean_of(rows, share) for share in shares])
+    np.testing.assert_allclose(found, rows, atol=UNIT)
+    assert run_together([mean_of(rows, shares[0]), mean_of(2 * rows, shares[1])]) == [None, None]
+
+
+def test_all_sites_take_held_out_records_if_training_diverges_at_one():
+    sites = sites_of("value")
+    sites[1].x_train[0] = 1e30
+    for found in run(evaluate, job_with(data={"target": "value"}), sites):
+        assert found.method == "held-out"
+        assert "diverged" in found.notes[0]
+
+
+def test_secure_aggregation_allows_no_sum_that_would_reveal_an_update():
+    job = job_with(privacy={"secure_aggregation": True})
+    assert "no sum of fewer than 3 sites" in planned(job).notes[0]
+    assert "covers most records" in planned(job, sites=4).notes[0]
+    assert planned(job, sites=4, records=2000).leaves_out
+    assert "without each site" not in " ".join(revealed(job))
+    assert "two contributors" in " ".join(revealed(job_with()))
+
+
+def test_costs_are_bounded_and_the_notes_say_how():
+    job = job_with(training={"rounds": 100, "local_steps": 10})
+    wide = planned(job, weights=100_000)
+    assert wide.together.training.rounds * 8 * 100_000 <= MOST_VALUES
+    assert "20 rounds of 50 steps" in wide.notes[0]
+    many = planned(job, weights=100_000, sites=64)
+    assert (many.leaves_out, many.together.training.rounds) == (False, 25)
+    for costly in (planned(job, weights=10**6), planned(job_with(training={"rounds": 10**6}))):
+        assert (costly.together, costly.alone) == (None, ())
+        assert "too costly" in costly.notes[0]
+    assert "training.patience" in planned(job_with(training={"patience": 3})).notes[0]
