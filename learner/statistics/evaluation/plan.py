@@ -3,6 +3,9 @@
 Costs are counted, not timed, so that a replay decides the same. What is too costly is given up in
 this order: rounds (the steps stay), the models that leave out a site, cross-validation, and the
 models of each site alone.
+
+Rounds matter more than steps: a site's intercept moves only by that site's share in each round. So
+small tables, whose `local_steps` give far more than the job's `passes`, save steps instead.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from learner.sums.repeats import why_repeated
 FOLDS = 5
 AVERAGING = ("dpsgd", "qg-dsgdm")  # their rounds are steps and a mean, and may be longer
 # Each round is a total, which costs round trips and is stored.
-MOST_ROUNDS, LEAST_ROUNDS = 25, 10
+MOST_ROUNDS, LEAST_ROUNDS = 100, 10
 MOST_VALUES = 16_000_000  # in all rounds: 64 MB
 MOST_INPUTS = 1 << 27  # numbers of a site, which are copied: 512 MB
 # Weights times the records of all batches: about two CPU minutes. A step also has fixed costs.
@@ -48,7 +51,7 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     own, sites = len(data.y_train), len(group.sites)
     (trained,) = (yield np.array([own])).tolist()
     length = _length(job, job.training.rows or trained, sites)
-    steps = job.training.rounds * length.steps
+    steps = _steps_together(job, job.training.rows or trained, sites)
     alone = _jobs_alone(job, own)
     work = _work(_with_rounds(job, 1, Length(steps, length.batch)), weights)
     work_alone = sum(_work(one, weights) for one in alone)
@@ -84,9 +87,9 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     notes = [f"No site was left out in turn: {why}."] if why else []
     rounds = rounds_for(FOLDS if why else FOLDS + sites)
     longer = Length(math.ceil(steps / rounds), length.batch)
-    if rounds != job.training.rounds:
+    if (rounds, longer) != (job.training.rounds, length):
         notes.append(
-            f"To send less, these models had {rounds} rounds of {longer.steps:,} steps instead of"
+            f"To cost less, these models had {rounds} rounds of {longer.steps:,} steps instead of"
             f" the job's {job.training.rounds:,} of {length.steps:,}."
         )
     together = _with_rounds(job, rounds, longer)
@@ -122,11 +125,26 @@ def _length(job: Job, records: int, sites: int) -> Length:
     return Length(steps or length.steps, length.batch)
 
 
+def _steps_together(job: Job, records: int, sites: int) -> int:
+    """Those of the job, or down to half as many if they still make its passes."""
+    training = job.training
+    if _may_shorten(job):
+        training = replace(training, local_steps=math.ceil(training.local_steps / 2))
+    return training.rounds * round_length(training, records, sites).steps
+
+
+def _may_shorten(job: Job) -> bool:
+    """Whether the penalty, and not the number of steps, decides how closely the model fits."""
+    optimizer = job.optimizer
+    counts_steps = optimizer.warmup_steps or optimizer.schedule == "step"
+    return bool(job.training.passes and optimizer.penalty and not counts_steps)
+
+
 def _jobs_alone(job: Job, records: int) -> tuple[Job, ...]:
     """The job as a site would run it by itself, with three penalties."""
     training, optimizer, length = job.training, job.optimizer, _length(job, records, 1)
     steps = training.rounds * length.steps
-    if training.passes and not optimizer.warmup_steps:  # the rest lets several sites agree
+    if _may_shorten(job):
         steps = min(steps, max(LEAST_STEPS_ALONE, training.passes * records // length.batch))
     if optimizer.schedule == "constant":  # no other site averages the last steps' noise away
         job = replace(job, optimizer=replace(optimizer, schedule="cosine"))

@@ -159,8 +159,14 @@ def test_costs_are_bounded_and_the_notes_say_how():
     assert wide.together.training.rounds * 8 * 100_000 <= MOST_VALUES
     assert "20 rounds of 50 steps" in wide.notes[0]
     many = planned(job, weights=100_000, sites=64)
-    assert (many.leaves_out, many.together.training.rounds) == (False, 25)
+    assert (many.leaves_out, many.together.training.rounds) == (False, 32)
     for costly in (planned(job, weights=10**6), planned(job_with(training={"rounds": 10**6}))):
         assert (costly.together, costly.alone) == (None, ())
         assert "too costly" in costly.notes[0]
     assert "training.patience" in planned(job_with(training={"patience": 3})).notes[0]
+
+
+def test_only_steps_beyond_the_passes_are_saved():
+    job = job_with(training={"rounds": 100, "local_steps": 10, "passes": 30})
+    assert "100 rounds of 5 steps instead of the job's 100 of 10" in planned(job).notes[0]
+    assert not planned(job, records=4000).notes
