@@ -61,7 +61,7 @@ class Model:
 
     def assume_site(self, site: str) -> None:
         """Answer with the base rate of one of the `sites`. At first, and with '', the model answers
-        for a new site, with the mean of their intercepts. Raises ValueError."""
+        for a new site, with the median of their intercepts. Raises ValueError."""
         known = {name.casefold(): name for name in self.sites}
         if site and site.casefold() not in known:
             others = f"name one of {printable(', '.join(self.sites))}, or " * bool(known)

@@ -2,7 +2,8 @@
 
 Sites differ in how frequent an outcome is. With one intercept, a model explains that by whatever
 else differs between them. Here each site trains its own row, and all rows are averaged like other
-weights. A new site gets the mean of the trained rows (Debray et al., Stat. Med. 32, 2013).
+weights. A new site gets the median of the trained rows, because one site at which nearly all are
+ill would move their mean far.
 """
 
 from __future__ import annotations
@@ -32,8 +33,9 @@ class SiteIntercepts(nn.Module):
         """The site's intercept [..., k], of the rows [..., sites, k]."""
         if self.site in self.names:
             return rows[..., self.names.index(self.site), :]
-        trained = rows.any(-1).sum(-1, keepdim=True)
-        return rows.detach().sum(-2) / trained.clamp(min=1)
+        trained = rows.detach().where(rows.any(-1, keepdim=True), torch.nan)
+        lower, upper = (sign * (sign * trained).nanmedian(-2).values for sign in (1, -1))
+        return ((lower + upper) / 2).nan_to_num()
 
 
 def with_intercepts(

@@ -115,7 +115,7 @@ def _assumed_site(model: gossipd.Model) -> str:
     if model.site:
         return f"the answers assume the base rate of {model.site}"
     return (
-        "the answers assume a new site, with an average base rate; for records of"
+        "the answers assume a new site, with a typical base rate; for records of"
         f" {', '.join(model.sites)}, add --site NAME"
     )
 

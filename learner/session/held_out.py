@@ -22,7 +22,7 @@ logger = logging.getLogger("learner")
 
 NO_INTERCEPT = (
     "this peer stands for no site in model.site_intercepts, so the model assumes the other sites'"
-    " average base rate here; the job's author can add your site"
+    " median base rate here; the job's author can add your site"
 )
 
 

@@ -6,6 +6,7 @@ import pytest
 import torch
 
 import gossipd
+from gossipd.inputs.site_intercepts import SiteIntercepts
 from learner.data.dataset import Dataset
 from learner.job.reading import job_from_table
 from learner.model import checkpoint
@@ -83,3 +84,9 @@ def test_a_peer_trains_no_intercept_but_its_own(job, site, rows):
 def test_intercepts_that_cannot_be_trained_are_refused(model, message):
     with pytest.raises(SchemaError, match=message):
         job_from_table(JOB | {"model": JOB["model"] | model}, source="job")
+
+
+def test_neither_an_extreme_site_nor_an_absent_one_moves_a_new_site():
+    layer = SiteIntercepts("abcd", 1)
+    assert layer(torch.ones(1, 1)).item() == 1
+    assert layer.chosen(torch.tensor([[1.0], [2.0], [30.0], [0.0]])).item() == 2
