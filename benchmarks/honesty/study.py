@@ -25,7 +25,7 @@ from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import ALONE, CONSTANT, StudyEvaluation
+from learner.metadata.study_evaluation import ALONE, CONSTANT, CROSS_VALIDATION, StudyEvaluation
 from learner.statistics.computation import Group, run_together
 from learner.statistics.evaluation.answers import answers_of
 from learner.statistics.evaluation.figures import figures_of
@@ -45,7 +45,8 @@ def trial(scenario: Scenario, seed: int) -> Trial:
             for site, size in zip(SITES, sizes, strict=True)
         }
         text = draft_job(sources[SITES[0]], [TARGET], "", OwnTable(), 2, sites=SITES)
-        job = replace(job_from_toml(text, source="job.toml"), seed=seed)
+        job = job_from_toml(text, source="job.toml")
+        job = replace(job, seed=seed, study=replace(job.study, evaluation=CROSS_VALIDATION))
         data = [replace(load_job(job, source), site=site) for site, source in sources.items()]
     final, groups = trained(job, data), [Group(SITES, own, 10) for own in range(len(SITES))]
     answers = run_together([answers_of(job, *one) for one in zip(data, final, groups, strict=True)])

@@ -91,7 +91,8 @@ def _below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) -> NDA
             numpy.where(has_one, zeros[-1] + at - zeros[at], zeros[at]) for at in (starts, ends)
         )
         ranks = numpy.concatenate([ranks[is_zero], ranks[~is_zero]])
-    return lower + (ends - starts) / 2
+    lower += (ends - starts) / 2
+    return lower
 
 
 def log_cumulative_hazard(score: Tensor, time: Tensor, event: Tensor, until: Tensor) -> Tensor:

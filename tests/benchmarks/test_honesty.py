@@ -4,6 +4,7 @@ import dataclasses
 
 import pytest
 
+from benchmarks.honesty import study
 from benchmarks.honesty.__main__ import Summary, tables
 from benchmarks.honesty.scenarios import SCENARIOS, TRUE_GAIN
 from benchmarks.honesty.trials import trial
@@ -38,3 +39,19 @@ def test_the_benchmark_notices_patients_on_both_sides(monkeypatch):
     few = dataclasses.replace(scenario, patients=100, rows=10)
     misses = [*Summary.of(few, [trial(few, 0)]).misses()]
     assert "the intervals of the auroc cover too seldom" in misses
+
+
+def test_a_studys_evaluation_is_true_within_its_errors(monkeypatch):
+    draft, short = study.draft_job, "rounds = 5\nlocal_steps = 4"
+    monkeypatch.setattr(
+        study,
+        "draft_job",
+        lambda *given, **more: draft(*given, **more).replace("passes = 30", short),
+    )
+    monkeypatch.setattr(study, "FRESH", 500)
+    scenario = dataclasses.replace(SCENARIOS[1], patients=100)
+    one = study.trial(scenario, 0)
+    for name in ("last", "alone"):
+        shown = one.shown["models"][name]["figures"]["auroc"]
+        assert abs(shown["value"] - one.truth[name]["auroc"]) < shown["high"] - shown["low"] < 0.3
+    assert Summary.of(scenario, [one]).records == 600

@@ -20,7 +20,15 @@ from dataclasses import dataclass, replace
 import numpy as np
 import torch
 
-from gossipd.tasks.intervals import ANY, LEAST_GROUPS, LEAST_OF_CLASS, SHARE, Moments, interval
+from gossipd.tasks.intervals import (
+    ANY,
+    LEAST_GROUPS,
+    LEAST_MISTAKES,
+    LEAST_OF_CLASS,
+    SHARE,
+    Moments,
+    interval,
+)
 from gossipd.tasks.metrics import bounds_of, title_of
 from gossipd.tasks.scoring import Scoring
 from gossipd.tasks.withholding import MEANS_OVER_ALL, SETTING, why_withheld
@@ -78,7 +86,8 @@ def figures_of(
         f"There are no figures for {TITLES[one]}: training has diverged; lower optimizer.lr."
         for one in counts.failed
     ]
-    few = f"fewer than {counts.least} records or groups ({SETTING})"
+    which = " with an event" * scoring.task.has_events
+    few = f"fewer than {counts.least} records or groups{which} ({SETTING})"
     if counts.withholds("loss"):
         notes.append(f"All figures are withheld: they would rest on {few}.")
     if counts.withholds("loss") or JOINT in counts.failed:
@@ -155,13 +164,14 @@ def _estimated(
     sums = yield from totals_of_floats(*(one.sums() for one in ratios.values()))
     totals, groups = dict(zip(ratios, sums, strict=True)), answers.groups.numpy()
     beyond = {name for (_, name), total in totals.items() if np.isnan(total).any()}
-    values, powers, scales, of_joint = {}, [], [], {}
+    values: dict[Key, float] = {}
+    powers, scales, of_joint = [], [], {}
     for (model, name), ratio in ratios.items():
         top, bottom = total = totals[model, name]
         if name in beyond or not (has := bottom > 0).any():
             continue
         value = math.fsum(top[has] / bottom[has]) / int(has.sum())
-        shifts = np.bincount(groups, ratio.shifts(total))
+        shifts = np.bincount(groups, ratio.shifts(total)).astype(float)
         wanted = {model: (value, shifts)}
         if model == JOINT:
             of_joint[name] = shifts
@@ -178,7 +188,11 @@ def _estimated(
     added = yield from total_of_floats(powers)
     for ((which, name), value), own, scale in zip(values.items(), added, scales, strict=True):
         moments = _moments(own, scale * math.sqrt(_dependence(which, answers)), counts.groups)
-        found.setdefault(which, {})[name] = _figure((which, name), value, moments, counts)
+        figure = _figure((which, name), value, moments, counts)
+        mistakes = (1 - values.get((which, "accuracy"), 0.0)) * counts.records
+        if mistakes * answers.y[0].numel() < LEAST_MISTAKES - 0.5 and bounds_of(name) != SHARE:
+            figure = Figure(figure.value)
+        found.setdefault(which, {})[name] = figure
     return found
 
 

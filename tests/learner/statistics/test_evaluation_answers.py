@@ -170,3 +170,15 @@ def test_only_steps_beyond_the_passes_are_saved():
     job = job_with(training={"rounds": 100, "local_steps": 10, "passes": 30})
     assert "100 rounds of 5 steps instead of the job's 100 of 10" in planned(job).notes[0]
     assert not planned(job, records=4000).notes
+
+
+def with_dropout(input_shape, classes):
+    nn = torch.nn
+    return nn.Sequential(nn.BatchNorm1d(3), nn.Dropout(0.1), nn.Linear(3, classes))
+
+
+def test_a_model_that_cannot_be_stacked_is_cross_validated_too():
+    job = job_with(model={"name": f"{__name__}:with_dropout", "site_intercepts": ()})
+    found = run(evaluate, job, [site(own, 30) for own in range(3)])[0]
+    assert (found.method, found.notes) == ("cross-validation", ())
+    assert found.figures["auroc"].low > 0.5

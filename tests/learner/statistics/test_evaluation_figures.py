@@ -162,3 +162,10 @@ def test_times_to_an_event_are_compared_within_sites():
     assert found.figures["c_index"].value == pytest.approx(concordance(score, time, event))
     expected = sum(one.predicted * one.predictions for one in found.calibration)
     assert expected == pytest.approx(2 * int(event.sum()))
+
+
+def test_a_model_without_mistakes_has_an_interval_for_its_auroc_but_not_for_its_loss():
+    outputs, _ = yes_no()
+    found = evaluated(outputs, outputs.argmax(1)).figures
+    assert (found["auroc"].value, found["loss"].low) == (1, None)
+    assert 0.95 < found["auroc"].low < 1
