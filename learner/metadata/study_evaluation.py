@@ -143,7 +143,7 @@ def _at_new_site(found: StudyEvaluation, name: str) -> str:
     figure = found.within_sites[NEW_SITE][name].text(name)
     text = f"At a site that was left out of training, the {title_of(name)} is {figure}."
     if found.joint_minus[NEW_SITE]["loss"].side("loss") > 0:
-        text += " The loss there is clearly worse, so a new site should check the calibration."
+        text += " Its loss is worse than if it takes part: check the calibration at a new site."
     return text
 
 
