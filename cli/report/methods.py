@@ -67,6 +67,7 @@ def summary(facts: Facts) -> str:
         f"Steps and batches were set for {passes} passes over all records." if passes else "",
         "" if is_script else _penalty(job),
         f"These layers stayed at each site: {personal}." if personal else "",
+        "Each site had an intercept of its own." if model.get("site_intercepts") else "",
         _merge(facts),
         _private(facts),
         f"The job's seed is {job['seed']}.",

@@ -95,11 +95,11 @@ def _regression(terms: list[Json], fit: Json) -> Iterator[Block]:
 def _term(one: Json, *, is_linear: bool) -> list[str]:
     against = f"against {one['reference']}" if one["reference"] else ""
     keys = ("estimate", "low", "high") if is_linear else ("ratio", "ratio_low", "ratio_high")
-    figures, error = [one[key] for key in keys], one["standard_error"]
+    value, low, high, error = (one[key] for key in (*keys, "standard_error"))
     return [
         one["term"],
         f"per {one['unit']}" if one["unit"] else against,
-        "" if None in figures else _interval(*figures, digits=2 if is_linear else 3),
+        "" if high is None else _interval(value, low, high, 2 if is_linear else 3),
         _p(one["p"]),
         f"{_figure(one['estimate'], error, 3)} ({_figure(error, error, 3)})",
     ]
@@ -136,18 +136,18 @@ def _methods(answer: Json) -> Iterator[str]:
         sites = "an intercept for each site" if fit["site_effects"] else "one intercept"
         if fit["kind"] == "cox":
             sites = "stratification by site and Efron's method for ties"
-        yield f"{KINDS[fit['kind']][0]} regression was fitted to the complete records, with {sites}."
+        yield f"{KINDS[fit['kind']][0]} regression used the complete records, with {sites}."
         if fit["is_firth"]:
             yield "Because of separation, it has Firth's correction."
         yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
     if curves := answer["curves"]:
         yield (
-            f"For the Kaplan-Meier curves, times were rounded up to steps of {curves['time_step']:g};"
+            f"Kaplan-Meier times were rounded up to steps of {curves['time_step']:g};"
             " intervals are Greenwood's, on the log-log scale."
         )
     yield "P values are two-sided, and not adjusted for multiple tests."
     if (least := answer["least_records"]) > 1:
-        yield f"A {WITHHELD} withholds a figure of under {least} records, or one that would tell it."
+        yield f"A {WITHHELD} withholds a figure of under {least} records, or one that tells it."
 
 
 def _count(rows: int | None, of: int = 0) -> str:
@@ -157,7 +157,7 @@ def _count(rows: int | None, of: int = 0) -> str:
 
 
 def _p(p: float | None) -> str:
-    return WITHHELD if p is None else "< 0.001" if p < 0.001 else f"{p:.2g}"
+    return WITHHELD if p is None else "< 0.001" if p < 0.001 else f"{p:#.2g}"
 
 
 def _interval(value: float, low: float, high: float, digits: int = 2) -> str:

@@ -51,11 +51,11 @@ def curves(
     parts = [(_in_steps(times[places == at], step), has_event[places == at]) for at in drawn]
     own = np.stack([_life_table(steps, steps[ended], grid) for steps, ended in parts], 1)
     at_risk, events = (yield own.ravel()).reshape(own.shape)
-    found = []
+    found, moments = [], grid.astype(np.float64) * step
     for at, risk, ended in zip(drawn, at_risk, events, strict=True):
         # With several rows a patient, as many rows as so many patients have on average.
         fewest = -(-least * int(counts[at].sum()) // int(patients[at].sum()))
-        points, median = _curve(grid * step, risk, ended, marks, fewest, bool(hides_rows[at]))
+        points, median = _curve(moments, risk, ended, marks, fewest, bool(hides_rows[at]))
         records = None if hides_rows[at] else int(counts[at].sum())
         happened = None if hides_events[at] else int(counts[at, 1])
         found.append(Curve(levels[at], records, happened, median, points))

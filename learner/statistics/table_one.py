@@ -143,6 +143,8 @@ def _of_values(name: str, variable: Variable, table: Integers, least: int) -> De
 def _of_numbers(name: str, unit: str, table: Integers, found: Summaries, least: int) -> Described:
     _, missing = _shown(np.stack([table[:, :-1].sum(1), table[:, -1]], 1), least)
     is_coarse = None in missing  # all digits of a mean would tell by what it was divided
+    if telling := [at for at, (one, _) in found.items() if _tells_small_count(one, least)]:
+        found = {} if 0 in telling else {0: found[0]}
     summaries: list[Summary | None] = [None] * len(missing)
     for at, (one, middle) in found.items():
         mean, deviation = one.mean, one.deviation
@@ -153,6 +155,13 @@ def _of_numbers(name: str, unit: str, table: Integers, found: Summaries, least: 
     test, p = _test_of_means([one for at, (one, _) in found.items() if at])
     p = rounded(p, 1) if p and is_coarse else p
     return Described(name, unit, missing, summaries=summaries, test=test, p=p)
+
+
+def _tells_small_count(one: Moments, least: int) -> bool:
+    """Whether these are the moments of two neighbouring whole numbers, of which one is rare."""
+    share = abs(one.mean - round(one.mean))
+    are_two = math.isclose(one.deviation**2 * (1 - 1 / one.count), share * (1 - share))
+    return are_two and 0 < round(share * one.count) < least
 
 
 def _test_of_means(groups: Sequence[Moments]) -> Test:

@@ -182,6 +182,7 @@ FORMS = [
         "two_jobs --peers 1 --shared 1 --rounds 1 --only-beside",
         "pictures nan # 0 language nan # #",
     ),
+    Form("statistics --only large --rows 600", "large 600 23 # # # # #", needs=("statsmodels",)),
     Form(
         "weeks --sites 2 --hidden 8 8 --minutes 0.05 --no-stranger",
         "calm_accuracy: #…'site1': {'round': #, 'accuracy': #",

@@ -79,4 +79,5 @@ class Generalized:
         """See `Likelihood`."""
         own, residuals = self.derivatives(point), self.parts(point)[1]
         last = np.full(len(self.y), 1 / own.own_weight if self.has_own_intercept else 0.0)
-        return np.column_stack([self.x - own.means, last]) * residuals[:, None]
+        found: Floats = np.column_stack([self.x - own.means, last]) * residuals[:, None]
+        return found

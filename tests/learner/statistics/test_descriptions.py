@@ -77,6 +77,7 @@ def test_the_mean_of_two_numbers_does_not_tell_a_small_count(tmp_path):
     data = cohort() | {"flag": (np.arange(240) % 100 == 0) * 1}
     flag = described(tmp_path, data, columns={"flag": {"levels": [0, 1]}})["flag"]
     assert (flag.summaries, flag.p, flag.counts[0].rows) == ([], None, [None] * 3)
+    assert described(tmp_path, data, columns={"flag": {}})["flag"].summaries == [None] * 3
 
 
 def test_a_rare_outcome_does_not_divide_the_table(tmp_path):
