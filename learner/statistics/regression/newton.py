@@ -110,4 +110,7 @@ def maximum(evaluate: Evaluate, state: State, longest: float) -> Computation[tup
         if found.length < (max(FLAT, noise) if grows.any() else SETTLED):
             return found, grows
         state, share = found, 1.0
-    raise NotEstimable(f"it has not converged in {MOST_STEPS} steps; name fewer statistics.terms")
+    raise NotEstimable(
+        f"it has not converged in {MOST_STEPS} steps; check whether one of statistics.terms"
+        " determines the outcome"
+    )
