@@ -33,7 +33,7 @@ from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, local
 from cli.tables import table
 from learner.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
-from learner.statistics.regression.fitting import INFINITE, INTERCEPT
+from learner.statistics.regression import INFINITE, INTERCEPT
 
 NAMES = ("heart", "cancer", "counts", "large")
 LIMIT_S = 900.0

@@ -12,7 +12,7 @@ from learner.metadata.statistics import StudyStatistics
 from learner.statistics.categories import with_common_levels
 from learner.statistics.computation import Computation, Group
 from learner.statistics.kaplan_meier import curves
-from learner.statistics.regression.fitting import regression
+from learner.statistics.regression import regression
 from learner.statistics.rows import Rows
 from learner.statistics.table_one import table_one
 

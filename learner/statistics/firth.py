@@ -12,8 +12,8 @@ import numpy as np
 
 from learner.statistics.computation import Computation
 from learner.statistics.fixed_point import Floats
-from learner.statistics.regression.generalized import Generalized
-from learner.statistics.regression.newton import State, totalled
+from learner.statistics.generalized import Generalized
+from learner.statistics.newton import State, totalled
 
 
 def penalized(

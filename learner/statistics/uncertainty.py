@@ -14,7 +14,7 @@ import numpy as np
 
 from learner.statistics.computation import Computation, Group, Integers
 from learner.statistics.fixed_point import Floats, total_of_floats, totals_of_floats
-from learner.statistics.regression.newton import Likelihood, State
+from learner.statistics.newton import Likelihood, State
 
 
 @dataclass(frozen=True, slots=True)

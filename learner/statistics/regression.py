@@ -11,14 +11,14 @@ from scipy import special
 
 from learner.job.analysis import MOST_TERMS, Analysis
 from learner.metadata.statistics import RegressionFit, Term
+from learner.statistics import design, firth, uncertainty
 from learner.statistics.computation import Computation, Group
+from learner.statistics.cox import Cox
+from learner.statistics.design import Regressor
 from learner.statistics.figures import NORMAL_95, rounded
 from learner.statistics.fixed_point import Floats, total_of_floats
-from learner.statistics.regression import design, firth, uncertainty
-from learner.statistics.regression.cox import Cox
-from learner.statistics.regression.design import Regressor
-from learner.statistics.regression.generalized import FAMILIES, Generalized
-from learner.statistics.regression.newton import Likelihood, NotEstimable, State, maximum, totalled
+from learner.statistics.generalized import FAMILIES, Generalized
+from learner.statistics.newton import Likelihood, NotEstimable, State, maximum, totalled
 from learner.statistics.rows import Mask, Rows
 from learner.statistics.summaries import Moments
 

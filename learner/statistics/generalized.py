@@ -9,7 +9,7 @@ import numpy as np
 from scipy import special
 
 from learner.statistics.fixed_point import Floats
-from learner.statistics.regression.newton import Derivatives
+from learner.statistics.newton import Derivatives
 
 Parts = tuple[float, Floats, Floats]  # the log likelihood; each row's residual and weight
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from learner.statistics.fixed_point import Floats
-from learner.statistics.regression.newton import Derivatives
+from learner.statistics.newton import Derivatives
 from learner.statistics.rows import Mask
 
 
