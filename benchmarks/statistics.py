@@ -147,13 +147,18 @@ def through_daemons(study: Study, folder: Path) -> tuple[list[Json], list[float]
             peer.approve()
         wait_until(lambda: all([*map(_has_answer, peers)]), LIMIT_S, "the answer", poll_s=1.0)
         seconds = [tree_cpu_s([peer.process.pid]) for peer in peers]
-        return [peer.call("job.results") for peer in peers], seconds, starts_s
+        return (
+            [peer.call("job.results") | {"waits_for": [], "reason": ""} for peer in peers],
+            seconds,
+            starts_s,
+        )
 
 
 def _has_answer(peer: LocalPeer) -> bool:
-    if (status := peer.call("train.status"))["state"] == "failed":
-        raise PeerFailed(f"{peer.name}: {status['reason']}")
-    return bool(peer.call("job.results").get("records"))
+    for status in (peer.call("train.status"), results := peer.call("job.results")):
+        if status["state"] == "failed":
+            raise PeerFailed(f"{peer.name}: {status['reason']}")
+    return bool(results["state"] == "done")
 
 
 def _pooled(study: Study) -> Any:

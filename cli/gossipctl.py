@@ -38,6 +38,7 @@ SUBJECTS = {
     "results.history": ("metrics", "events"),
     "control.training": ("block", "unblock", "allow", "disallow", "train"),
     "control.jobs": ("job", "data"),
+    "results.study": ("results",),
     "results.comparison": ("compare",),
     "results.sites": ("sites",),
     "results.models": ("model",),

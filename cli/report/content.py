@@ -3,6 +3,8 @@ result, on which data, how private it was, what happened, and how to repeat it."
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from cli.report.comparison import plots
 from cli.report.contributions import took_part, warnings
 from cli.report.document import Block, Code, Document, Paragraph, Section
@@ -24,9 +26,24 @@ WITHOUT_RECORD = (
 )
 
 
-def report(facts: Facts, now: float) -> Document:
-    """The whole report, written at the Unix time `now`. Sections without content are left out."""
-    job, name = facts.job["job"], facts.info["name"]
+def report(facts: Facts, now: float, answer: Sequence[Section] = ()) -> Document:
+    """The whole report, written at the Unix time `now`. A study's `answer` comes first. Sections
+    without content are left out."""
+    found: list[tuple[str, list[Block]]] = [
+        *(_of_training(facts) if facts.trains else ()),
+        ("What left this machine", sent(facts)),
+        ("What happened", happened(facts)),
+        ("Settings that differ from the defaults", changed_settings(facts)),
+        ("Versions", versions(facts)),
+        ("The whole job", [Code(facts.toml)]),
+    ]
+    about = f"Run {facts.run}, as {facts.info['name']} saw it. Written {moment(now)}."
+    sections = [Section(title, blocks) for title, blocks in found if blocks]
+    return Document(f"{facts.job['job']['name']}: report", about, [*answer, *sections])
+
+
+def _of_training(facts: Facts) -> list[tuple[str, list[Block]]]:
+    job = facts.job["job"]
     notes: list[Block] = [Paragraph(summary(facts)), *warnings(facts.contributions)]
     if job.get("privacy", {}).get("mechanism", "none") != "none":
         notes.append(Paragraph(NOT_COVERED, is_warning=True))
@@ -34,7 +51,7 @@ def report(facts: Facts, now: float) -> Document:
         notes.append(Paragraph(WITHOUT_RECORD, is_warning=True))
     if changed := facts.status.get("data_changed") or facts.record.get("data_changed"):
         notes.append(Paragraph(f"At this site: {changed}", is_warning=True))
-    found: list[tuple[str, list[Block]]] = [
+    return [
         ("What was trained", notes),
         ("Results", results(facts)),
         ("Discrimination and calibration", plots(facts)),
@@ -48,12 +65,4 @@ def report(facts: Facts, now: float) -> Document:
         ),
         ("Data", columns(facts)),
         ("Privacy", privacy(facts)),
-        ("What left this machine", sent(facts)),
-        ("What happened", happened(facts)),
-        ("Settings that differ from the defaults", changed_settings(facts)),
-        ("Versions", versions(facts)),
-        ("The whole job", [Code(facts.toml)]),
     ]
-    about = f"Run {facts.run}, as {name} saw it. Written {moment(now)}."
-    sections = [Section(title, blocks) for title, blocks in found if blocks]
-    return Document(f"{job['name']}: report", about, sections)

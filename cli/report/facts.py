@@ -22,7 +22,7 @@ class Facts:
     spread, oldest first. `spent`: the ε of private steps. `status`: train.status if the run is the
     current one. `comparison`: an answer of `gossipctl compare` about the model and the data as they
     are now, with its `verdict` and how each model was `picked`, in words; `not_compared` says why
-    there is none."""
+    there is none. `answer`: job.results, if the job asks for one."""
 
     run: str
     toml: str
@@ -39,6 +39,12 @@ class Facts:
     not_compared: str = ""
     verdict: str = ""
     picked: dict[str, str] = field(default_factory=dict)
+    answer: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def trains(self) -> bool:
+        """Whether the job has a model."""
+        return not self.job["job"].get("statistics", {}).get("only")
 
     @property
     def contributions(self) -> dict[str, Any]:
@@ -112,7 +118,8 @@ def gather(target: Target, run: str = "") -> Facts:
     sites = _known(target, "model.sites", {})
     patient, evaluation, reason = target._replace(timeout_s=MAX_TIMEOUT_S), {}, ""
     try:
-        evaluation = call(patient, "model.evaluate", chosen)
+        if not job["job"].get("statistics", {}).get("only"):
+            evaluation = call(patient, "model.evaluate", chosen)
     except ControlError as error:
         if error.exit_code != REFUSED:
             raise
@@ -130,10 +137,16 @@ def gather(target: Target, run: str = "") -> Facts:
         not_evaluated=reason,
         spent=_spent(job["job"].get("privacy", {}), record),
         status=current if is_current else {},
+        answer=_known(target, "job.results", chosen) if _asks_for_answer(job["job"]) else {},
     )
     # Names, reasons and settings come from other machines.
     names = [name for name in Facts.__slots__ if name != "toml"]
     return replace(found, **{name: printable_answer(getattr(found, name)) for name in names})
+
+
+def _asks_for_answer(job: dict[str, Any]) -> bool:
+    asked = [job.get("statistics", {}).get(key) for key in ("table_one", "regression", "curves")]
+    return any(one and one != "none" for one in (*asked, job.get("study", {}).get("evaluation")))
 
 
 def _stored_sites(record: dict[str, Any]) -> dict[str, Any]:

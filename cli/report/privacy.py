@@ -11,6 +11,8 @@ from cli.tables import size
 
 KINDS = {
     "round": "the model, or its changes, after a round",
+    "terms": "its terms of the study's totals, masked from three sites on",
+    "total": "slices of the study's totals",
     "changes": "the model's changes, after a round",
     "slow": "the model, in an exchange over several rounds",
     "lend": "the model, for a site with an earlier version",

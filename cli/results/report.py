@@ -40,10 +40,12 @@ def _report(target: Target, arguments: Arguments) -> None:
     from cli.report import markdown, page
     from cli.report.content import report
     from cli.report.facts import gather
+    from cli.results.study import sections
 
     def write() -> dict[str, Any]:
         facts = _compared(target, gather(target, **chosen_run(arguments)))
-        text = (markdown if arguments.markdown else page).write(report(facts, time.time()))
+        document = report(facts, time.time(), sections(facts.answer) if facts.answer else ())
+        text = (markdown if arguments.markdown else page).write(document)
         if arguments.output == "-":
             return {"text": text}
         ending = "md" if arguments.markdown else "html"
@@ -68,6 +70,8 @@ def _compared(target: Target, facts: Facts) -> Facts:
     from cli.results.comparison import joint_figures
     from cli.results.verdict import picked, verdict
 
+    if not facts.trains:
+        return facts
     if "comparison" not in facts.record:
         return replace(facts, not_compared=f"{OLDER}; {RESTART}.")
     found = facts.record["comparison"] or {}

@@ -108,6 +108,10 @@ def _of_job(job: Job) -> Iterator[Mistake]:
         yield "statistics.only", "leaves nothing to do", "set table_one, regression or curves"
     if settings.script and not job.trains_script:
         yield "statistics.script", "needs the owners' script", 'set model.name = "script"'
+    if settings.script and job.has_statistics:
+        yield "statistics.script", "does not go with built-in statistics", "submit two jobs"
+    if settings.script and job.trains and job.gossip.topology != "complete":
+        yield "statistics.script", "needs links to all sites", 'set gossip.topology = "complete"'
     if evaluates and (job.trains_script or not job.trains):
         yield "study.evaluation", "needs a model that gossipd trains itself", "leave it out"
     if settings.curves_by and not settings.curves:

@@ -2,6 +2,7 @@
 
 import json
 import re
+from dataclasses import asdict
 from html import unescape
 
 import pytest
@@ -10,6 +11,7 @@ from gossipd.client import REFUSED, ControlError
 from learner.job.settings import Job, Privacy, Training
 from learner.schema import as_table
 from tests import tiny_bases
+from tests.learner.statistics import site_tables
 
 RUN, PEER, OTHER = "3-0123456789abcdef", "a" * 52, "b" * 52
 EVIL = "<script>alert(1)</script>"
@@ -386,3 +388,21 @@ def test_a_run_with_secure_aggregation_is_not_described_as_gossip(answers, repor
     assert said in found["Privacy"]
     assert "a masked slice" in found["What left this machine"]
     assert "neighbours" not in found["What was trained"] + found["Privacy"]
+
+
+def test_results_and_report_have_the_same_statistics(answers, report, ctl, data_dir, tmp_path):
+    asked = {"only": True, "table_one": True, "curves": True, "curves_by": "ward"}
+    found = site_tables.answer(tmp_path, site_tables.cohort(), "cox", **asked)
+    answers.results["job.show"]["job"]["statistics"] = asked
+    answers.results["job.results"] = asdict(found) | {"sites": ["A", "\x1b[2J"], "masked": False}
+    for text in (report(), ctl("--data-dir", data_dir, "results")[1]):
+        for part in ("240 records at A", "Table 1", "hazard ratio", "at risk", "Log-rank", "Efron"):
+            assert part in text
+        assert f"{found.regression[0].ratio:.4f}" in text
+        assert "\x1b" not in text
+        assert "What was trained" not in text
+
+
+def test_results_say_what_they_wait_for(answers, ctl, data_dir):
+    answers.results["job.results"] = {"records": None, "state": "waiting", "reason": "B is away"}
+    assert "no results yet: B is away." in ctl("--data-dir", data_dir, "results")[1]
