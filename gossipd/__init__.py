@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from gossipd.inputs.model_file import Model
     from gossipd.peer import Peer
     from gossipd.script.protocol import NotRunning, Refused
+    from gossipd.totals import total
 
 __all__ = [
     "ControlError",
@@ -32,6 +33,7 @@ __all__ = [
     "attach",
     "connect",
     "load",
+    "total",
 ]
 
 # Imported when first used, because `gossipctl` uses the client only.
@@ -45,6 +47,7 @@ _MODULES = {
     "attach": "attaching",
     "connect": "daemon",
     "load": "exports.loading",
+    "total": "totals",
 }
 
 

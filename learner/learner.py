@@ -20,6 +20,7 @@ from learner.protocol.channel import ChannelClosed, Received
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
 from learner.session import NO_PAYLOAD, Answer, Pause, Session
+from learner.statistics.study import StudyCommands
 
 logger = logging.getLogger("learner")
 
@@ -53,6 +54,7 @@ class Learner:
 
     def __init__(self) -> None:
         self._session: Session | None = None
+        self._study = StudyCommands()
         self.pool = Pool()
         """The memory for this peer's messages. It is used again while the pool is open."""
         self._is_working = False
@@ -91,7 +93,11 @@ class Learner:
             raise LearnerError("job", f"{name} came in the middle of a round")
         if isinstance(command, messages.Configure):
             self._session = Session(command, self._pause, self.pool)
+            rows = messages.ReadRows(command.job, command.source, command.own)
+            self._study = StudyCommands(rows, self._session.evaluate_with)
             return self._session.configured()
+        if isinstance(command, (messages.ReadRows, messages.Compute, messages.TakeTotal)):
+            return self._study.answer(command, payload)
         if type(command) not in COMMANDS:
             raise LearnerError("job", f"{name} is not a command")
         if self._session is None:

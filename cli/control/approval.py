@@ -200,19 +200,24 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
     sends = f"the model after each round, to neighbours (now {len(status['neighbours'])})"
     if sums := answer.get("sums"):
         sends = "your update after each round, masked, in slices to all members"
+    trains = f"{job['model']['name']}, {training['rounds']} rounds of {work}"
+    if has_no_model := job.get("statistics", {}).get("only"):
+        trains, sends = "no model", "your terms of the totals, to the study's sites"
+    totals = enumerate(answer.get("totals", ()))
     return pairs(
         [
             ("job", job["name"]),
             *described(job.get("study")),
             ("asks you", author if answer["author"] else None),
             ("changed", _changed(answer.get("changes"))),
-            ("trains", f"{job['model']['name']}, {training['rounds']} rounds of {work}"),
-            ("starts from", _start(answer)),
+            ("trains", trains),
+            ("starts from", None if has_no_model else _start(answer)),
             *_base(answer.get("base")),
             ("on", answer["private_data"] or job["data"]["source"]),
             *_columns(job["data"].get("columns") or {}),
             ("sends", sends),
-            ("tells", _told(job)),
+            *(("" if number else "totals", line) for number, line in totals),
+            ("tells", None if has_no_model else _told(job)),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
             ("never sends", "your records"),
             ("privacy", limit if privacy["mechanism"] != "none" else SUM_ONLY if sums else OPEN),

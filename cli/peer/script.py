@@ -57,6 +57,8 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
                 _submit_job(daemon, job, arguments.job)
             socket = str(daemon.target.socket_path)
             code = _run(command, {**os.environ, "GOSSIPD_SOCKET": socket})
+            if code == 0 and _end_totals(daemon, waits=is_new):
+                return code
             if is_new and code == 0:
                 _let_others_finish(daemon)
             return code
@@ -132,6 +134,24 @@ def _submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
                 table[section][key] = current[section][key]
     if table != current:
         daemon.call("job.submit", job=table)
+
+
+def _end_totals(daemon: Daemon, *, waits: bool) -> bool:
+    """Say that the script needs no more totals. A daemon that would end `waits` until the other
+    sites have theirs, or a signal. Returns whether the job has nothing else to do."""
+    for number in SIGNALS:
+        signal.signal(number, signal.default_int_handler)
+    with contextlib.suppress(ControlError, KeyboardInterrupt):
+        asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})
+        for polls in itertools.count():
+            sites = daemon.call("job.end_totals")["waits_for"] if asked.get("script") else []
+            if not (sites and waits):
+                return bool(asked.get("only"))
+            if polls == QUIET_POLLS:
+                text = f"{', '.join(sites)} may still need this site's totals; Ctrl-C leaves"
+                print(f"gossipd run: {text}", file=sys.stderr, flush=True)
+            time.sleep(POLL_S)
+    return True
 
 
 def _let_others_finish(daemon: Daemon) -> None:

@@ -116,6 +116,8 @@ def _training(job: LocalJob) -> Headline:
         return Headline("attention", _sentence(lack.found), _sentence(lack.remedy))
     if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):
         return Headline("attention", *awaited)
+    if (answer := _of_study(job)) is not None:
+        return answer
     if progress.state == "training" and (found := next(_concerns(job), None)):
         return found
     if progress.told == NO_BASE:
@@ -173,6 +175,27 @@ def _training(job: LocalJob) -> Headline:
             return Headline("attention", "The training script does not run.", reason)
         case _:
             return Headline("attention", "Training does not work at this peer.", reason)
+
+
+def _of_study(job: LocalJob) -> Headline | None:
+    """All sites' records say more than the few that this site has held out."""
+    study, progress = job.study, job.local.progress
+    if study is None or progress.state not in ("finished", "waiting"):
+        return None
+    stage, trains = study.stage(), study.job.trains
+    if trains and (progress.state == "waiting" or stage.state == "none"):
+        return None
+    before = "Training is finished. " * trains
+    if stage.state != "done" or study.job.statistics.script:
+        found, _, advice = stage.reason.partition("; ")
+        tone: Tone = "attention" if stage.state in ("waiting", "failed") else "quiet"
+        return Headline(tone, before + _sentence(found), _sentence(advice))
+    advice, summary = "The study's answer: gossipctl results.", study.answer.get("summary", "")
+    if trains and not (summary and study.answer.get("evaluation")):
+        usual = _finished(progress)
+        return Headline(usual.tone, usual.sentence, f"{usual.advice} {advice}".strip())
+    advice += " To save the model: gossipctl model export FILE." * trains
+    return Headline("good", before + summary, advice)
 
 
 def _finished(progress: Progress) -> Headline:

@@ -6,6 +6,7 @@ neighbours' messages to its parts, and executes the owner's commands.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import trio
@@ -28,7 +29,7 @@ from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.round.modes import exchange_of
-from daemon.job.state.gate import ANY_JOB
+from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
     Announce,
@@ -46,6 +47,9 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import DuplicateAnnouncement
 from daemon.job.state.trust import DUPLICATE
+from daemon.job.totals.exchange import WAYS as OF_TOTALS
+from daemon.job.totals.group import LAST_GROUP
+from daemon.job.totals.study import StudyRun
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
 from daemon.job.training.places import Places
@@ -53,6 +57,7 @@ from daemon.job.training.run import Exchanges, Run
 from daemon.job.training.supervisor import StartLearner, Supervisor
 from learner.job.settings import Job
 from learner.job.wires import with_wire
+from learner.metadata.answer import has_totals
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
@@ -94,6 +99,7 @@ class LocalJob:
                 code=config.learner.code,
                 file=config.file,
                 max_base_gb=config.bases.max_gb,
+                last_group=lambda: local.store.get(LAST_GROUP),
             ),
             authors,
             self._on_posted,
@@ -148,6 +154,18 @@ class LocalJob:
         """Whether it was taken out of the catalogue for good."""
         return self.local.stopped_for_all.startswith(FOR_GOOD)
 
+    @property
+    def study(self) -> StudyRun | None:
+        """The totals and the answer of the current run."""
+        return None if self.posted is None else self._supervisor.study_of(self.posted)
+
+    @property
+    def obstacle(self) -> str:
+        """Why the current job may not run here, or ''."""
+        if not self._has_learner:
+            return "this peer takes part in no job (learner.enabled)"
+        return self._supervisor.why_not_run()
+
     async def restore(self) -> None:
         """Restore the state of the previous start of the daemon."""
         await self.local.trust.restore()
@@ -173,6 +191,7 @@ class LocalJob:
                 nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
+                nursery.start_soon(self._supervisor.keep_totals)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
 
@@ -197,7 +216,8 @@ class LocalJob:
         if reason := why_not_continued(job, runs):
             raise JobRejected(reason)
         posted = await self.spreader.submit(with_wire(job, self.spreader.wire_for(job).wire))
-        if not job.training.merge and job.can_merge and not exchange_of(job).is_joint:
+        can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
+        if can_merge and not job.training.merge:
             self.orders.merge()
         return posted
 
@@ -258,6 +278,8 @@ class LocalJob:
         if (run := self._supervisor.current) is None:
             progress = self.local.progress
             no_reason = "no learner is ready"
+            if self.posted is not None and not self.posted.job.trains:
+                raise NotTraining("this job has no model; see: gossipctl results")
             if progress.state == "starting":
                 no_reason = "the learner is loading its data and its model; try again in a minute"
             raise NotTraining(f"{progress.state}: {progress.reason or no_reason}")
@@ -364,6 +386,10 @@ class LocalJob:
             if want.scope != self.run:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
+        if want.stream in OF_TOTALS.streams and (study := self.study) is not None:
+            blob = await study.totals.provide(peer, want)
+            self.local.record_blob(peer, study.run, want.stream, replace(blob, version=0))
+            return blob
         if want.stream == COLUMNS:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
@@ -383,7 +409,9 @@ class LocalJob:
         self.base.on_posted()
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
-            local.gate.begin_run(posted.run, exchange_of(posted.job).ways)
+            ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
+            local.gate.begin_run(posted.run, ways + OF_TOTALS if has_totals(posted.job) else ways)
+            self._supervisor.study_of(posted)  # ends that of the last run
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]

@@ -571,6 +571,41 @@ class ScriptTold:
 
 
 @dataclass(frozen=True, slots=True)
+class ReadRows:
+    """In place of Configure, for a job without a model. Answered by RowsRead."""
+
+    job: str
+    source: str
+    own: dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class RowsRead:
+    """The table fits the job."""
+
+
+@dataclass(frozen=True, slots=True)
+class Compute:
+    """Begin the study's answer, for this `computation.Group`. Answered by Computed."""
+
+    sites: tuple[str, ...]
+    own: int
+    least_records: int
+
+
+@dataclass(frozen=True, slots=True)
+class TakeTotal:
+    """Payload: int64 [n], the total of the last terms. Answered by Computed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Computed:
+    """The `answer` as JSON; until then '', with the next terms as payload, int64 [n]."""
+
+    answer: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Failed:
     """The command failed and changed nothing.
 
@@ -588,13 +623,13 @@ class Failed:
 Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
-    | RunAhead | Finish | HashModel | CountPrivacy | SumCommand
+    | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
-    | PrivacyCounted | SumReply
+    | PrivacyCounted | SumReply | RowsRead | Computed
 )  # fmt: skip
 Message = Command | Reply
 

@@ -29,6 +29,7 @@ from learner.exchange.peer import GossipExchange
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
+from learner.metadata.study_evaluation import StudyEvaluation
 from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.privacy import budget
@@ -45,6 +46,7 @@ from learner.session.held_out import RunData
 from learner.session.joining import Joining
 from learner.session.local_model import LocalModel, accuracy_and_loss
 from learner.session.pauses import Pause, Pauses
+from learner.statistics.computation import Computation, Group
 from learner.sums.exchange import SumExchange
 from learner.training import assembly
 from learner.training.device import missing_gpu
@@ -308,6 +310,12 @@ class Session:
             counted=seen.counted,
         )
         return reply, NO_PAYLOAD
+
+    def evaluate_with(self, group: Group) -> Computation[StudyEvaluation]:
+        """Evaluate the current model together with a study's other sites."""
+        from learner.statistics.evaluation import evaluate  # slow, and most jobs have none
+
+        return evaluate(self._job, self._data, self._trainer.module(), group)
 
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         return self._influence.judge(), NO_PAYLOAD

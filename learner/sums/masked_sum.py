@@ -27,14 +27,13 @@ from typing import Any
 
 import msgpack
 import numpy as np
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
-from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext, algorithms, modes
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from cryptography.hazmat.primitives.ciphers import CipherContext
 from numpy.typing import NDArray
 
 from learner.job.secure_sums import MOST_MEMBERS
 from learner.protocol import sums
+from learner.protocol.masks import BLOCK_BYTES, mask_streams
 from learner.protocol.sums import CHECK_BYTES, Term
 
 Values = NDArray[np.float32]  # [m]: the weights, then the averaged buffers
@@ -42,7 +41,6 @@ Bytes = NDArray[np.uint8]
 
 PIECE = 1 << 15  # values; with their words and a mask they fit into a cache of 512 kB
 SKETCH = 127  # a prime, so that the rows of a layer do not line up
-BLOCK_BYTES = 16  # of AES: `update_into` may ask for a buffer that is one block longer
 WIDE = np.dtype("<i4")
 # A product in float32 is off by 2**-23 at most. This share of a word's range is kept free for that.
 HEADROOM = Fraction(1, 1024)
@@ -225,21 +223,11 @@ def _streams(
     """For each other member, whether to add or subtract their common mask, and its source."""
     terms = [(term.member, term.key, float(term.weight), term.exponents) for term in group]
     name = hashlib.sha256(msgpack.packb([context, terms])).digest()
-    streams: list[tuple[np.ufunc, CipherContext]] = []
-    for number, term in enumerate(group):
-        if number == own:
-            continue
-        try:
-            shared = secret.exchange(X25519PublicKey.from_public_bytes(term.key))
-        except ValueError:  # a point of small order, whose secret everybody knows (RFC 7748, 6.1)
-            raise SumFailed("a member's public key is invalid") from None
-        # Two encodings of one point give one secret, so the pair's places are part of the key.
-        info = b"gossipd masked sum" + name + bytes(sorted((own, number)))
-        key = HKDF(SHA256(), length=32, salt=None, info=info).derive(shared)
-        # Each key makes one stream only, so its counter may begin at zero.
-        cipher = Cipher(algorithms.AES256(key), modes.CTR(bytes(BLOCK_BYTES)))
-        streams.append((np.add if own < number else np.subtract, cipher.encryptor()))
-    return streams
+    try:
+        streams = mask_streams(secret, [term.key for term in group], own, name)
+    except ValueError:
+        raise SumFailed("a member's public key is invalid") from None
+    return [(np.add if adds else np.subtract, stream) for adds, stream in streams]
 
 
 def add_shares(

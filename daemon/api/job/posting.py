@@ -31,6 +31,7 @@ from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
 from learner.job.secure_sums import LEAST_MEMBERS
 from learner.job.settings import Job
+from learner.metadata.answer import revealed
 from learner.programs import DIED, ProgramFailed
 from learner.questions import CheckCode
 from learner.sandbox.confinement import Reach, not_prevented, readable_places
@@ -63,6 +64,8 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
 
     `budget`: of a private job, what earlier runs and the owner's limit mean for it, or ''.
 
+    `totals`: what a study's totals reveal, in sentences.
+
     `base`: the job's pretrained model, or null: its `name`, `size_bytes`, `licence` and `origin` as
     the author gives them, the `sources` that this peer would ask, and what it `lacks` to run it.
 
@@ -89,6 +92,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": of_new_run(job),
+        "totals": revealed(posted.job),
         "job": as_table(posted.job),
     }
 
@@ -113,6 +117,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "author_name": None,
         "changes": None,
         "budget": "",
+        "totals": revealed(stored),
         "code": await _code(job, stored, None),
         "base": described(stored.base, job.config),
         "sums": secure_sums.described_run(job, run, stored),

@@ -25,6 +25,7 @@ from daemon.job.state.roster import Standing, fewest_sites, missing
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
 from learner.job.settings import Job
+from learner.metadata.answer import has_plain_totals
 from learner.schema import suggestion
 
 NO_ROSTER = "the job has no roster (study.sites), so it waits for no site"
@@ -40,20 +41,24 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
     """Let a study begin `without` some sites of its roster; by default those that are missing now.
 
     That is a new version of the job. Owners who have approved the last one are asked again only if
-    `min_peers` had to be lowered (`asks_again`). The result is that of job.submit, with
+    `min_peers` had to be lowered, or totals would reveal more (`asks_again`).
+    The result is that of job.submit, with
     `min_peers`, the `sites` for which the version waits, and those that it begins `without`."""
     settings, progress = _posted(job).job, job.local.progress
     study = settings.study
     if not study.sites:
         raise job_invalid(NO_ROSTER)
-    if progress.has_begun:
+    if progress.has_begun or (job.study is not None and job.study.group.keys):
         raise refused(HAS_BEGUN)
     names = _on_roster(without, study) if without else [s.name for s in missing(progress.roster)]
     if not set(names) - set(study.without):
         raise refused("the study does not wait for these sites; see: gossipctl status")
     left_out = tuple(site for site in study.sites if site in (*names, *study.without))
     changed = _for_sites(settings, replace(study, without=left_out))
-    asks_again = changed.training != settings.training
+    loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
+    asks_again = (
+        changed.training != settings.training or loses_masks or job.board.changes_group(changed)
+    )
     return await _post(job, changed) | {"without": list(left_out), "asks_again": asks_again}
 
 

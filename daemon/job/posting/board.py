@@ -24,7 +24,7 @@ import json
 import math
 import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
@@ -35,6 +35,7 @@ from learner.job.data_sources import OWN, is_public
 from learner.job.reading import job_from_json
 from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
 from learner.job.settings import Job
+from learner.metadata.answer import has_plain_totals, has_totals
 from learner.schema import SchemaError, as_table, flat, toml_value
 from overlay.identity.certificates import read_chain
 
@@ -135,9 +136,12 @@ class Approval:
 
 
 def kind_of(job: Job) -> str:
-    """A digest of what an owner decides on: the model, the data and the privacy."""
+    """A digest of what an owner decides on: the model, the data, the privacy and any totals."""
     table = as_table(job)
-    return digest_of(json.dumps([table[key] for key in ("model", "data", "privacy")]))
+    decided = [table[key] for key in ("model", "data", "privacy")]
+    if has_totals(job):
+        decided += [table.get("statistics"), job.study.evaluation, job.study.expected]
+    return digest_of(json.dumps(decided))
 
 
 def smallest_group(job: Job) -> int:
@@ -168,12 +172,15 @@ class JobBoard:
         code: str = "ask",
         file: str = "gossipd.toml",
         max_base_gb: float = math.inf,
+        last_group: Callable[[], str] = str,
     ) -> None:
         """`allowed`: the code, files and downloads of this machine that a job from the network may
         use. `source`: this peer's own data source; if it has one, the job's is not checked.
         `approve`: the setting learner.approve. `only_private`: the setting privacy.require.
         `only_masked`: the setting privacy.secure_aggregation. `code`: the setting learner.code.
-        `file`: where the owner's settings are. `max_base_gb`: the setting bases.max_gb."""
+        `file`: where the owner's settings are. `max_base_gb`: the setting bases.max_gb.
+        `last_group`: the sites of this peer's last totals, with commas."""
+        self._last_group = last_group
         self._allowed = frozenset(allowed)
         self._source = source
         self.approve, self._only_private, self.file = approve, only_private, file
@@ -235,12 +242,18 @@ class JobBoard:
 
     def is_approved(self, posted: PostedJob) -> bool:
         """Whether this peer's owner has submitted or approved this job, or all jobs of its kind."""
-        is_same = posted.run in (self.approval.run, self.approval.moved_to) or (
-            not posted.job.privacy.active and self.is_approved_job(posted)
-        )
+        if posted.run in (self.approval.run, self.approval.moved_to):
+            return True
+        if self.changes_group(posted.job):
+            return False
+        is_same = not posted.job.privacy.active and self.is_approved_job(posted)
         # Compute the kind again: the stored digest is outdated once a release adds a setting.
         last = self.approved_job if self.approval.kind and not is_same else None
         return is_same or (last is not None and kind_of(last) == kind_of(posted.job))
+
+    def changes_group(self, job: Job) -> bool:
+        """Whether its totals would differ from the last ones by a site, and so reveal that site."""
+        return has_totals(job) and self._last_group() not in ("", ",".join(job.study.expected))
 
     def is_approved_job(self, posted: PostedJob) -> bool:
         """Whether a run has the job that was approved last. It may wait for fewer sites:
@@ -248,6 +261,8 @@ class JobBoard:
         if posted.text == self.approval.text:
             return True
         last = self.approved_job if (without := posted.job.study.without) else None
+        if last and has_plain_totals(posted.job) and not has_plain_totals(last):
+            return False
         return bool(
             last and replace(last, study=replace(last.study, without=without)) == posted.job
         )

@@ -27,6 +27,7 @@ from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFa
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.totals.study import StudyRun
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import (
     drop_older_checkpoints,
@@ -39,8 +40,16 @@ from daemon.job.training.failures import Failures
 from daemon.job.training.places import Places
 from daemon.job.training.preparation import Choice
 from daemon.job.training.run import Run
+from gossipd.inputs.preparation import UNNAMED
 from learner.job import reasons
-from learner.protocol.messages import Configured, ScriptTold, TellScript, Working
+from learner.protocol.messages import (
+    Configured,
+    ReadRows,
+    RowsRead,
+    ScriptTold,
+    TellScript,
+    Working,
+)
 from learner.sandbox.confinement import Reach
 
 StartLearner = Callable[[str, Reach | None], AbstractAsyncContextManager[Learner]]
@@ -54,6 +63,7 @@ STABLE_S = 120.0
 PERMANENT = ("job", "layout", "checkpoint")
 FINISHED = ("finished", "finished alone")
 IN_TURN = "another job of this peer has its turn (learner.jobs_at_once)"
+FOR_TOTALS = "the job has no model, and its totals are not complete"
 APPROVE = "look at it and approve it with: gossipctl job approve"
 # How long a learner may take to save before it ends.
 SAVE_TIMEOUT_S = 600.0
@@ -86,6 +96,7 @@ class Supervisor:
         self._rests = ""  # a finished run whose learner was ended to make room for another job
         self.script = ScriptProcess(local, board, config)
         self._stopped = False
+        self._study: StudyRun | None = None
         self._is_configured = False  # whether the learner could load the job
         self._failing_run = ""  # a run that the learner could not load, while it is retried
         self._failures = Failures(local, config.data_dir / "learner.log")
@@ -111,13 +122,15 @@ class Supervisor:
         start it again when the job continues. Runs until cancelled."""
         local, was_stopped = self._local, ""
         while True:
-            if local.progress.state in FINISHED:
+            computes = self._study is not None and self._study.needs_learner
+            is_done = local.progress.state in FINISHED and not computes
+            if is_done:
                 self._places.want(self._config.job, None)
             if local.progress.features is not None and not self._places.has(self._config.job):
                 local.progress.features = None  # it goes on with them in its next turn
                 self.restart()
             if self.current is not None and not self._places.has(self._config.job):
-                self._rests = self.current.run if local.progress.state in FINISHED else ""
+                self._rests = self.current.run if is_done else ""
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self.restart()
@@ -131,6 +144,19 @@ class Supervisor:
                 self.restart()
             was_stopped = local.stopped_for_all
             await local.news()
+
+    def study_of(self, posted: PostedJob) -> StudyRun:
+        """The totals of the current job."""
+        if self._study is None or self._study.run != posted.run:
+            if self._study is not None:
+                self._study.close()
+            self._study = StudyRun(self._local, self._notices, posted, self._config.data_dir)
+        return self._study
+
+    async def keep_totals(self) -> None:
+        """Do the background work of each run's totals, until cancelled."""
+        while True:
+            await (self._local.news() if self._study is None else self._study.keep())
 
     def restart(self) -> None:
         """End the current run and start the next one."""
@@ -230,6 +256,11 @@ class Supervisor:
         """Whether the current job may run here, once it has its base and its turn."""
         return self._obstacle(self._board.posted) is None
 
+    def why_not_run(self) -> str:
+        """The reason if it may not, or ''."""
+        found = self._obstacle(self._board.posted)
+        return "" if found is None else f"{found[0]}: {found[1]}"
+
     def _obstacle(self, posted: PostedJob | None) -> tuple[str, str, str] | None:
         """The state, the reason and the reason for others if the job may not run here."""
         if self._stopped:
@@ -249,7 +280,7 @@ class Supervisor:
         None if the run begins anew."""
         error: BaseException = LearnerDied("it ended by itself")
         try:
-            await self._run_learner(posted)
+            await (self._run_learner if posted.job.trains else self._run_without_model)(posted)
             return None
         except* (LearnerDied, LearnerFailed, PartImpossible) as group:
             error = _first(group)
@@ -300,6 +331,7 @@ class Supervisor:
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Only now: if the newest checkpoint is damaged, the learner loads an older one.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
+                    nursery.start_soon(self.study_of(posted).compute, learner)
                     await self.current.train()
                     nursery.cancel_scope.cancel()
                 finally:
@@ -309,6 +341,31 @@ class Supervisor:
                     self.current, progress.is_ready = None, False
         finally:
             progress.learner_pid = progress.features = None
+
+    async def _run_without_model(self, posted: PostedJob) -> None:
+        """The same for a job that has only totals. Those of a script need no learner."""
+        local, progress, study = self._local, self._local.progress, self.study_of(posted)
+        try:
+            if posted.job.has_statistics and not study.answer:
+                if self._failing_run != posted.run:
+                    local.enter("starting")
+                version = posted.job.data.preparation or UNNAMED
+                told = await self._configuration.command(posted, [], version)
+                async with self._start_learner(posted.run, None) as learner:
+                    progress.learner_pid, self._is_configured = learner.pid, False
+                    await learner.call(ReadRows(told.job, told.source, told.own), RowsRead)
+                    progress.is_ready = self._is_configured = True
+                    local.enter("waiting", FOR_TOTALS)
+                    await study.compute(learner)
+            self._failures.forget()
+            progress.learner_pid, progress.is_ready = None, True
+            while not study.answer:
+                local.enter("waiting", FOR_TOTALS)
+                await local.news()
+            local.enter("finished")
+            await trio.sleep_forever()
+        finally:
+            progress.learner_pid, progress.is_ready = None, False
 
     async def _while_loading(self, working: Working) -> None:
         """The learner pauses before it is ready."""

@@ -1,0 +1,1 @@
+"""Exact totals over the sites of a study, and the answer that is computed from them."""

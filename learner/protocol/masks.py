@@ -1,0 +1,36 @@
+"""The masks of a sum, whatever it adds: training's updates, or a study's totals. No numpy.
+
+Each pair of members derives a stream of random bytes from X25519. One adds it to its terms and the
+other subtracts it, so the masks cancel in the sum of all members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext, algorithms, modes
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+BLOCK_BYTES = 16  # of AES: `update_into` may ask for a buffer that is one block longer
+
+
+def mask_streams(
+    secret: X25519PrivateKey, keys: Sequence[bytes], own: int, name: bytes
+) -> list[tuple[bool, CipherContext]]:
+    """For each other member, whether this one adds their common mask, and its source. A secret
+    must never mask different terms under one `name`. Raises ValueError for an invalid key, also a
+    point of small order, whose secret everybody knows (RFC 7748, 6.1)."""
+    streams: list[tuple[bool, CipherContext]] = []
+    for number, public in enumerate(keys):
+        if number == own:
+            continue
+        shared = secret.exchange(X25519PublicKey.from_public_bytes(public))
+        # Two encodings of one point give one secret, so the pair's places are part of the key.
+        info = b"gossipd masked sum" + name + bytes(sorted((own, number)))
+        key = HKDF(SHA256(), length=32, salt=None, info=info).derive(shared)
+        # Each key makes one stream only, so its counter may begin at zero.
+        cipher = Cipher(algorithms.AES256(key), modes.CTR(bytes(BLOCK_BYTES)))
+        streams.append((own < number, cipher.encryptor()))
+    return streams
