@@ -176,7 +176,7 @@ def draft_job(
     for line in (*notes, *wishes.account.lines()):
         say(line)
     name = toml_value(re.sub(r"[^\w -]", " ", Path(path).stem).strip() or "job")
-    roster = study.study_section(sites, "", is_private=bool(private))
+    roster = study.study_section(sites, rest.evaluation if trains else "", is_private=bool(private))
     privacy = (private.privacy() if private else "") + SECURE * secure_aggregation
     head = f"{START}name = {name}\n\n{roster}{rest.statistics}"
     head += f"[privacy]\n{privacy}\n" * bool(privacy)

@@ -43,7 +43,7 @@ def study_section(sites: Sequence[str], evaluation: str, *, is_private: bool) ->
     text = STUDY.format(sites=toml_value(list(sites)))
     if is_private:
         text += f"# {NOT_PRIVATE}\n"
-    elif evaluation:
+    elif evaluation and len(sites) > 1:
         text += f'evaluation = "{evaluation}"  # {EVALUATIONS[evaluation]}\n'
     return f"{text}\n"
 

@@ -33,8 +33,18 @@ def drafted(folder, outcome="ill", **flags):
 def test_the_regression_suits_the_outcome(tmp_path, outcome, time, kind):
     job = job_from_toml(drafted(tmp_path, outcome, time=time), source="job")
     assert (job.statistics.regression, job.statistics.curves) == (kind, bool(time))
+    assert job.study.evaluation == "cross-validation"
     assert job.model.site_intercepts == (() if time else ("A", "B"))
     assert ("time of every event" in " ".join(revealed(job))) == bool(time)
+
+
+@pytest.mark.long
+def test_a_private_draft_leaves_the_totals_out_and_says_so(tmp_path):
+    pytest.importorskip("dp_accounting")
+    said = []
+    job = job_from_toml(drafted(tmp_path, epsilon=3.0, say=said.append), source="job")
+    assert (job.has_statistics, job.study.evaluation) == (False, "none")
+    assert "no joint evaluation and no statistics" in " ".join(said)
 
 
 def test_a_job_without_a_model_says_nothing_of_training(tmp_path):
