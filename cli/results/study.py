@@ -30,7 +30,7 @@ def add_commands(commands: Commands) -> None:
 def sections(answer: dict[str, Any]) -> list[Section]:
     """An answer of job.results, for the terminal and the report."""
     if answer["records"] is None:
-        yet = "" if answer["state"] in ("none", "failed") else " yet"
+        yet = "" if answer["state"] in ("none", "failed", "done") else " yet"
         said = f"There are no results{yet}: {answer['reason'].rstrip('.')}."
         return [Section("The study", [Paragraph(said, is_warning=True)])]
     sites, masked = ", ".join(answer["sites"]), "masked" if answer["masked"] else "not masked"
