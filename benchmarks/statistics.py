@@ -71,20 +71,19 @@ def main(arguments: list[str] | None = None) -> int:
         with tempfile.TemporaryDirectory(prefix="statistics-") as folder:
             study = _study(name, given.data.resolve(), Path(folder), given.rows)
             (answer, *others), seconds, starts_s = through_daemons(study, Path(folder))
-            began = time.process_time()
             rows = _pooled(study)
             apart = _distance(answer, rows, study)
-            pooled_s = time.process_time() - began
-        ratio = sum(seconds) / pooled_s
+            pooled_s = _pooled_seconds(study) if name == "large" else 0.0
+        ratio = sum(seconds) / pooled_s if pooled_s else 0.0
         wrong = {
             "the sites' answers differ": any(other != answer for other in others),
             "a count is not the pooled one": not _has_pooled_counts(answer, rows),
             "fewer than five digits agree": not apart <= MOST_APART,
             f"over {MOST_HEART_S:g} s a site": name == "heart" and max(seconds) > MOST_HEART_S,
-            f"{ratio:.1f} times the pooled fit's time": name == "large" and ratio > MOST_RATIO,
+            f"{ratio:.1f} times the pooled fit's time": ratio > MOST_RATIO,
         }
         problems += [f"{name}: {text}" for text, is_so in wrong.items() if is_so]
-        times = (f"{one:.1f}" for one in (max(seconds), sum(seconds), starts_s, pooled_s))
+        times = (f"{one:.1f}" if one else None for one in (max(seconds), sum(seconds), starts_s, pooled_s))
         lines.append((name, len(rows), len(answer["regression"]), f"{apart:.0e}", *times))
     head = "STUDY", "ROWS", "TERMS", "APART", "CPU S: A SITE", "ALL", "THEIR STARTS", "POOLED"
     print(table(head, lines), *problems, sep="\n")
@@ -169,6 +168,15 @@ def _pooled(study: Study) -> Any:
     ]
     named = [rows.assign(site=path.stem) for rows, path in zip(tables, study.tables, strict=True)]
     return pandas.concat(named, ignore_index=True)
+
+
+def _pooled_seconds(study: Study) -> float:
+    """The CPU time of reading the tables and a logistic fit, without the libraries' import."""
+    began = time.process_time()
+    rows = pandas.get_dummies(_pooled(study), drop_first=True, dtype=float)
+    outcome = rows.pop(study.outcome)
+    sm.Logit(outcome, sm.add_constant(rows)).fit(disp=False)
+    return time.process_time() - began
 
 
 def _distance(answer: Json, rows: Any, study: Study) -> float:
