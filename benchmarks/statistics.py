@@ -83,7 +83,10 @@ def main(arguments: list[str] | None = None) -> int:
             f"{ratio:.1f} times the pooled fit's time": ratio > MOST_RATIO,
         }
         problems += [f"{name}: {text}" for text, is_so in wrong.items() if is_so]
-        times = (f"{one:.1f}" if one else None for one in (max(seconds), sum(seconds), starts_s, pooled_s))
+        times = (
+            f"{one:.1f}" if one else None
+            for one in (max(seconds), sum(seconds), starts_s, pooled_s)
+        )
         lines.append((name, len(rows), len(answer["regression"]), f"{apart:.0e}", *times))
     head = "STUDY", "ROWS", "TERMS", "APART", "CPU S: A SITE", "ALL", "THEIR STARTS", "POOLED"
     print(table(head, lines), *problems, sep="\n")
