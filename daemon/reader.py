@@ -247,6 +247,9 @@ async def _restore_progress(job: LocalJob) -> None:
     progress.state, progress.reason = "stopped", NO_DAEMON
     if job.posted is None:
         return
+    if not job.posted.job.trains:
+        progress.state = "finished" if job.study and job.study.answer else "stopped"
+        return
     progress.rounds = job.posted.job.training.rounds
     for saved in await StoredRuns(job).all():
         if saved.run == job.run and (facts := saved.facts) is not None:

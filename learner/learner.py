@@ -3,26 +3,22 @@
 Rules kept here:
 - no process and no socket: `Learner.answer` takes a command and returns a reply, so that the worker
   process and the tests use the same object;
-- while a command's work pauses, only the commands in LOOKS are answered;
-- a LearnerError becomes a `Failed` reply with its advice. Any other exception is a bug in gossipd:
-  its traceback goes to the log, never into the reply.
+- while a command's work pauses, only the commands in LOOKS are answered.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Any, get_args
 
 from learner.errors import LearnerError
 from learner.protocol import messages
-from learner.protocol.channel import ChannelClosed, Received
+from learner.protocol.channel import Received
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
-from learner.session import NO_PAYLOAD, Answer, Pause, Session
+from learner.replies import reply_to
+from learner.session import Answer, Pause, Session
 from learner.statistics.study import StudyCommands
-
-logger = logging.getLogger("learner")
 
 COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.RunLocal: Session.run_local,
@@ -74,18 +70,7 @@ class Learner:
 
     def answer(self, command: messages.Message, payload: Received) -> Answer:
         """The reply to `command` and its payload. A failed command gives `Failed`, no exception."""
-        try:
-            return self._carry_out(command, payload)
-        except ChannelClosed:  # the daemon went away during a pause
-            raise
-        except LearnerError as error:
-            if error.__cause__ is not None:
-                logger.info("%s failed", type(command).__name__, exc_info=error)
-            return messages.Failed(error.kind, error.message, error.told), NO_PAYLOAD
-        except Exception as error:
-            logger.exception("bug while carrying out %s", type(command).__name__)
-            text = f"{type(command).__name__}: {type(error).__name__}: {error}"
-            return messages.Failed("bug", f"{text[:300]} (the traceback is in the log)"), NO_PAYLOAD
+        return reply_to(command, payload, self._carry_out)
 
     def _carry_out(self, command: messages.Message, payload: Received) -> Answer:
         name = type(command).__name__

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 
 from learner.protocol.channel import Channel, ChannelClosed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
-from learner.protocol.messages import Failed, GoOn, Working
+from learner.protocol.messages import Failed, GoOn, ReadRows, Working
 
 if TYPE_CHECKING:
     from learner.learner import Learner
@@ -44,11 +44,24 @@ def main() -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     threading.Thread(target=_watch_parent, args=(os.getppid(),), daemon=True).start()
     with socket.socket(fileno=arguments.fd) as sock:
-        if lacks_torch():
+        if Channel(sock).next_is(ReadRows):
+            _serve_statistics(sock)
+        elif lacks_torch():
             _refuse_all(sock, Failed("library", NO_TORCH))
         else:
             serve(sock, _new_learner())
     return 0
+
+
+def _serve_statistics(sock: socket.socket) -> None:
+    """A job without a model needs no PyTorch, whose import takes longer than most statistics."""
+    from learner.replies import reply_to
+    from learner.statistics.study import StudyCommands
+
+    channel, study = Channel(sock), StudyCommands()
+    with contextlib.suppress(ChannelClosed):
+        while True:
+            channel.send(*reply_to(*channel.receive(), study.answer))
 
 
 def _refuse_all(sock: socket.socket, failure: Failed) -> None:

@@ -17,8 +17,10 @@ from daemon.job.local_job import LocalJob
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
+from daemon.job.totals.study import job_key
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
+from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.programs import ProgramFailed
@@ -49,7 +51,9 @@ class StoredRuns:
         raise RpcError(Code.UNKNOWN_RUN, message)
 
     async def check(self, run: str) -> None:
-        """Raises RpcError (unknown_run) for a run without metrics and without checkpoints."""
+        """Raises RpcError (unknown_run) for a run without metrics, checkpoints and answer."""
+        if await self._store.in_thread(self._store.get, job_key(run)):
+            return
         if run not in await self._store.in_thread(self._store.runs):
             await self.named(run)
 
@@ -59,6 +63,8 @@ class StoredRuns:
 
     async def job(self, run: str) -> Job:
         """The job of a run. Raises RpcError (unknown_run)."""
+        if text := await self._store.in_thread(self._store.get, job_key(run)):
+            return job_from_json(text, source="the run's job")
         return self._job_of(await self.named(run))
 
     async def export(self, saved: SavedRun, target: Path) -> dict[str, Any]:

@@ -106,6 +106,14 @@ class Channel:
         finally:
             close_all(descriptors)
 
+    def next_is(self, kind: type[Message]) -> bool:
+        """Wait for a frame without taking it: whether it is of this kind, and has no payload."""
+        name, at = msgpack.packb(kind.__name__), PREFIX.size + 1  # after a short array's length
+        try:
+            return bool(self._socket.recv(at + len(name), socket.MSG_PEEK)[at:] == name)
+        except ConnectionResetError:
+            return False
+
     def _exactly(self, count: int) -> bytearray:
         buffer = bytearray(count)
         view = memoryview(buffer)

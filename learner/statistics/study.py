@@ -16,7 +16,7 @@ from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.metadata.study_evaluation import StudyEvaluation, sentences
 from learner.protocol.channel import Received
-from learner.protocol.messages import Compute, Computed, ReadRows, RowsRead, TakeTotal
+from learner.protocol.messages import Compute, Computed, Message, ReadRows, RowsRead
 from learner.statistics.computation import Computation, Group
 from learner.statistics.rows import Rows, read_rows
 
@@ -32,9 +32,7 @@ class StudyCommands:
         self._running: Computation[dict[str, Any]] | None = None
         self._rows: Rows | None = None
 
-    def answer(
-        self, command: ReadRows | Compute | TakeTotal, payload: Received
-    ) -> tuple[RowsRead | Computed, memoryview]:
+    def answer(self, command: Message, payload: Received) -> tuple[RowsRead | Computed, memoryview]:
         """Raises LearnerError."""
         if isinstance(command, ReadRows):
             self._table, self._rows = command, _rows_of(command)

@@ -59,6 +59,11 @@ def stored_answer(store: JobStore, run: str) -> dict[str, Any]:
     return answer
 
 
+def job_key(run: str) -> str:
+    """Where the store has the job of an answered run that has no checkpoint to hold it."""
+    return f"record job {run}"
+
+
 def _key(run: str) -> str:
     return f"record answer {run}"
 
@@ -168,7 +173,8 @@ class StudyRun:
         """This site needs no more totals. Raises StoreFailed."""
         sites, store, count = self.group.sites, self._local.store, self.totals.count
         answer = answer | {"sites": list(sites), "masked": len(sites) > 2, "totals": count}
-        await store.in_thread(store.put, {_key(self.run): json.dumps(answer)})
+        kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
+        await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
         self.answer = answer
         self.group.tell(ended_after=count)
         self._local.report("study.answered", {"run": self.run, "totals": count})

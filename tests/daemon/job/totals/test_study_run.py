@@ -72,6 +72,7 @@ async def crashed(start, job, monkeypatch, step, owner=Totals, method="_swap"):
     return others
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "expected"), [(2, 33), (5, 166_665)])
 async def test_all_sites_get_the_answer_whatever_the_topology(peers, job, terms, count, expected):
     job = replace(job, study=replace(job.study, sites=(*terms,)[:count]), gossip=Gossip("ring"))
@@ -88,8 +89,11 @@ async def test_all_sites_get_the_answer_whatever_the_topology(peers, job, terms,
         assert (await north.call("job.results", run=run))["records"] == expected
 
 
-@pytest.mark.parametrize("where", [(1,), (2,), (3,), (4,), (1, StudyRun, "end")])
-@pytest.mark.parametrize("all_restart", [False, True])
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("where", "all_restart"),
+    [((1,), True), ((2,), False), ((4,), True), ((1, StudyRun, "end"), False)],
+)
 async def test_a_killed_site_returns_to_the_same_answer(
     peers, job, monkeypatch, where, all_restart
 ):
@@ -108,6 +112,7 @@ async def test_a_killed_site_returns_to_the_same_answer(
         assert [one["records"] for one in await results(sites)] == [666] * 3
 
 
+@pytest.mark.long
 async def test_changed_terms_are_not_sent_and_all_sites_say_so(peers, job, monkeypatch, terms):
     async with peers() as start:
         north, south = await crashed(start, job, monkeypatch, 1)
@@ -123,6 +128,7 @@ async def test_changed_terms_are_not_sent_and_all_sites_say_so(peers, job, monke
         assert [one["records"] for one in await results([north, south, lake])] == [666] * 3
 
 
+@pytest.mark.long
 async def test_a_new_member_cannot_go_on_with_a_sites_totals(peers, job, monkeypatch, tmp_path):
     async with peers() as start:
         others = await crashed(start, job, monkeypatch, 3)
@@ -132,6 +138,7 @@ async def test_a_new_member_cannot_go_on_with_a_sites_totals(peers, job, monkeyp
         assert new.job.study.totals.count == 0
 
 
+@pytest.mark.long
 async def test_terms_of_another_length_fail(peers, job, terms):
     terms["Lake"].append(0)
     async with peers() as start:

@@ -1,0 +1,42 @@
+"""Turn the failure of a command into its reply, in a learner with or without PyTorch.
+
+A LearnerError becomes a `Failed` reply with its advice. Any other exception is a bug in gossipd:
+its traceback goes to the log, never into the reply.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from learner.errors import LearnerError
+from learner.protocol import messages
+from learner.protocol.channel import ChannelClosed, Received
+
+if TYPE_CHECKING:
+    from learner.session import Answer
+
+logger = logging.getLogger("learner")
+
+
+def reply_to(
+    command: messages.Message,
+    payload: Received,
+    carry_out: Callable[[messages.Message, Received], Answer],
+) -> Answer:
+    """What `carry_out` returns, or Failed."""
+    try:
+        return carry_out(command, payload)
+    except ChannelClosed:  # the daemon went away during a pause
+        raise
+    except LearnerError as error:
+        if error.__cause__ is not None:
+            logger.info("%s failed", type(command).__name__, exc_info=error)
+        return messages.Failed(error.kind, error.message, error.told), memoryview(b"")
+    except Exception as error:
+        logger.exception("bug while carrying out %s", type(command).__name__)
+        text = f"{type(command).__name__}: {type(error).__name__}: {error}"
+        return messages.Failed("bug", f"{text[:300]} (the traceback is in the log)"), memoryview(
+            b""
+        )
