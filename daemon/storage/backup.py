@@ -32,6 +32,8 @@ RESTORED = "privacy_restored"  # in the store of a directory that was unpacked
 LEFT_OUT = ("lock", "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 # Of pretrained models. Whole ones are copied: checkpoints mean nothing without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")
+# Restored, their secret could mask other terms as it has masked those sent after the copy.
+TOTALS = ("totals/*", "*/totals/*")
 MAX_HEADER_BYTES = 1 << 16  # of a file's name and attributes, which tarfile reads at once
 FILE_BYTES = 1 << 15  # what each file counts as at least, against archives of empty files
 DAMAGED = (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, RecursionError, ValueError)
@@ -59,7 +61,9 @@ def back_up(data_dir: Path, file: Path) -> int:
             _add_database(tar, data_dir / DATABASE)
             for path in sorted(data_dir.rglob("*")):
                 name = path.relative_to(data_dir)
-                is_left_out = any(fnmatch(str(name), word) for word in (*LEFT_OUT, *UNFINISHED))
+                is_left_out = any(
+                    fnmatch(str(name), word) for word in (*LEFT_OUT, *UNFINISHED, *TOTALS)
+                )
                 if path.is_file() and not is_left_out:
                     # The daemon may delete an old checkpoint at the same time.
                     with contextlib.suppress(FileNotFoundError):

@@ -54,6 +54,7 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
     table, job = year.table("North", ROWS["North"]), year.folder / "job.toml"
     draft = ["--data", table, "--statistics", "--predict", "outcome", "--sites", ",".join(SITES)]
     subprocess.run([*GOSSIPD, "init", *draft, year.folder], check=True, capture_output=True)
+    job.write_text(job.read_text().replace("passes = 30", "rounds = 10"))
     year.start("North", "--config", str(year.folder / "gossipd.toml"), "--job", str(job))
     year.join("South")
     year.join("Lake")
@@ -77,8 +78,10 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
     year.approve_in_turn()
     second = answer_of(year)
     assert second["regression"] == first["regression"] != []
+    year.until("finishes", lambda site: year.status(site)["state"] == "finished")
     assert "statistics of 350 records" in year.ctl("South", "status")
     year.ctl("North", "job", "repeat")
+    assert second["run"] in year.ctl("North", "model", "list")
     year.stop("North")
     for answer in (first, second):
         assert json.loads(year.ctl("North", "--json", "results", answer["run"])) == answer

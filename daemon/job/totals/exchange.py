@@ -121,7 +121,7 @@ class Totals:
             async with open_unwrapping_nursery() as nursery:
                 for site in sorted(self.awaited):
                     nursery.start_soon(take, site)
-                while True:
+                while self.awaited:
                     group.check(number)
                     await self._local.news()
         finally:

@@ -362,6 +362,8 @@ class Supervisor:
             while not study.answer:
                 local.enter("waiting", FOR_TOTALS)
                 await local.news()
+            with contextlib.suppress(OSError):  # only so that `gossipctl model list` names the run
+                await trio.Path(self._configuration.folder(posted)).mkdir(parents=True)
             local.enter("finished")
             await trio.sleep_forever()
         finally:
