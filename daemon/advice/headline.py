@@ -195,7 +195,8 @@ def _of_study(job: LocalJob) -> Headline | None:
         usual = _finished(progress)
         return Headline(usual.tone, usual.sentence, f"{usual.advice} {advice}".strip())
     advice += " To save the model: gossipctl model export FILE." * trains
-    return Headline("good", before + summary, advice)
+    tones: dict[str, Tone] = {"unclear": "quiet", "behind": "attention"}
+    return Headline(tones.get(study.answer.get("standing", ""), "good"), before + summary, advice)
 
 
 def _finished(progress: Progress) -> Headline:
