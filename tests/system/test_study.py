@@ -170,6 +170,8 @@ def sites_arrive(year, is_secure):
          *["--secure-aggregation"] * is_secure], check=True, capture_output=True,
     )  # fmt: skip
     config, job = (str(year.folder / name) for name in ("gossipd.toml", "job.toml"))
+    drafted = year.folder / "job.toml"  # test_totals.py has the dearer cross-validation
+    drafted.write_text(drafted.read_text().replace('"cross-validation"', '"held-out"'))
     year.start("North", "--config", config, "--job", job)
     year.all_wait_for(South="not invited", Lake="not invited", East="not invited")
     year.join("South")
@@ -216,6 +218,7 @@ def test_every_site_says_truly_who_made_each_model(year, is_secure):
     job = year.folder / "job.toml"
     text = job.read_text().replace('"East"]', '"East", "West"]')
     text = text.replace("min_peers = 4", "min_peers = 5").replace("passes = 30", "rounds = 10")
+    text = text.replace('evaluation = "held-out"', "")
     job.write_text(re.sub(r'"weight" = .*', '"weight" = {kind = "left out"}', text))
     year.ctl("North", "job", "submit", job)
     year.approve_in_turn()

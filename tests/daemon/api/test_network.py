@@ -74,6 +74,7 @@ class World:
             me=records[mine.peer_id],
             records=lambda: list(records.values()),
             get=records.get,
+            is_live=records.__contains__,
             revocations=Revocations(),
         )
         store = Store(self._folder / name / "state.db")

@@ -16,10 +16,11 @@ from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
 from daemon.job.state.messages import Announce, MergeStep, Notice, Proof
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from daemon.job.sums.exchange import SumExchange
+from daemon.job.totals.exchange import WAYS as OF_TOTALS
 from overlay.transfer.data_link import FetchFailed
 from tests.daemon.job.training.test_joint_model import members, secure
 
-DECLARED = ANY_JOB + RoundExchange.ways + AsyncExchange.ways + SumExchange.ways
+DECLARED = ANY_JOB + RoundExchange.ways + AsyncExchange.ways + SumExchange.ways + OF_TOTALS
 SOURCE = Path(daemon.__file__).parent
 HINT = "say what it reveals: put it into ANY_JOB, or into the `ways` of the exchanges that send it"
 
