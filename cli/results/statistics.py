@@ -80,9 +80,10 @@ def _summary(one: Json | None) -> tuple[str, str]:
 def _regression(terms: list[Json], fit: Json) -> Iterator[Block]:
     if fit["failure"]:
         yield Paragraph(f"There is no regression: {fit['failure']}.", is_warning=True)
+    events = "" if fit["events"] is None else f", with {fit['events']:,} events"
     yield Paragraph(
-        f"{fit['records']:,} records are complete; {fit['left_out']:,} are left out for missing"
-        " values."
+        f"{fit['records']:,} records are complete{events}; {fit['left_out']:,} are left out for"
+        " missing values."
     )
     if terms:
         head = ["term", "", f"{KINDS[fit['kind']][1]} (95 % interval)", "p", "coefficient (SE)"]
@@ -108,7 +109,8 @@ def _term(one: Json, *, is_linear: bool) -> list[str]:
 def _curves(found: Json) -> Iterator[Block]:
     overview, points = [], []
     for curve in found["curves"]:
-        median = None if curve["median"] is None else f"{curve['median']:g}"
+        unknown = WITHHELD if curve["is_median_withheld"] else "not reached"
+        median = unknown if curve["median"] is None else f"{curve['median']:g}"
         overview.append([curve["value"], _count(curve["records"]), _count(curve["events"]), median])
         for one in curve["points"]:
             shares = one["survival"], one["low"], one["high"]
@@ -140,6 +142,8 @@ def _methods(answer: Json) -> Iterator[str]:
         if fit["is_firth"]:
             yield "Because of separation, it has Firth's correction."
         yield f"Intervals and tests are Wald's, from {ERRORS[fit['errors']]}."
+        if fit["is_firth"] and fit["errors"] != "model":
+            yield "The model's standard errors were used where they are larger."
     if curves := answer["curves"]:
         yield (
             f"Kaplan-Meier times were rounded up to steps of {curves['time_step']:g};"

@@ -26,11 +26,12 @@ class Analysis:
 
     settings: Statistics
     columns: Mapping[str, Column]
+    is_secure: bool = False  # whether the job has secure aggregation
 
     @classmethod
     def of(cls, job: Job) -> Analysis:
         """Of a job that has its columns. Raises SchemaError."""
-        return cls(job.statistics, meaning.read(job.data.columns))
+        return cls(job.statistics, meaning.read(job.data.columns), job.privacy.secure_aggregation)
 
     @property
     def predicted(self) -> list[str]:

@@ -86,6 +86,7 @@ class RegressionFit:
     is_firth: bool = False
     not_estimated: dict[str, str] = field(default_factory=dict)
     failure: str = ""
+    events: int | None = None  # among the records of a logistic or Cox regression
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +109,7 @@ class Curve:
     events: int | None
     median: float | None
     points: list[Point]
+    is_median_withheld: bool = False  # else a median of None is not reached
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +163,11 @@ OF_REGRESSION = (
     " each step weighted sums of its columns and of their products. These can tell the values of a"
     " row that alone has some value, or that alone is left out."
 )
+OF_IDLE_SITES = (
+    "If you have no complete rows with different outcomes, the regression goes on without you, and"
+    " the difference shows your site's sums and sums of squares. If only two sites are left, each"
+    " can work out the other's."
+)
 OF_SITE_EFFECTS = (
     "Site effects reveal your site's adjusted level of the outcome and its standard error. The"
     " first site with enough rows also reveals its weighted mean of each term; among three sites,"
@@ -180,7 +187,7 @@ def revealed(job: Job) -> list[str]:
     if asked.table_one:
         said.append(OF_TABLE_ONE)
     if asked.regression != "none":
-        said.append(OF_REGRESSION)
+        said += [OF_REGRESSION, *[OF_IDLE_SITES] * (not job.privacy.secure_aggregation)]
         if asked.site_effects and asked.regression != "cox":
             said.append(OF_SITE_EFFECTS)
     if asked.curves:

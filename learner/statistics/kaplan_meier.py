@@ -58,7 +58,8 @@ def curves(
         points, median = _curve(moments, risk, ended, marks, fewest, bool(hides_rows[at]))
         records = None if hides_rows[at] else int(counts[at].sum())
         happened = None if hides_events[at] else int(counts[at, 1])
-        found.append(Curve(levels[at], records, happened, median, points))
+        is_withheld = bool(is_small(ended.sum(), fewest))
+        found.append(Curve(levels[at], records, happened, median, points, is_withheld))
     tests: tuple[LogRank | None, ...] = ()
     if len(drawn) > 1 and is_grouped:
         notes.append("There is no log-rank test, because rows of one id are dependent.")

@@ -12,7 +12,7 @@ from scipy import special
 from learner.job.analysis import MOST_TERMS, Analysis
 from learner.metadata.statistics import RegressionFit, Term
 from learner.statistics import design, firth, uncertainty
-from learner.statistics.computation import Computation, Group
+from learner.statistics.computation import Computation, Group, all_agree
 from learner.statistics.cox import Cox
 from learner.statistics.design import Regressor
 from learner.statistics.figures import NORMAL_95, rounded
@@ -80,6 +80,7 @@ class _Fitting:
         columns = yield from design.usable_columns(self.rows, names, least, reasons)
         if (outcome := columns.pop(analysis.outcome, None)) is None:
             raise NotEstimable("the outcome has numbers too large to total; check them")
+        is_small = self.rows.patients < least
         yield from self._keep_complete_rows([*columns])
         if columns:
             self.terms = yield from design.regressors(
@@ -91,7 +92,8 @@ class _Fitting:
             )
         if not outcome.deviation and self.fit.kind != "cox":
             raise NotEstimable("all rows have the same outcome")
-        yield from self._choose_sites()
+        yield from self._count_events()
+        yield from self._choose_sites(is_small=is_small)
         model, start = self._model(outcome)
         state, infinite = yield from self._maximum(model, start)
         return (yield from self._estimates(model, state, infinite, outcome))
@@ -111,7 +113,34 @@ class _Fitting:
         if negative:
             raise NotEstimable('a count is negative; set statistics.regression = "linear"')
 
-    def _choose_sites(self) -> Computation[None]:
+    def _count_events(self) -> Computation[None]:
+        """A gradient has the sums over the rows with an event, so these must not be few."""
+        if (kind := self.fit.kind) == "linear":
+            return
+        total = yield self.rows.counted((self.y > 0).astype(np.int64), 2).ravel()
+        _, events, spared, affected = total.tolist()
+        least = self.group.least_records
+        if affected < least or (kind == "logistic" and spared < least):
+            verb = "have" if affected < least else "lack"
+            raise NotEstimable(f"under {least} complete records {verb} the event; it needs more")
+        if kind != "poisson" and not 0 < spared < least:
+            self.fit = replace(self.fit, events=events)
+
+    def _check_idle(self, idle: Mask, *, is_small: bool) -> Computation[None]:
+        """Earlier totals had the rows of the `idle` sites, so the difference shows their sums."""
+        if self.analysis.is_secure:
+            rule = "secure aggregation"
+        elif (yield from all_agree(not (is_small and idle[self.group.own] and idle.sum() == 1))):
+            return
+        else:
+            rule = "share.least_records"
+        raise NotEstimable(
+            f"totals without {' and '.join(np.array(self.group.sites)[idle])} would reveal sums"
+            f" that {rule} protects; {FEWER} if a column is missing there, or repeat the study"
+            " --without that site"
+        )
+
+    def _choose_sites(self, *, is_small: bool) -> Computation[None]:
         """A site with one outcome tells nothing within sites, and its intercept is infinite."""
         fit, group, y, names = self.fit, self.group, self.y, np.array(self.group.sites)
         is_flat = fit.kind != "linear" and (not y.any() or (fit.kind == "logistic" and y.all()))
@@ -131,6 +160,8 @@ class _Fitting:
                 fit.not_estimated.update({f"site={name}": why for name in names[sites]})
         if not counts.any():
             raise NotEstimable("no site has complete rows with different outcomes")
+        if not counts.all():
+            yield from self._check_idle(~counts, is_small=is_small)
         if counts.sum() <= 2 and (refusing := counts & ~(is_large & may_show)).any():
             raise NotEstimable(
                 "with rows of fewer than three sites, the totals show each site's sums. Each then"
@@ -226,6 +257,15 @@ class _Fitting:
     ) -> Computation[list[Term]]:
         """In the columns' units."""
         covariance = yield from self._covariance(model, state)
+        intercepts = yield from self._intercepts(state, covariance)
+        variances = covariance.shared.diagonal()
+        if self.fit.is_firth and self.fit.errors != "model":
+            # Separated rows have hardly any residuals, so their sandwich is far too small.
+            usual = uncertainty.by_model(state, 1.0)
+            variances = np.maximum(variances, usual.shared.diagonal())
+            others = yield from self._intercepts(state, usual)
+            for (_, line), (_, other) in zip(intercepts, others, strict=True):
+                line[1] = max(line[1], other[1])
         point, reasons, found = state.point + state.step, self.fit.not_estimated, []
         constant = "constant" if self.has_ones else "constant within each site"
         for at, term in enumerate(self.terms, self.has_ones):
@@ -234,8 +274,8 @@ class _Fitting:
             elif infinite[at]:
                 reasons[term.name] = INFINITE
             else:
-                found.append((term, point[at], covariance.shared[at, at]))
-        for term, (estimate, variance, moved) in (yield from self._intercepts(state, covariance)):
+                found.append((term, point[at], variances[at]))
+        for term, (estimate, variance, moved) in intercepts:
             if infinite.any() and abs(moved) > MOVING:
                 reasons[term.name] = INFINITE
             else:

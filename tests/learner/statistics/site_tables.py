@@ -2,7 +2,7 @@
 
 import csv
 import json
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import numpy as np
 
@@ -46,7 +46,7 @@ def cohort(sizes=(90, 70, 80)):
     }
 
 
-def answer(folder, data, kind="logistic", *, columns=None, least=10, **settings):
+def answer(folder, data, kind="logistic", *, columns=None, least=10, secure=False, **settings):
     """What every site gets. `least` is the last site's limit; the others have none."""
     sites = tuple("ABCD"[: data["site"].max() + 1])
     table = {
@@ -55,6 +55,7 @@ def answer(folder, data, kind="logistic", *, columns=None, least=10, **settings)
         "statistics": {"regression": kind} | settings,
     }
     job, computations = job_from_table(table, source="the job"), []
+    job = replace(job, privacy=replace(job.privacy, secure_aggregation=secure))
     for at, site in enumerate(sites):
         cells = [column[data["site"] == at].tolist() for column in data.values()]
         with (path := folder / f"{site}.csv").open("w", newline="") as file:

@@ -160,3 +160,31 @@ def test_a_huge_number_costs_only_its_column(tmp_path):
     assert "too large" in found.regression_fit.not_estimated["age"]
     assert [one.term for one in found.regression[:3]] == ["cost", "ward=east", "ward=south"]
     assert found.table_one.columns[0].summaries == [None] * 3
+
+
+@pytest.mark.parametrize("ward", ["east", "south"])
+def test_robust_errors_do_not_collapse_under_separation(tmp_path, ward):
+    data = cohort()
+    data["ill"][data["ward"] == ward] = 0
+    usual, robust = (answer(tmp_path, data, robust_errors=one).regression for one in (False, True))
+    assert len(usual) == 7
+    assert all(r.standard_error >= u.standard_error for r, u in zip(robust, usual, strict=True))
+
+
+@pytest.mark.parametrize("kind", ["logistic", "cox"])
+def test_a_regression_needs_enough_events(tmp_path, kind):
+    few, enough = (cohort() | {"ill": (np.arange(240) % every == 0) * 1} for every in (27, 24))
+    assert "under 10 complete records have" in answer(tmp_path, few, kind).regression_fit.failure
+    assert answer(tmp_path, enough, kind).regression_fit.events == 10
+
+
+@pytest.mark.parametrize(
+    ("rows", "secure", "rule"),
+    [(4, False, "share.least_records"), (50, True, "secure aggregation")],
+)
+def test_no_protected_site_is_the_difference_of_two_totals(tmp_path, rows, secure, rule):
+    data = cohort((rows, 70, 80, 60))
+    assert answer(tmp_path, data, "linear", secure=secure).regression
+    data["age"][:rows] = np.nan
+    failure = answer(tmp_path, data, "linear", secure=secure).regression_fit.failure
+    assert f"totals without A would reveal sums that {rule} protects" in failure
