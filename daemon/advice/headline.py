@@ -191,7 +191,9 @@ def _of_study(job: LocalJob) -> Headline | None:
         tone: Tone = "attention" if stage.state in ("waiting", "failed") else "quiet"
         return Headline(tone, before + _sentence(found), _sentence(advice))
     advice, summary = "The study's answer: gossipctl results.", study.answer.get("summary", "")
-    if trains and not (summary and study.answer.get("evaluation")):
+    # Cross-validation judges other models, so it must not hide what is known of this one.
+    is_usual_end = not (progress.worse or progress.last_round)
+    if trains and not (summary and study.answer.get("evaluation") and is_usual_end):
         usual = _finished(progress)
         return Headline(usual.tone, usual.sentence, f"{usual.advice} {advice}".strip())
     advice += " To save the model: gossipctl model export FILE." * trains

@@ -216,7 +216,9 @@ def _check_posted(job: Job, source: str) -> list[Problem]:
 
 def _cross_check(job: Job, source: str) -> list[Problem]:
     problems = _check_texts(job, source) + check_study(job.study, source)
-    problems += check_intercepts(job.model, source, is_private=job.privacy.active)
+    problems += check_intercepts(
+        job.model, source, is_private=job.privacy.active, is_robust=job.robust.active
+    )
     if unsound := check_pin(job.model.base, job.model.pinned, source):
         problems += unsound
         job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise

@@ -114,6 +114,7 @@ class Progress:
 
     ends_at: int = 0  # the round in which this peer would end (`daemon.job.monitors.early_end`)
     last_round: int = 0  # the round in which all peers end, once they have agreed
+    may_resume: bool = False  # after `finished alone`: training goes on if the others return
 
     def begin_run(self, run: str, author: str = "") -> None:
         """Another job begins: reset the figures of the last one."""

@@ -130,6 +130,12 @@ class StudyRun:
         """Whether this site has yet to compute the job's evaluation or statistics."""
         return has_answer(self.job) and not (self.answer or self._failure or self._is_outside)
 
+    def try_again(self) -> bool:
+        """Forget a failure. Returns whether there was one."""
+        if has_failed := bool(self._failure):
+            self._fail("")
+        return has_failed
+
     async def compute(self, learner: Learner) -> None:
         """Wait for the end of training, and compute the answer. Raises LearnerDied."""
         if self.answer or not has_answer(self.job):
@@ -157,9 +163,8 @@ class StudyRun:
         progress = self._local.progress
         if not self.job.trains:
             return progress.has_begun or self.job.statistics.script
-        # With rounds left, a site that has finished alone trains again when the others return.
-        is_over = progress.round >= (progress.last_round or progress.rounds)
-        return progress.state == "finished" or (progress.state == "finished alone" and is_over)
+        is_alone_for_good = progress.state == "finished alone" and not progress.may_resume
+        return progress.state == "finished" or is_alone_for_good
 
     @property
     def _is_outside(self) -> bool:

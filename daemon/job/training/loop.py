@@ -387,6 +387,7 @@ class Loop:
         local, monitors, number = self._local, self._monitors, self._local.progress.round
         if monitors.is_alone or self._counter.repeats:
             reason = monitors.alone_warning or "the other peers were away at the end"
+            local.progress.may_resume = self._may_resume
             local.enter("finished alone", reason)
             data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": reason}
             local.report("train.finished_alone", data)
@@ -394,12 +395,16 @@ class Loop:
             local.enter("finished", reason, ENDED if self._work.ended else "")
             local.report("train.finished", {"round": number, "reason": reason})
 
+    @property
+    def _may_resume(self) -> bool:
+        """A training script has ended, so it does not go on."""
+        is_over = self._monitors.stop or self._ending.is_early or self._job.trains_script
+        return not is_over and self._local.progress.round < self._job.training.rounds
+
     async def _until_others_return(self) -> None:
-        """After a job that this peer finished alone, wait until it can go on with others. A
-        training script has ended, so it does not go on."""
-        local, rounds = self._local, self._job.training.rounds
-        is_over = self._monitors.stop or self._ending.is_early or local.progress.round >= rounds
-        if self._job.trains_script or is_over:
+        """After a job that this peer finished alone, wait until it can go on with others."""
+        local = self._local
+        if not self._may_resume:
             await trio.sleep_forever()
         met = self._finished_alone()
         while not self._counter.partners() and self._finished_alone() <= met:

@@ -114,6 +114,8 @@ class Supervisor:
             if stopped:
                 await self.save(evaluates=True)
                 await self.finish_script("this peer's owner has stopped training")
+            elif self._study is not None and self._study.try_again():
+                self._rests = ""
             self._stopped = stopped
             self.restart()
 

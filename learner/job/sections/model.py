@@ -115,7 +115,9 @@ class Model:
         )
 
 
-def check_intercepts(model: Model, source: str, *, is_private: bool) -> list[Problem]:
+def check_intercepts(
+    model: Model, source: str, *, is_private: bool, is_robust: bool
+) -> list[Problem]:
     """Why the job cannot have its `site_intercepts`."""
     key = "model.site_intercepts"
     if not model.site_intercepts:
@@ -124,5 +126,8 @@ def check_intercepts(model: Model, source: str, *, is_private: bool) -> list[Pro
         return [Problem(source, key, f"is for the networks {', '.join(NETWORKS)}", "leave it out")]
     if is_private:
         return [Problem(source, key, "would get the noise of all private sites", "leave it out")]
+    if is_robust:
+        message = "are each moved by one site, which a robust rule takes for an attack"
+        return [Problem(source, key, message, "leave it out")]
     wrong = why_no_sites(model.site_intercepts)
     return [Problem(source, key, wrong)] if wrong else []

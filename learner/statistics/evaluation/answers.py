@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
@@ -29,6 +30,7 @@ from learner.metadata.study_evaluation import (
     JOINT,
     NEW_SITE,
 )
+from learner.model.checkpoint import sha256
 from learner.statistics.computation import Computation, Group, all_agree
 from learner.statistics.evaluation.plan import FOLDS, Plan, no_cross_validation, plan_for
 from learner.statistics.evaluation.training import trained_alone, trained_together
@@ -37,6 +39,7 @@ from learner.training.evaluation import predictions
 from learner.training.objective import Objective
 
 NOT_ALONE = "The sites have not trained alone, which is costly here: gossipctl compare does that."
+OWN_MODELS = "The sites have not ended with exactly the same model, so each has evaluated its own."
 Predict = Callable[[Inputs], Tensor]
 
 
@@ -66,6 +69,10 @@ def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Compu
         if isinstance(found, Answers):
             return found
         plan = replace(plan, notes=(no_cross_validation(found),))
+    mark = int(sha256(model)[:12], 16)
+    (marks,) = (yield np.array([mark])).tolist()
+    if not (yield from all_agree(marks == mark * len(group.sites))):
+        plan = replace(plan, notes=(*plan.notes, OWN_MODELS))
     return _held_out(job, data, model, plan)
 
 

@@ -182,3 +182,13 @@ def test_a_model_that_cannot_be_stacked_is_cross_validated_too():
     found = run(evaluate, job, [site(own, 30) for own in range(3)])[0]
     assert (found.method, found.notes) == ("cross-validation", ())
     assert found.figures["auroc"].low > 0.5
+
+
+@pytest.mark.parametrize("differs", [False, True])
+def test_held_out_figures_say_if_the_sites_have_different_models(differs):
+    def of_own_model(job, data, model, group):
+        next(model.parameters()).data += differs * (group.own == 1)
+        return answers_of(job, data, model, group)
+
+    for found in run(of_own_model, job_with(study={"evaluation": "held-out"}), sites_of()):
+        assert ("evaluated its own" in " ".join(found.notes)) == differs
