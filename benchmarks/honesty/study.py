@@ -18,7 +18,7 @@ import torch
 from torch import nn
 
 from benchmarks.honesty.scenarios import TARGET, Scenario, save
-from benchmarks.honesty.trials import FRESH, Trial, as_arrays, truth
+from benchmarks.honesty.trials import Trial, as_arrays, truth
 from learner import algorithms
 from learner.data.dataset import Dataset, load_job
 from learner.drafts.drafted_job import draft_job
@@ -33,6 +33,9 @@ from learner.training.assembly import one_peer_on
 from learner.training.evaluation import scoring_of
 
 SITES = ("own", "partner")
+# Fresh records for each of the study's. With twice as many, the truth's own noise would make a right
+# interval cover in only 89 % of the trials.
+FRESH = 15
 
 
 def trial(scenario: Scenario, seed: int) -> Trial:
@@ -52,7 +55,7 @@ def trial(scenario: Scenario, seed: int) -> Trial:
     answers = run_together([answers_of(job, *one) for one in zip(data, final, groups, strict=True)])
     scoring = scoring_of(job, data[0])
     found, _ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
-    x, y = as_arrays(scenario.table(2 * FRESH, random, rows=1), job)
+    x, y = as_arrays(scenario.table(FRESH * sum(sizes), random, rows=1), job)
     first = len(x) * sizes[0] // sum(sizes)
     with torch.no_grad():
         last = truth(torch.cat([final[0](x[:first]), final[1](x[first:])]), y, job)
