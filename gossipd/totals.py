@@ -42,6 +42,12 @@ def total(array: Any) -> Any:
         tensor = array.detach().cpu()
         tensor = tensor.double() if tensor.is_floating_point() else tensor
         return torch.as_tensor(total(tensor.numpy()))
+    pandas = sys.modules.get("pandas")
+    if pandas is not None and isinstance(array, pandas.Series | pandas.DataFrame):
+        raise ValueError(
+            "gossipd.total adds by position, and labels may differ between sites; fix their order"
+            " first, as in counts.reindex(NAMES, fill_value=0).to_numpy()"
+        )
     values = np.asarray(array)
     if values.dtype.kind == "f":
         return _of_floats(values.astype(np.float64))[()]

@@ -33,7 +33,7 @@ from learner.training.assembly import one_peer_on
 from learner.training.evaluation import scoring_of
 
 SITES = ("own", "partner")
-# Fresh records for each of the study's. With twice as many, the truth's own noise would make a right
+# Fresh records for each of the study's. With twice as many, the truth's noise would make a right
 # interval cover in only 89 % of the trials.
 FRESH = 15
 

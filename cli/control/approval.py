@@ -202,7 +202,8 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
         sends = "your update after each round, masked, in slices to all members"
     trains = f"{job['model']['name']}, {training['rounds']} rounds of {work}"
     if has_no_model := job.get("statistics", {}).get("only"):
-        trains, sends = "no model", "your terms of the totals, to the study's sites"
+        trains, sends = "no model", "your part of the totals, to the study's sites"
+    unlimited = SUM_ONLY if sums or has_no_model else OPEN
     totals = enumerate(answer.get("totals", ()))
     return pairs(
         [
@@ -220,7 +221,7 @@ def consent(answer: dict[str, Any], status: dict[str, Any]) -> str:
             ("tells", None if has_no_model else _told(job)),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
             ("never sends", "your records"),
-            ("privacy", limit if privacy["mechanism"] != "none" else SUM_ONLY if sums else OPEN),
+            ("privacy", limit if privacy["mechanism"] != "none" else unlimited),
             ("budget", answer.get("budget")),
             *_hidden(sums),
         ]

@@ -51,12 +51,13 @@ def _of_training(facts: Facts) -> list[tuple[str, list[Block]]]:
         notes.append(Paragraph(WITHOUT_RECORD, is_warning=True))
     if changed := facts.status.get("data_changed") or facts.record.get("data_changed"):
         notes.append(Paragraph(f"At this site: {changed}", is_warning=True))
+    here = " at this site only" * bool(facts.answer.get("evaluation"))
     return [
         ("What was trained", notes),
-        ("Results", results(facts)),
-        ("Discrimination and calibration", plots(facts)),
+        (f"Results{here}", results(facts)),
+        (f"Discrimination and calibration{here}", plots(facts)),
         ("This site's records", records(facts)),
-        ("How the models were evaluated", evaluation(facts)),
+        (f"How the models were evaluated{here}", evaluation(facts)),
         ("All sites", sites(facts)),
         ("Over the rounds", charts(facts)),
         (

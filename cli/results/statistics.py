@@ -114,7 +114,9 @@ def _curves(found: Json) -> Iterator[Block]:
         overview.append([curve["value"], _count(curve["records"]), _count(curve["events"]), median])
         for one in curve["points"]:
             shares = one["survival"], one["low"], one["high"]
-            share = WITHHELD if None in shares else "{:.3f} ({:.3f} to {:.3f})".format(*shares)
+            digits = "{:#.2g}" if curve["records"] is None else "{:.3f}"  # more would tell them
+            form = f"{digits} ({digits} to {digits})"
+            share = WITHHELD if None in shares else form.format(*shares)
             if one["at_risk"] or None not in shares:
                 points.append([curve["value"], f"{one['time']:g}", _count(one["at_risk"]), share])
     yield Table([found["by"], "records", "events", f"median {found['time']}"], overview)

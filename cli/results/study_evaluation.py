@@ -43,9 +43,16 @@ def _calibration(found: StudyEvaluation) -> Block:
         axes = f"predicted probability{f' of {found.event}' * bool(found.event)}", "observed share"
         lines = {TITLES[JOINT]: points}
         return Plot("Calibration of all sites", axes, lines, "ideal", has_marks=True)
-    what = "events per record" if "c_index" in found.figures else "mean"
+    if "c_index" in found.figures:
+        events = [
+            (f"{n:,}", f"{n * one.predicted:,.1f}", f"{one.observed / (one.predicted or 1):.2f}")
+            for one in found.calibration
+            if (n := one.predictions)
+        ]
+        expected = "events expected in their follow-up"
+        return Table(("records, by rising risk", expected, "observed / expected"), events)
     rows = [
         (f"{one.predictions:,}", f"{one.predicted:,.6g}", f"{one.observed:,.6g}")
         for one in found.calibration
     ]
-    return Table(("records, by rising prediction", f"predicted {what}", f"observed {what}"), rows)
+    return Table(("records, by rising prediction", "predicted mean", "observed mean"), rows)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from learner.job.settings import Job
 from learner.metadata import statistics, study_evaluation
 
-MASKED = "Your terms of each total are masked. All other sites together could work them out."
-PLAIN = "With two sites, totals are NOT MASKED: the other site learns your own terms of each."
+MASKED = "Your part of each total is masked. All other sites together could work it out."
+PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
 DIFFERENCES = "Two studies that differ by a site or a few records reveal that difference."
 OF_SCRIPT = "All sites get the totals of what your script passes to gossipd.total."
 

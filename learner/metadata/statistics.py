@@ -151,7 +151,8 @@ class StudyStatistics:
 IN_GENERAL = (
     "The statistics use all your rows. All sites see their totals, also the small counts that the"
     " results withhold. Totals of a column or value that only you have are your own figures. The"
-    " others learn your share.least_records, and the name of each value that the job does not list"
+    " others learn your limit for small counts (share.least_records), how many sites have extreme"
+    " numbers in a column, and the name of each value that the job does not list"
     " if at least that many of your records have it."
 )
 OF_TABLE_ONE = (

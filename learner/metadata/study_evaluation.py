@@ -100,7 +100,7 @@ def sentences(found: StudyEvaluation) -> list[str]:
         return [*found.notes]
     is_held_out, title = found.method == HELD_OUT, title_of(main)
     records = f"{found.records:,} {'held-out ' * is_held_out}records"
-    records += f" ({found.groups:,} groups)" * (found.groups != found.records)
+    records += f" ({found.groups:,} different ids or inputs)" * (found.groups != found.records)
     lines = [
         f"On the {records} of all sites, the joint model's {title} is {figure.text(main)}.",
         "They are too few for an interval."

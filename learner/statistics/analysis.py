@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import numpy as np
 
+from gossipd.inputs.columns import LIMIT
+from learner.data.tables.encoding import logarithms
 from learner.job.analysis import Analysis
 from learner.job.settings import Job
 from learner.metadata.statistics import StudyStatistics
@@ -29,6 +31,9 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     if patients < max(2, least):
         notes.append(f"There are no statistics: under {max(2, least)} records have an outcome.")
         return found
+    if is_grouped:
+        notes.append(f"The {records:,} records are of {patients:,} ids; the tables count records.")
+    notes += yield from _far_numbers(rows)
     rows = yield from with_common_levels(rows, group, least)
     if asked.table_one:
         table = yield from table_one(rows, analysis.outcome, least, notes, is_grouped=is_grouped)
@@ -41,3 +46,21 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
         drawn = yield from curves(rows, analysis, least, notes, is_grouped=is_grouped)
         found = replace(found, curves=drawn)
     return found
+
+
+def _far_numbers(rows: Rows) -> Computation[list[str]]:
+    """A warning of numbers that training would clip. Here, one code such as 999 spoils a mean."""
+    is_far = {}
+    for name, one in sorted(rows.variables.items()):
+        if (column := one.column).kind == "number":
+            distances = abs(logarithms(one.values, column.log_around) - column.typical)
+            is_far[name] = (distances > LIMIT * column.spread).any()
+    if not is_far:
+        return []
+    sites = yield np.array([*is_far.values()], np.int64)
+    names = ", ".join(name for name, count in zip(is_far, sites, strict=True) if count)
+    warning = (
+        f"Extreme numbers were used as they are, in: {names}. If they are codes for missing values"
+        " or mistakes, the figures are wrong: each site finds its own with gossipd data check."
+    )
+    return [warning] if names else []

@@ -87,7 +87,8 @@ def regressors(
     if rare:
         notes.append(
             f"Under {least} records have {', '.join(rare)}. Such estimates are unreliable and can"
-            " tell of single patients: merge or leave out these values before you publish."
+            " tell of single patients: before you publish, their sites should match them to"
+            " other values or declare them missing (docs/matching.md)."
         )
     return found
 

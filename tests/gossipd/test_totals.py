@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 import torch
 
+import gossipd
 from gossipd import totals
 
 
@@ -41,3 +42,10 @@ def test_a_tensor_gives_a_tensor():
 def test_what_cannot_be_added_is_refused(terms):
     with pytest.raises(ValueError, match="total adds"):
         totals.total(terms)
+
+
+@pytest.mark.long
+def test_labelled_counts_are_not_added_by_position():
+    counts = pytest.importorskip("pandas").Series(["a", "b", "b"]).value_counts()
+    with pytest.raises(ValueError, match="reindex"):
+        gossipd.total(counts)

@@ -308,7 +308,8 @@ class JobBoard:
         if self.approve == "never":
             return ""
         if data := self.private_data(job):
-            return f"the job {job.name} would train on your data ({data})"
+            does = "train" if job.trains else "compute totals"
+            return f"the job {job.name} would {does} on your data ({data})"
         if (base := job.base) is not None:
             return f"the job {job.name} needs the pretrained model {base}"
         return f"the job {job.name} is new" if self.approve == "always" else ""

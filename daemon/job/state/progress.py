@@ -14,6 +14,11 @@ SMOOTHING = 0.05  # the share of the newest round
 # Of the model against the constant answer (`monitors.constant_answer`); '' if it is not compared.
 Standing = Literal["", "not yet", "ahead", "unclear", "behind"]
 
+SEE_STUDY = (
+    "this site's held-out records do not show that the model beats the constant answer; the"
+    " evaluation on all sites' records does: gossipctl results"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Features:
@@ -115,6 +120,14 @@ class Progress:
     ends_at: int = 0  # the round in which this peer would end (`daemon.job.monitors.early_end`)
     last_round: int = 0  # the round in which all peers end, once they have agreed
     may_resume: bool = False  # after `finished alone`: training goes on if the others return
+
+    ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
+
+    def follow_study(self) -> None:
+        """One site's held-out records must not advise against a model that the study finds good."""
+        if self.shortfall and self.ahead_in and self.ahead_in == self.run:
+            self.warnings = [text for text in self.warnings if text != self.shortfall]
+            self.standing, self.shortfall = "unclear", SEE_STUDY
 
     def begin_run(self, run: str, author: str = "") -> None:
         """Another job begins: reset the figures of the last one."""

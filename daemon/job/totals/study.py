@@ -39,9 +39,8 @@ log = logging.getLogger("gossipd.train")
 AGAIN = "to try again: gossipctl train stop, then gossipctl train start"
 NOT_ASKED = "the job asks for no evaluation or statistics; gossipd init --sites drafts them"
 OUTSIDE = "this member is not among those that compute the totals; ask a site of the study"
-NEVER_WITHOUT = (
-    "they go on when all sites are there. Otherwise: gossipctl job repeat --without NAME"
-)
+NEVER_WITHOUT = "they go on when all sites are there"
+OTHERWISE = ". Otherwise: gossipctl job repeat --without NAME"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,11 +75,17 @@ class StudyRun:
         self._journal = Journal(folder, posted.run)
         self.group = FixedGroup(local, notices, posted, self._journal)
         self.totals = Totals(local, self.group, self._journal)
-        self.answer = stored_answer(local.store, posted.run)
+        self._take(stored_answer(local.store, posted.run))
         self._failure = ""
         self._scope = trio.CancelScope()
         self._asked: tuple[int, bytes, str] | None = None  # by the script
         self._given: bytes | TotalFailed | None = None  # to it
+
+    def _take(self, answer: dict[str, Any]) -> None:
+        self.answer = answer
+        if answer.get("standing") == "ahead":
+            self._local.progress.ahead_in = self.run
+            self._local.progress.follow_study()
 
     # In the background.
 
@@ -180,7 +185,7 @@ class StudyRun:
         answer = answer | {"sites": list(sites), "masked": len(sites) > 2, "totals": count}
         kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
         await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
-        self.answer = answer
+        self._take(answer)
         self.group.tell(ended_after=count)
         self._local.report("study.answered", {"run": self.run, "totals": count})
 
@@ -250,10 +255,12 @@ class StudyRun:
         awaited = tuple(sorted(self.totals.awaited) if group.keys else group.without_key())
         if absent := [f"{site} ({why})" for site in awaited if (why := self._why_absent(site))]:
             reason = f"the study's totals wait for {', '.join(absent)}; {NEVER_WITHOUT}"
+            reason += OTHERWISE * (len(group.sites) - len(absent) >= 2)
             return Stage("waiting", reason, awaited)
         if not group.keys and group.lacks_approval:
             return Stage("waiting", "too few sites count for you; run: gossipctl job approve")
-        reason = f"the sites compute the study's totals; {self.totals.count} are complete"
+        count = self.totals.count  # 0 until a restarted learner or script has replayed one
+        reason = "the sites compute the study's totals" + f"; {count} are complete" * bool(count)
         reason += f", and the next needs {', '.join(awaited)}" * bool(awaited)
         return Stage("computing", reason, awaited)
 

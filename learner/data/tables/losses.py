@@ -125,7 +125,7 @@ def _count_limited(
         return
     seen, reach = logarithms(values, column.log_around), rules.LIMIT * column.spread
     if count := int(((seen < column.typical - reach) | (seen > column.typical + reach)).sum()):
-        why = f"clipped to {rules.LIMIT:g} spreads from the typical number"
+        why = f"clipped to {rules.LIMIT:g} spreads from the typical number, for the model"
         account.add(Lost.MERGED, why, name=name, count=count)
 
 

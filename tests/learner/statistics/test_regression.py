@@ -188,3 +188,10 @@ def test_no_protected_site_is_the_difference_of_two_totals(tmp_path, rows, secur
     data["age"][:rows] = np.nan
     failure = answer(tmp_path, data, "linear", secure=secure).regression_fit.failure
     assert f"totals without A would reveal sums that {rule} protects" in failure
+
+
+def test_a_code_for_missing_values_is_pointed_out(tmp_path):
+    data = cohort()
+    assert not answer(tmp_path, data).notes
+    data["age"][100] = 999
+    assert "used as they are, in: age." in answer(tmp_path, data).notes[0]

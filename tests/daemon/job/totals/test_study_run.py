@@ -162,3 +162,16 @@ def test_owners_are_asked_again_if_totals_reveal_more(job, without, last_group, 
     assert board.is_approved(board.proposal(fewer)) == is_approved
     more = replace(job, study=replace(job.study, evaluation="cross-validation"))
     assert not board.is_approved(board.proposal(more))
+
+
+@pytest.mark.long
+async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
+    async with peers() as start:
+        north, *_ = sites = await started(start, job)
+        await results(sites)
+        north.progress.shortfall = advice = "it is no better; submit the job with --fresh"
+        north.progress.warnings = [advice, "another warning"]
+        await north.job.study.end({"standing": "ahead"})
+        status = await north.call("train.status")
+        assert status["warnings"] == ["another warning"]
+        assert "gossipctl results" in status["shortfall"]
