@@ -26,6 +26,7 @@ from gossipd.bases.pin import Base
 from gossipd.inputs.columns import Columns, with_features
 from gossipd.inputs.networks import BUILT_IN, built_in, cnn, linear, mlp, of_torchvision, table
 from gossipd.inputs.site_intercepts import with_intercepts
+from gossipd.tasks.amounts import KNEE
 from learner import imports, seeds
 from learner.encoders import encoder_of
 from learner.errors import LearnerError
@@ -81,9 +82,11 @@ def build(
     """A module [n, *input_shape] float32 -> logits [n, classes], in training mode.
 
     `input_shape` is (features,) or (channels, height, width). Only the model `values` depends on
-    the part, and only `table` and a fine-tuned base on the job's `columns`. `bases_dir`: where the
-    base is, as in `encoder_of`. Raises LearnerError (kind model) for an unknown name, an invalid
-    option, a module with other input or output shapes, or a frozen body of random weights.
+    the part, and only built-in networks and a fine-tuned base on the job's `columns`.
+    `bases_dir`: where the base is, as in `encoder_of`.
+
+    Raises LearnerError (kind model) for an unknown name, an invalid option, a module with other
+    input or output shapes, or a frozen body of random weights.
     """
     if model.name == "values":
         if unknown := sorted(model.options.keys() - {"start"}):
@@ -94,6 +97,8 @@ def build(
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(seeds.integer(seed, seeds.SHARED, "initial weights"))
         module = _made(make, model, input_shape, classes)
+        if model.name in BUILT_IN and columns:
+            _begin_at_typical_amounts(module, columns)
         if model.tunes_base:
             _freeze_base(module, model)
         elif model.freezes:
@@ -126,6 +131,18 @@ def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout
         constant=still_buffers(module) | pinned if is_still else (),
     )
     return replace(layout, has_other_head=personal != as_released)
+
+
+def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
+    """Amounts are not centred. From a bias of 0, the other weights would make up for their mean."""
+    typical = [
+        max(KNEE, column.get("typical", 0.0) / column.get("spread", 1.0)) - KNEE
+        for _, column in sorted(columns.items())
+        if column.get("predict") and column.get("never_negative")
+    ]
+    if typical:
+        *_, last = (layer for layer in module.modules() if isinstance(layer, nn.Linear))
+        last.bias.detach().copy_(torch.tensor(typical))
 
 
 def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Callable[..., Any]:
