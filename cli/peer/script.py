@@ -141,7 +141,8 @@ def _end_totals(daemon: Daemon, *, waits: bool) -> bool:
     sites have theirs, or a signal. Returns whether the job has nothing else to do."""
     for number in SIGNALS:
         signal.signal(number, signal.default_int_handler)
-    with contextlib.suppress(ControlError, KeyboardInterrupt):
+    asked = {}
+    try:
         asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})
         for polls in itertools.count():
             sites = daemon.call("job.end_totals")["waits_for"] if asked.get("script") else []
@@ -151,6 +152,10 @@ def _end_totals(daemon: Daemon, *, waits: bool) -> bool:
                 text = f"{', '.join(sites)} may still need this site's totals; Ctrl-C leaves"
                 print(f"gossipd run: {text}", file=sys.stderr, flush=True)
             time.sleep(POLL_S)
+    except (ControlError, KeyboardInterrupt) as error:
+        if isinstance(error, ControlError) and asked.get("script"):
+            text = f"other sites may still wait for totals ({error}); run the script again"
+            print(f"gossipd run: {text}", file=sys.stderr, flush=True)
     return True
 
 

@@ -52,7 +52,7 @@ def _far_numbers(rows: Rows) -> Computation[list[str]]:
     """A warning of numbers that training would clip. Here, one code such as 999 spoils a mean."""
     is_far = {}
     for name, one in sorted(rows.variables.items()):
-        if (column := one.column).kind == "number":
+        if (column := one.column).kind == "number" and column.spread:
             distances = abs(logarithms(one.values, column.log_around) - column.typical)
             is_far[name] = (distances > LIMIT * column.spread).any()
     if not is_far:
@@ -61,6 +61,6 @@ def _far_numbers(rows: Rows) -> Computation[list[str]]:
     names = ", ".join(name for name, count in zip(is_far, sites, strict=True) if count)
     warning = (
         f"Extreme numbers were used as they are, in: {names}. If they are codes for missing values"
-        " or mistakes, the figures are wrong: each site finds its own with gossipd data check."
+        " or mistakes, the figures are wrong: each site should look at its own."
     )
     return [warning] if names else []

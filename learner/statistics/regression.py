@@ -12,7 +12,7 @@ from scipy import special
 from learner.job.analysis import MOST_TERMS, Analysis
 from learner.metadata.statistics import RegressionFit, Term
 from learner.statistics import design, firth, uncertainty
-from learner.statistics.computation import Computation, Group, all_agree
+from learner.statistics.computation import Computation, Group
 from learner.statistics.cox import Cox
 from learner.statistics.design import Regressor
 from learner.statistics.figures import NORMAL_95, rounded
@@ -47,7 +47,7 @@ def regression(
     try:
         terms = yield from fitting.run()
     except NotEstimable as error:
-        return [], replace(fitting.fit, failure=str(error))
+        return [], replace(fitting.fit, failure=str(error), events=None)
     return terms, fitting.fit
 
 
@@ -82,6 +82,7 @@ class _Fitting:
             raise NotEstimable("the outcome has numbers too large to total; check them")
         is_small = self.rows.patients < least
         yield from self._keep_complete_rows([*columns])
+        yield from self._check_idle(not len(self.rows), is_small=is_small)
         if columns:
             self.terms = yield from design.regressors(
                 self.rows, columns, references, least, reasons, self.notes
@@ -123,17 +124,17 @@ class _Fitting:
         if affected < least or (kind == "logistic" and spared < least):
             verb = "have" if affected < least else "lack"
             raise NotEstimable(f"under {least} complete records {verb} the event; it needs more")
-        if kind != "poisson" and not 0 < spared < least:
+        # Table 1 has all events, so these tell those of the rows that are left out.
+        if kind != "poisson" and not any(0 < one < least for one in (spared, self.fit.left_out)):
             self.fit = replace(self.fit, events=events)
 
-    def _check_idle(self, idle: Mask, *, is_small: bool) -> Computation[None]:
-        """Earlier totals had the rows of the `idle` sites, so the difference shows their sums."""
-        if self.analysis.is_secure:
-            rule = "secure aggregation"
-        elif (yield from all_agree(not (is_small and idle[self.group.own] and idle.sum() == 1))):
+    def _check_idle(self, is_idle: bool, *, is_small: bool) -> Computation[None]:
+        """Earlier totals had the rows of an idle site, so the difference would show its sums."""
+        own = np.zeros(len(self.group.sites), np.int64)
+        own[self.group.own] = is_idle and (is_small or self.analysis.is_secure)
+        if not (idle := (yield own) > 0).any():
             return
-        else:
-            rule = "share.least_records"
+        rule = "secure aggregation" if self.analysis.is_secure else "share.least_records"
         raise NotEstimable(
             f"totals without {' and '.join(np.array(self.group.sites)[idle])} would reveal sums"
             f" that {rule} protects; {FEWER} if a column is missing there, or repeat the study"
@@ -161,7 +162,7 @@ class _Fitting:
         if not counts.any():
             raise NotEstimable("no site has complete rows with different outcomes")
         if not counts.all():
-            yield from self._check_idle(~counts, is_small=is_small)
+            yield from self._check_idle(not counts[group.own], is_small=is_small)
         if counts.sum() <= 2 and (refusing := counts & ~(is_large & may_show)).any():
             raise NotEstimable(
                 "with rows of fewer than three sites, the totals show each site's sums. Each then"

@@ -67,7 +67,7 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
     year.start("Lake")
     first = answer_of(year)
     assert first["records"] == first["evaluation"]["records"] == sum(map(ROWS.get, SITES))
-    assert "records of all sites" in year.headline("Lake")
+    wait_until(lambda: "gossipctl results" in year.ctl("Lake", "status"), LIMIT_S, "the answer")
     year.ctl("North", "model", "export", file := year.folder / "model.safetensors")
     assert tuple(gossipd.load(file).sites) == SITES
 

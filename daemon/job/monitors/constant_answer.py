@@ -15,7 +15,7 @@ from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.progress import Standing
 from daemon.job.state.round_result import RoundResult
 from learner.job.settings import Job
-from learner.metadata.constant_answer import DEAD, is_ahead, is_unclear, shortfall
+from learner.metadata.constant_answer import DEAD, FAR, is_ahead, is_unclear, shortfall
 from learner.protocol.messages import Scores
 
 NO_BETTER = "no better"  # the kind of the warning
@@ -30,7 +30,7 @@ class ConstantAnswer:
 
     def __init__(self, job: Job, *, has_held_out: bool) -> None:
         self.standing: Standing = "not yet" if has_held_out else ""
-        self.shortfall = ""
+        self.shortfall, self.is_harmed = "", False
         self.scores: Scores | None = None  # of the last evaluation
         self._job = job
         training = job.training
@@ -62,7 +62,7 @@ class ConstantAnswer:
         if is_due and not is_ahead(scores):
             loss = statistics.fmean(self._losses) if self._losses else None
             self.standing = "unclear" if is_unclear(scores) else "behind"
-            self.shortfall = shortfall(
-                scores, loss, self._job, mixing_cost=min(self._costs, default=0)
-            )
+            cost = min(self._costs, default=0)
+            self.shortfall = shortfall(scores, loss, self._job, mixing_cost=cost)
+            self.is_harmed = scores.dead >= DEAD or cost > FAR
         return Verdict({NO_BETTER: self.shortfall if self.standing == "behind" else ""})

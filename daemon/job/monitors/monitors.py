@@ -144,6 +144,7 @@ class Monitors:
         first = [self._privacy_warning(), self._warnings.get(NO_BETTER, ""), progress.worse]
         others = [text for kind, text in self._warnings.items() if kind not in (NO_BETTER, WORSE)]
         progress.warnings = [*filter(None, [*first, *others])]
+        progress.is_harmed = self._constant.is_harmed
         progress.follow_study()
         progress.alone_rounds = self.alone_rounds
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])

@@ -121,11 +121,14 @@ class Progress:
     last_round: int = 0  # the round in which all peers end, once they have agreed
     may_resume: bool = False  # after `finished alone`: training goes on if the others return
 
+    is_harmed: bool = False  # whether dead units or mixing explain the `shortfall`
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
 
     def follow_study(self) -> None:
-        """One site's held-out records must not advise against a model that the study finds good."""
-        if self.shortfall and self.ahead_in and self.ahead_in == self.run:
+        """One site's held-out records must not advise against a model that the study finds good.
+        Cross-validation judges other models, so signs of harm to this one stay."""
+        is_harmed = self.is_harmed or self.worse
+        if self.shortfall and self.ahead_in and self.ahead_in == self.run and not is_harmed:
             self.warnings = [text for text in self.warnings if text != self.shortfall]
             self.standing, self.shortfall = "unclear", SEE_STUDY
 

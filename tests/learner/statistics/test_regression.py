@@ -195,3 +195,10 @@ def test_a_code_for_missing_values_is_pointed_out(tmp_path):
     assert not answer(tmp_path, data).notes
     data["age"][100] = 999
     assert "used as they are, in: age." in answer(tmp_path, data).notes[0]
+
+
+def test_the_number_of_events_does_not_tell_the_outcome_of_a_row_that_is_left_out(tmp_path):
+    data = cohort()
+    data["age"][100] = np.nan
+    fit = answer(tmp_path, data).regression_fit
+    assert (fit.failure, fit.left_out, fit.events) == ("", 1, None)

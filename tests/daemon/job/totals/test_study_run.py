@@ -171,7 +171,10 @@ async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
         await results(sites)
         north.progress.shortfall = advice = "it is no better; submit the job with --fresh"
         north.progress.warnings = [advice, "another warning"]
-        await north.job.study.end({"standing": "ahead"})
+        for is_harmed in (True, False):
+            north.progress.is_harmed = is_harmed
+            assert advice in north.progress.warnings
+            await north.job.study.end({"standing": "ahead"})
         status = await north.call("train.status")
         assert status["warnings"] == ["another warning"]
         assert "gossipctl results" in status["shortfall"]
