@@ -7,7 +7,6 @@ from typing import Any
 
 from cli.control.command import Commands, shows, takes_run, watchable
 from cli.report.document import Block, Paragraph, Section, Table
-from cli.results import statistics, study_evaluation
 from cli.tables import table
 from cli.without_daemon import also_without_daemon
 
@@ -33,9 +32,11 @@ def sections(answer: dict[str, Any]) -> list[Section]:
         yet = "" if answer["state"] in ("none", "failed", "done") else " yet"
         said = f"There are no results{yet}: {answer['reason'].rstrip('.')}."
         return [Section("The study", [Paragraph(said, is_warning=True)])]
+    from cli.results import statistics, study_evaluation  # imported here: few commands need them
+
     sites, masked = ", ".join(answer["sites"]), "masked" if answer["masked"] else "not masked"
     said = (
-        f"{answer['records']:,} records at {sites}. The sites' terms of each total were {masked}."
+        f"{answer['records']:,} records at {sites}. The sites' parts of each total were {masked}."
     )
     about: list[Block] = [Paragraph(said)]
     about += [Paragraph(note, is_warning=True) for note in answer.get("notes", ())]
