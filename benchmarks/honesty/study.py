@@ -1,4 +1,4 @@
-"""One trial of a study's evaluation: two sites train the job that `gossipd init` drafts, unchanged,
+"""One trial of a study's evaluation: the sites train the job that `gossipd init` drafts, unchanged,
 and cross-validate it.
 
 The truth of "last" is that of the final model, which is none of the five that were validated. The
@@ -17,7 +17,7 @@ import numpy
 import torch
 from torch import nn
 
-from benchmarks.honesty.scenarios import TARGET, Scenario, save
+from benchmarks.honesty.scenarios import TARGET, TRUE_GAIN, Scenario, save
 from benchmarks.honesty.trials import Trial, as_arrays, truth
 from learner import algorithms
 from learner.data.dataset import Dataset, load_job
@@ -32,7 +32,9 @@ from learner.statistics.evaluation.figures import figures_of
 from learner.training.assembly import one_peer_on
 from learner.training.evaluation import scoring_of
 
-SITES = ("own", "partner")
+# A study's gain is the mean over all records, and a large site gains nothing. So for a true gain,
+# all sites are small: in a fold, each trains on as many records as the scenario's owner.
+SMALL_SITES = (34,) * 6
 # Fresh records for each of the study's. With twice as many, the truth's noise would make a right
 # interval cover in only 89 % of the trials.
 FRESH = 15
@@ -41,24 +43,26 @@ FRESH = 15
 def trial(scenario: Scenario, seed: int) -> Trial:
     """Equal seeds give equal trials."""
     random = numpy.random.default_rng([seed, *scenario.name.encode()])
-    sizes = scenario.patients + scenario.added, scenario.partner_patients
+    two = scenario.patients + scenario.added, scenario.partner_patients
+    sizes = SMALL_SITES if scenario is TRUE_GAIN else two
+    sites = tuple(f"site {number}" for number in range(len(sizes)))
     with tempfile.TemporaryDirectory(prefix="honesty-") as folder:
         sources = {
             site: save(scenario.table(size, random), Path(folder, f"{site}.parquet"))
-            for site, size in zip(SITES, sizes, strict=True)
+            for site, size in zip(sites, sizes, strict=True)
         }
-        text = draft_job(sources[SITES[0]], [TARGET], "", OwnTable(), 2, sites=SITES)
+        text = draft_job(sources[sites[0]], [TARGET], "", OwnTable(), len(sites), sites=sites)
         job = job_from_toml(text, source="job.toml")
         job = replace(job, seed=seed, study=replace(job.study, evaluation=CROSS_VALIDATION))
         data = [replace(load_job(job, source), site=site) for site, source in sources.items()]
-    final, groups = trained(job, data), [Group(SITES, own, 10) for own in range(len(SITES))]
+    final, groups = trained(job, data), [Group(sites, own, 10) for own in range(len(sites))]
     answers = run_together([answers_of(job, *one) for one in zip(data, final, groups, strict=True)])
     scoring = scoring_of(job, data[0])
     found, _ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
     x, y = as_arrays(scenario.table(FRESH * sum(sizes), random, rows=1), job)
-    first = len(x) * sizes[0] // sum(sizes)
+    parts = zip(final, x.split([FRESH * size for size in sizes]), strict=True)
     with torch.no_grad():
-        last = truth(torch.cat([final[0](x[:first]), final[1](x[first:])]), y, job)
+        last = truth(torch.cat([model(part) for model, part in parts]), y, job)
     each = [(truth(model(x), y, job), len(one.y)) for one in answers for model in one.models[ALONE]]
     figures, weights = zip(*each, strict=True)
     alone = {key: statistics.fmean([one[key] for one in figures], weights) for key in last}
