@@ -1,4 +1,4 @@
-"""Two rules of the build that pyproject.toml cannot state. All else stands there."""
+"""Three rules of the build that pyproject.toml cannot state. All else stands there."""
 
 import tempfile
 from pathlib import Path
@@ -17,6 +17,15 @@ class BuildModules(build_py):
         if (*package, module) == ("daemon", "__init__"):
             return str(Path(build_dir, "daemon.py"))
         return super().get_module_outfile(build_dir, package, module)
+
+    def run(self) -> None:
+        """Also install the manual, to which messages point (`gossipd.manual`)."""
+        super().run()
+        for pattern in ("*.md", "reference/*.md", "images/*"):
+            for file in Path("docs").glob(pattern):
+                target = Path(self.build_lib, "gossipd", file)
+                self.mkpath(str(target.parent))
+                self.copy_file(str(file), str(target))
 
 
 # setuptools packs all that lies in its build folder, also modules that were deleted since the last

@@ -21,7 +21,7 @@ def main(argv: list[str] | None = None) -> int:
         return 0
     known = parser()
     complete(known)
-    arguments = known.parse_args(given)
+    arguments = known.parse_args(given, argparse.Namespace(words=given))
     escape_output()
 
     from learner.schema import SchemaError  # after --help, which should not wait for it
@@ -41,10 +41,11 @@ def parser() -> argparse.ArgumentParser:
     )
     top.add_argument("--version", action=ShowVersion)
     from cli.local import commands as local  # the laboratory does not wait for these
-    from cli.peer import backup, data, init, run, start
+    from cli.peer import backup, data, init, manual, run, start
+    from cli.peer import open as open_page
 
     commands = top.add_subparsers(metavar="COMMAND", required=True)
-    for command in (start, run, init, data, backup):
+    for command in (open_page, start, run, init, data, backup, manual):
         command.add_command(commands)
     local.add_commands(commands)
     # Only for the list of commands. `main` passes the arguments on, because argparse would handle

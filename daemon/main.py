@@ -37,6 +37,7 @@ from daemon.identity.renewal import keep_certificate
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.job.processes.learner_process import Learner, open_learner
+from daemon.job.processes.process_log import bound_log
 from daemon.job.training.supervisor import StartLearner
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node
@@ -93,7 +94,9 @@ async def run_node(
         try:
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
-                control = ControlApi(EventLog(), nursery)
+                control = ControlApi(config, EventLog(), nursery)
+                if config.background_log.exists():
+                    nursery.start_soon(bound_log, config.background_log)
                 previous: Node | None = None
                 while previous is None or previous.wants_restart:
                     # Keep the settings that were reloaded.

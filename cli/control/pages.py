@@ -35,17 +35,25 @@ def add_commands(commands: Commands) -> None:
 
 
 def _dashboard(target: Target, arguments: Arguments) -> None:
+    answer = new_link(target, arguments.port, read_only=arguments.read_only)
+    # With --url, the daemon may be on another machine, where this browser cannot open its page.
+    if arguments.no_browser or arguments.json or target.url or not opens_browser(answer["url"]):
+        present(lambda: answer, link, arguments)
+
+
+def new_link(target: Target, port: int, *, read_only: bool) -> dict[str, Any]:
+    """A link to the page, for this user's browser. Raises ControlError."""
     # With sudo, the browser belongs to the user who called it.
     user = int(os.environ.get("SUDO_UID", os.getuid()))
-    params = {"port": arguments.port, "read_only": arguments.read_only, "user": user}
-    answer = call(target, "dashboard.open", params)
-    # With --url, the daemon may be on another machine, where this browser cannot open its page.
-    if not (arguments.no_browser or arguments.json or target.url):
-        import webbrowser  # imported here: few commands need it
+    params = {"port": port, "read_only": read_only, "user": user}
+    return dict(call(target, "dashboard.open", params))
 
-        if webbrowser.open(answer["url"]):
-            return
-    present(lambda: answer, link, arguments)
+
+def opens_browser(url: str) -> bool:
+    """Show an address in the user's browser, if there is one."""
+    import webbrowser  # imported here: few commands need it
+
+    return webbrowser.open(url)
 
 
 def link(answer: dict[str, Any]) -> str:

@@ -51,7 +51,12 @@ def add_command(commands: Any) -> None:
         "gossipd start --config gossipd.toml --data folder:/data/scans",
     ))  # fmt: skip
     start.set_defaults(run=_start)
-    add = start.add_argument
+    add_flags(start)
+
+
+def add_flags(parser: Any) -> None:
+    """Declare the flags, which `gossipd open` has too."""
+    add = parser.add_argument
     add("--config", type=Path, help="configuration file (gossipd init writes one); default: as at"
         " the last start")  # fmt: skip
     add("--job", type=Path, help="job file (TOML), for the first daemon of a network")
@@ -148,7 +153,7 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     if arguments.data and (missing := missing_path(arguments.data)):
         problems.append(Problem("command line", "--data", missing, "check the path"))
     try:
-        start = _recall(arguments)
+        start = recalled(arguments)
     except SchemaError as error:
         problems += error.problems
     try:
@@ -161,7 +166,8 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     return start, job
 
 
-def _recall(arguments: argparse.Namespace) -> Start:
+def recalled(arguments: argparse.Namespace) -> Start:
+    """The settings of a start with these flags. Raises SchemaError."""
     from daemon.config.remembered import recall
 
     flags: dict[str, Any] = {
@@ -178,7 +184,7 @@ def _reload(arguments: argparse.Namespace, first: Start) -> Config:
     """The configuration after SIGHUP. A later backup has its limits too. Raises SchemaError."""
     from dataclasses import replace  # imported here: --help should not wait for it
 
-    start = _recall(arguments)
+    start = recalled(arguments)
     if start.config.data_dir == first.config.data_dir:
         _remember(replace(start, recalled=()))
     return start.config

@@ -51,7 +51,7 @@ async def add(
     return _answer(added)
 
 
-@method("job.join")
+@method("job.join", on_page=("name",))
 async def join(
     node: Node, /, name: str, data: str = "", script: str = "", priority: int = 0
 ) -> dict[str, Any]:
@@ -63,7 +63,7 @@ async def join(
     return await _take_part(node, name, Terms(True, data, script, priority))
 
 
-@method("job.leave")
+@method("job.leave", on_page=True)
 async def leave(node: Node, /, name: str) -> dict[str, Any]:
     """Train a job of job.list no longer. Its model stays, and the others go on.
 

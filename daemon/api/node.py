@@ -113,7 +113,7 @@ async def doctor(node: Node, job: LocalJob, /) -> dict[str, Any]:
     return {"findings": [asdict(finding) for finding in findings]}
 
 
-@method("node.stop")
+@method("node.stop", on_page=True)
 async def stop(node: Node, /) -> dict[str, Any]:
     """Leave the network and end the daemon."""
     node.stop()

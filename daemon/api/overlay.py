@@ -212,7 +212,7 @@ async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -
     raise RpcError(Code.BAD_GRAPH, message)
 
 
-@method("overlay.join")
+@method("overlay.join", on_page=True)
 async def join(node: Node, /, address: str) -> dict[str, Any]:
     """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
 
@@ -308,7 +308,7 @@ async def _join_as_site(node: Node, ticket: Ticket) -> dict[str, Any]:
     return answer | {"warning": f"{warning}; {advice}"}
 
 
-@method("overlay.leave")
+@method("overlay.leave", on_page=True)
 async def leave(node: Node, /) -> dict[str, Any]:
     """Leave the network and end the daemon (the same as node.stop)."""
     node.stop()

@@ -16,10 +16,14 @@ from daemon.control.jsonrpc import Method
 from daemon.control.listener import Tls, serve
 from daemon.control.transfers import Transfers
 from daemon.dashboard.app import DashboardApp, PageGate
+from daemon.dashboard.downloads import Downloads
+from daemon.dashboard.methods import PageService
 from daemon.dashboard.sessions import Sessions
+from daemon.dashboard.transfers import PageTransfers
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from daemon.storage.uploads import Uploads
 from overlay.addresses import joined_address, split_address
 
 
@@ -27,12 +31,15 @@ class ControlApi:
     """The control API of a daemon. It continues while the daemon restarts its node (for another key
     or network); calls then wait for the next node."""
 
-    def __init__(self, events: EventLog, nursery: trio.Nursery) -> None:
+    def __init__(self, config: Config, events: EventLog, nursery: trio.Nursery) -> None:
         self.events = events
         self.binds: list[str] = []  # the addresses of the listeners
         self._nursery = nursery
         self._node: Node | None = None
         self._sessions = Sessions()
+        self._transfers = Transfers(config.data_dir)
+        downloads = Downloads(config.data_dir, config.control_socket)
+        self._of_page = PageTransfers(self._transfers, Uploads(config.data_dir), downloads)
         self._dashboards: dict[int, str] = {}  # addresses by port
         self._open = trio.Lock()
         self._dashboard = Dashboard(self._sessions, self._serve_dashboard)
@@ -48,10 +55,9 @@ class ControlApi:
             await self._listen(node.config)
 
     async def _listen(self, config: Config) -> None:
-        transfers = Transfers(config.data_dir)
-        await trio.to_thread.run_sync(transfers.delete_leftovers)
+        await trio.to_thread.run_sync(self._transfers.delete_leftovers)
         unix = f"unix:{config.control_socket}"
-        self.binds.append(await self._nursery.start(serve, self._app(Access(), transfers), unix))
+        self.binds.append(await self._nursery.start(serve, self._app(Access()), unix))
         if not config.control.tcp:
             return
         host, port = split_address(config.control.tcp)
@@ -59,7 +65,7 @@ class ControlApi:
         access = access_over_tcp(host, names=config.control.hosts, tokens=tokens)
         tls = Tls(*config.control_tls) if config.control_tls else None
         bind = joined_address(host, port)
-        self.binds.append(await self._nursery.start(serve, self._app(access, transfers), bind, tls))
+        self.binds.append(await self._nursery.start(serve, self._app(access), bind, tls))
 
     async def _serve_dashboard(self, port: int) -> str:
         """Open a listener for the dashboard, unless there is one. Raises OSError."""
@@ -67,14 +73,16 @@ class ControlApi:
             if not port and self._dashboards:
                 return next(iter(self._dashboards.values()))
             if port not in self._dashboards:
-                app = DashboardApp(self._app(PageGate(self._sessions)), self._sessions)
+                gate = PageGate(self._sessions)
+                control = ControlApp(PageService(self), self.events, access=gate)
+                app = DashboardApp(control, self._sessions, self._of_page)
                 address: str = await self._nursery.start(serve, app, f"127.0.0.1:{port}")
                 port = int(address.rpartition(":")[2])
                 self._dashboards[port] = address
             return self._dashboards[port]
 
-    def _app(self, access: Gate, transfers: Transfers | None = None) -> ControlApp:
-        return ControlApp(self, self.events, access=access, transfers=transfers)
+    def _app(self, access: Gate) -> ControlApp:
+        return ControlApp(self, self.events, access=access, transfers=self._transfers)
 
     async def _current(self) -> Node:
         while self._node is None or self._node.wants_restart:

@@ -33,7 +33,7 @@ SITE_TTL_S = 14 * 86400.0  # institutions read their mail days apart
 PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
 
 
-@method("network.invite")
+@method("network.invite", on_page=True)
 async def invite(
     node: Node,
     /,
@@ -107,7 +107,7 @@ async def tickets(node: Node, /) -> list[dict[str, Any]]:
     ]
 
 
-@method("network.cancel")
+@method("network.cancel", on_page=True)
 async def cancel(node: Node, /, ticket: str) -> dict[str, Any]:
     """Nobody can use a ticket any more. `ticket`: its text, or the beginning of its id."""
     try:

@@ -340,6 +340,11 @@ class Config:
         return self.peer_dir / "bases"
 
     @property
+    def background_log(self) -> Path:
+        """The log of a daemon that `gossipd open` has started."""
+        return self.data_dir / "daemon.log"
+
+    @property
     def control_socket(self) -> Path:
         """The control API's Unix socket."""
         return Path(self.control.socket or self.data_dir / "control.sock").expanduser().absolute()

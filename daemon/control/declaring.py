@@ -25,13 +25,16 @@ H = TypeVar("H", bound=Handler)
 DECLARED: dict[str, Method] = {}  # by name, once their modules are imported
 
 
-def method(name: str, *, read_only: bool = False) -> Callable[[H], H]:
-    """Declare a method. The read-only token may call those that are `read_only`."""
+def method(
+    name: str, *, read_only: bool = False, on_page: bool | tuple[str, ...] = False
+) -> Callable[[H], H]:
+    """Declare a method. The read-only token may call those that are `read_only`. The page may
+    also call those that are `on_page`; a tuple names the only parameters that it may give."""
 
     def declare(handler: H) -> H:
         assert name not in DECLARED, name
         summary = (handler.__doc__ or "").strip().splitlines()[0]
-        DECLARED[name] = Method(name, summary, handler, read_only)
+        DECLARED[name] = Method(name, summary, handler, read_only, on_page)
         return handler
 
     return declare

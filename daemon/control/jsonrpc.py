@@ -43,6 +43,7 @@ class Method:
     summary: str
     handler: Handler
     read_only: bool
+    on_page: bool | tuple[str, ...] = False
 
     @property
     def text(self) -> str:

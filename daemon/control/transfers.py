@@ -29,7 +29,7 @@ import trio
 from daemon.control.access import NotAdmitted, Right
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
-from daemon.control.responses import Receive, Send, reply
+from daemon.control.responses import Header, Receive, Send, reply
 
 ARCHIVES = {"/models": "model.gather", "/folder": "model.export_folder"}
 PATHS = ("/model", *ARCHIVES)
@@ -48,7 +48,7 @@ COPIES = tuple(f"{job}checkpoints/*/*{NAME.format('*')}*" for job in ("", "jobs/
 Methods = Mapping[str, Method]
 
 
-class _Failed(Exception):
+class TransferFailed(Exception):
     """A transfer has failed before its response began. `error` is a JSON-RPC error object."""
 
     def __init__(self, error: dict[str, Any]) -> None:
@@ -93,59 +93,61 @@ class Transfers:
                 case "GET", _:
                     await self._folder_of(ARCHIVES[path], methods, query, receive, send)
                 case "PUT", "/model":
-                    await self._import(methods, query, _length(scope), receive, send)
+                    async with self.received(scope, receive) as file:
+                        if file is None:
+                            return
+                        named = {"name": "the uploaded file", **_typed(query), "path": str(file)}
+                        result = await _call(methods, "model.import", named)
+                    await reply(send, 200, json.dumps({"result": result}), "application/json")
                 case _:
                     raise NotAdmitted(405, "GET or PUT /model, or GET /models or /folder\n")
-        except _Failed as failure:
+        except TransferFailed as failure:
             await reply(send, REFUSED, json.dumps({"error": failure.error}), "application/json")
 
     async def _export(
         self, methods: Methods, query: dict[str, str], receive: Receive, send: Send
     ) -> None:
-        async with self._temporary() as file:
+        async with self.temporary() as file:
             await _call(methods, "model.export", {**_typed(query), "path": str(file)})
-            await _send_parts([file], "application/octet-stream", receive, send)
+            await send_parts([file], "application/octet-stream", receive, send)
 
     async def _folder_of(
         self, method: str, methods: Methods, query: dict[str, str], receive: Receive, send: Send
     ) -> None:
-        async with self._temporary() as file:
+        async with self.temporary() as file:
             folder = file.parent
             result = await _call(methods, method, {**_typed(query), "folder": str(folder)})
-            with _disk_errors():
+            with disk_errors():
                 await trio.Path(folder / RESULT).write_text(json.dumps(result))
                 parts = await trio.to_thread.run_sync(_archive, folder)
-            await _send_parts(parts, "application/x-tar", receive, send)
+            await send_parts(parts, "application/x-tar", receive, send)
 
-    async def _import(
-        self, methods: Methods, query: dict[str, str], size: int, receive: Receive, send: Send
-    ) -> None:
-        body = _Upload(receive)
+    @contextlib.asynccontextmanager
+    async def received(self, scope: dict[str, Any], receive: Receive) -> AsyncIterator[Path | None]:
+        """A request's body as a temporary file; None if the client has gone. Raises TransferFailed,
+        NotAdmitted."""
+        size, body = _length(scope), _Upload(receive)
         try:
-            async with self._temporary() as file:
-                with _disk_errors():
+            async with self.temporary() as file:
+                with disk_errors():
                     if size > shutil.disk_usage(file.parent).free - RESERVE_BYTES:
                         raise OSError(errno.ENOSPC, f"its disk has no room for {size} bytes")
                     async with await trio.open_file(file, "xb") as opened:
                         while piece := await body.piece():
                             await opened.write(piece)
-                if not body.is_whole:
-                    return  # the client has gone
-                named = {"name": "the uploaded file", **_typed(query), "path": str(file)}
-                result = await _call(methods, "model.import", named)
-        except _Failed:
+                yield file if body.is_whole else None
+        except TransferFailed:
             while await body.piece():  # a client that is still sending would lose the reason
                 pass
             raise
-        await reply(send, 200, json.dumps({"result": result}), "application/json")
 
     @contextlib.asynccontextmanager
-    async def _temporary(self) -> AsyncIterator[Path]:
-        """The path for a file in a new folder, which ends with the block. Raises _Failed."""
+    async def temporary(self) -> AsyncIterator[Path]:
+        """The path for a file in a new folder, which ends with the block. Raises TransferFailed."""
         name = NAME.format(secrets.token_hex(8))
         folder = self._folder / name
         async with self._places:
-            with _disk_errors():
+            with disk_errors():
                 folder.mkdir(mode=0o700, parents=True)
             try:
                 yield folder / name
@@ -194,17 +196,17 @@ def _typed(query: dict[str, str]) -> dict[str, Any]:
 
 
 async def _call(methods: Methods, method: str, params: dict[str, Any]) -> Any:
-    """The result of a method. Raises _Failed."""
+    """The result of a method. Raises TransferFailed."""
     request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
     response = json.loads(await answer(json.dumps(request), methods))
     if "error" in response:
-        raise _Failed(response["error"])
+        raise TransferFailed(response["error"])
     return response["result"]
 
 
 @contextlib.contextmanager
-def _disk_errors() -> Iterator[None]:
-    """Convert what goes wrong with a temporary file to _Failed."""
+def disk_errors() -> Iterator[None]:
+    """Convert what goes wrong with a temporary file to TransferFailed."""
     try:
         yield
     except OSError as error:
@@ -213,7 +215,7 @@ def _disk_errors() -> Iterator[None]:
         if is_full:
             message += "; free some space (gossipctl model list, model delete)"
         told = RpcError(Code.STORE_FAILED, message, kind="disk_full" if is_full else "store_failed")
-        raise _Failed({"code": told.code, "message": message, "data": told.data}) from None
+        raise TransferFailed({"code": told.code, "message": message, "data": told.data}) from None
 
 
 def _archive(folder: Path) -> list[bytes | Path]:
@@ -230,12 +232,16 @@ def _size(part: bytes | Path) -> int:
     return len(part) if isinstance(part, bytes) else part.stat().st_size
 
 
-async def _send_parts(
-    parts: Sequence[bytes | Path], content_type: str, receive: Receive, send: Send
+async def send_parts(
+    parts: Sequence[bytes | Path],
+    content_type: str,
+    receive: Receive,
+    send: Send,
+    more: Sequence[Header] = (),
 ) -> None:
     """Send bytes and files as one response, or until the client has gone."""
     size = sum(map(_size, parts))
-    headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size)]
+    headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size), *more]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
 
     async def watch(scope: trio.CancelScope) -> None:

@@ -6,6 +6,7 @@ library that a Python package carries whole.
 Rules kept here:
 - a websocket is admitted for exactly this page's origin, with a token as a subprotocol: browsers
   cannot set other headers;
+- uploads and downloads need that token as a header, which other pages cannot send;
 - the page may load nothing from elsewhere (its Content-Security-Policy), and no page may frame it;
 - the files hold no data, so anybody on this machine may read them.
 """
@@ -24,8 +25,10 @@ from daemon.control.access import NotAdmitted, Right, host_name
 from daemon.control.app import ControlApp
 from daemon.control.listener import Clock
 from daemon.control.responses import Header, Receive, Send, read_body, refuse, reply
+from daemon.dashboard import manual
 from daemon.dashboard.local_user import user_of
 from daemon.dashboard.sessions import Sessions
+from daemon.dashboard.transfers import PATHS, PageTransfers
 from overlay.addresses import is_loopback
 
 FILES = Path(__file__).parent / "files"
@@ -51,7 +54,7 @@ SAFE: tuple[Header, ...] = (
     (b"cross-origin-resource-policy", b"same-origin"),
     (b"cache-control", b"no-cache"),
 )
-USED = "this link was used already or is too old; for a new one: gossipctl dashboard\n"
+USED = "this link was used already or is too old; for a new one: gossipd open\n"
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +97,8 @@ def _own_host(headers: dict[str, str]) -> str:
 class DashboardApp:
     """The ASGI application; `control` serves the websocket."""
 
-    def __init__(self, control: ControlApp, sessions: Sessions) -> None:
-        self._control, self._sessions = control, sessions
+    def __init__(self, control: ControlApp, sessions: Sessions, transfers: PageTransfers) -> None:
+        self._control, self._sessions, self._transfers = control, sessions, transfers
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or not scope["http_version"].startswith("1."):
@@ -106,6 +109,7 @@ class DashboardApp:
         try:
             await self._http(scope, receive, send)
         except NotAdmitted as refusal:
+            clock.start()  # Hypercorn waits for ever if a large body is left unread
             await refuse(scope, receive, send, refusal)
         finally:
             clock.start()
@@ -113,15 +117,30 @@ class DashboardApp:
     async def _http(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         _own_host(_headers(scope))
         path = scope["path"].strip("/") or "index.html"
+        first, _, rest = path.partition("/")
         if (scope["method"], path) == ("POST", "session"):
             await self._begin(scope, receive, send)
+        elif first in PATHS:
+            await self._transfers.serve(scope, receive, send, self._bearer(scope))
         elif scope["method"] != "GET":
             raise NotAdmitted(405, "the dashboard's page calls the websocket /rpc\n")
+        elif first == "manual" and (found := await trio.to_thread.run_sync(manual.content, rest)):
+            await reply(send, 200, *found, SAFE)
         elif (file := _file(path)) is None:
             await reply(send, 404, "the dashboard is at /\n")
         else:
             content = await trio.Path(file).read_bytes()
             await reply(send, 200, content, TYPES[file.suffix], SAFE)
+
+    def _bearer(self, scope: dict[str, Any]) -> Right:
+        """The permissions of the token in a request's header. Raises NotAdmitted."""
+        headers = _headers(scope)
+        if "origin" in headers:  # a browser leaves it out of a GET for the page's own server
+            check_origin(scope)
+        right = self._sessions.right(headers.get("authorization", "").removeprefix("Bearer "))
+        if right is None:
+            raise NotAdmitted(401, USED)
+        return right
 
     async def _begin(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         """Exchange the code of a link for a token."""

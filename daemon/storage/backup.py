@@ -30,6 +30,7 @@ RESTORED = "privacy_restored"  # in the store of a directory that was unpacked
 # The lock, logs, data sets that can be downloaded again, and features, which are as private as the
 # records that they are computed from. They may be larger than all the rest.
 LEFT_OUT = ("lock", "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
+DATA = ("uploads/*", "transfers/*")  # the owner's records, and predictions for them
 # Of pretrained models. Whole ones are copied: checkpoints mean nothing without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")
 # Restored, their secret could mask other terms as it has masked those sent after the copy.
@@ -62,7 +63,7 @@ def back_up(data_dir: Path, file: Path) -> int:
             for path in sorted(data_dir.rglob("*")):
                 name = path.relative_to(data_dir)
                 is_left_out = any(
-                    fnmatch(str(name), word) for word in (*LEFT_OUT, *UNFINISHED, *TOTALS)
+                    fnmatch(str(name), word) for word in (*LEFT_OUT, *DATA, *UNFINISHED, *TOTALS)
                 )
                 if path.is_file() and not is_left_out:
                     # The daemon may delete an old checkpoint at the same time.

@@ -19,6 +19,7 @@ RUN pip install --extra-index-url "$TORCH_INDEX" --constraint constraints.txt to
 COPY pyproject.toml setup.py README.md ./
 COPY cli cli
 COPY daemon daemon
+COPY docs docs
 COPY gossipd gossipd
 COPY learner learner
 COPY overlay overlay

@@ -142,7 +142,7 @@ async def _code(job: LocalJob, settings: Job, before: Job | None) -> dict[str, A
     }
 
 
-@method("job.approve")
+@method("job.approve", on_page=True)
 async def approve(
     node: Node,
     job: LocalJob,

@@ -90,7 +90,7 @@ def influence(judged: Judged | None) -> dict[str, Any] | None:
     }
 
 
-@method("train.start")
+@method("train.start", on_page=True)
 async def start(node: Node, job: LocalJob, /) -> dict[str, Any]:
     """Start the learner again after train.stop, or after job.leave for the first job."""
     _needs_learner(job)
@@ -109,7 +109,7 @@ async def stop(job: LocalJob, /) -> dict[str, Any]:
     }
 
 
-@method("train.pause")
+@method("train.pause", on_page=True)
 async def pause(job: LocalJob, /) -> dict[str, Any]:
     """Pause after the current batch; the learner keeps its state."""
     _needs_learner(job)
@@ -117,7 +117,7 @@ async def pause(job: LocalJob, /) -> dict[str, Any]:
     return {"paused": True, "state": job.local.progress.state}
 
 
-@method("train.resume")
+@method("train.resume", on_page=True)
 async def resume(job: LocalJob, /) -> dict[str, Any]:
     """Continue after train.pause. `still`: by whom the job is paused for everybody, or ''."""
     _needs_learner(job)

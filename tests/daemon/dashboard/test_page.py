@@ -7,13 +7,20 @@ import pytest
 import trio
 import trio_websocket
 
+from daemon.api.methods import declared
+from daemon.control import transfers
 from daemon.control.access import Right
 from daemon.control.app import ControlApp
-from daemon.control.jsonrpc import Method
+from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import serve
+from daemon.control.transfers import Transfers
 from daemon.dashboard.app import DashboardApp, PageGate
+from daemon.dashboard.downloads import Downloads
+from daemon.dashboard.methods import PageService
 from daemon.dashboard.sessions import LINK_S, MAX_TOKENS, Sessions
+from daemon.dashboard.transfers import PageTransfers
 from daemon.events import EventLog
+from daemon.storage.uploads import Uploads
 from tests.daemon.control_server import RESULT, STATUS, Served, Server, read, status, stop
 
 ALICE, BOB, ROOT = 1000, 1001, 0
@@ -21,7 +28,7 @@ STOP = {"jsonrpc": "2.0", "id": 1, "method": "stop"}
 
 
 @pytest.fixture
-def page():
+def page(tmp_path):
     """`async with page() as (server, sessions):`, the daemon's page on a loopback port."""
 
     @contextlib.asynccontextmanager
@@ -33,7 +40,9 @@ def page():
         }
         control = ControlApp(Served(methods), events, access=PageGate(sessions))
         async with trio.open_nursery() as nursery:
-            app = DashboardApp(control, sessions)
+            downloads = Downloads(tmp_path, tmp_path / "control.sock")
+            transfers = PageTransfers(Transfers(tmp_path), Uploads(tmp_path), downloads)
+            app = DashboardApp(control, sessions, transfers)
             where = await nursery.start(serve, app, "127.0.0.1:0")
             yield Server(events, ("127.0.0.1", int(where.rpartition(":")[2]))), sessions
             nursery.cancel_scope.cancel()
@@ -170,3 +179,92 @@ async def test_the_oldest_token_ends_when_there_are_too_many(clock):
     ]
     assert sessions.right(tokens[0]) is None
     assert sessions.right(tokens[1]) is Right.ADMIN
+
+
+UPLOAD = "ab" * 16
+
+
+async def request(server, token, method, path, **changes):
+    headers = headers_of(server, Authorization=f"Bearer {token}", **changes)
+    return await server.http(method, path, b"a,b" if method == "PUT" else b"", **headers)
+
+
+def files_in(folder):
+    return [path for path in folder.rglob("*") if path.is_file()]
+
+
+async def test_an_uploaded_folder_is_kept_under_its_id_and_never_changed(page, tmp_path):
+    async with page() as (server, sessions):
+        token = await token_of(server, sessions)
+        names = ["scans/gr%C3%BCn/1.png", "scans/2.png", "scans/2.png", "other.csv"]
+        replies = [await request(server, token, "PUT", f"/uploads/{UPLOAD}/{n}") for n in names]
+    assert [reply.status for reply in replies] == [204, 204, 422, 422]
+    uploads = Uploads(tmp_path)
+    assert (uploads.path(UPLOAD) / "grün/1.png").read_bytes() == b"a,b"
+    assert uploads.folder.stat().st_mode & 0o077 == 0
+    uploads.keep_only([UPLOAD])
+    assert len(files_in(tmp_path)) == 2
+    uploads.keep_only([])
+    assert not files_in(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "path", ["../a.csv", *(f"{UPLOAD}/{n}" for n in ("..%2Fa", "/a", "a%00", "", "a" * 300))]
+)
+async def test_an_upload_stays_in_its_folder(page, tmp_path, path):
+    async with page() as (server, sessions):
+        reply = await request(server, await token_of(server, sessions), "PUT", f"/uploads/{path}")
+    assert reply.status == 422
+    assert not files_in(tmp_path)
+
+
+async def test_an_upload_leaves_room_on_the_disk(page, monkeypatch):
+    monkeypatch.setattr(transfers, "RESERVE_BYTES", 1 << 62)
+    async with page() as (server, sessions):
+        token = await token_of(server, sessions)
+        assert b"no room" in (await request(server, token, "PUT", f"/uploads/{UPLOAD}/a")).body
+
+
+@pytest.mark.parametrize("asked", [("PUT", f"/uploads/{UPLOAD}/a"), ("GET", "/downloads/model")])
+async def test_files_move_only_for_the_owners_own_page(page, tmp_path, asked):
+    async with page() as (server, sessions):
+        reader, owner = [
+            await token_of(server, sessions, r) for r in (Right.READ_ONLY, Right.ADMIN)
+        ]
+        assert (await request(server, "guessed", *asked)).status == 401
+        assert (await request(server, reader, *asked)).status == 403
+        assert (await request(server, owner, *asked, Origin="http://other.test")).status == 403
+    assert not files_in(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("on_page", "params", "works"),
+    [
+        (False, [], False),
+        (True, ["a", "b"], True),
+        (("name",), ["a"], True),
+        (("name",), ["a", "b"], False),
+    ],
+)
+async def test_the_page_calls_only_what_is_declared_for_it(on_page, params, works):
+    async def join(name: str = "", script: str = ""):
+        return name
+
+    service = PageService(Served({"stop": Method("stop", "", join, False, on_page)}))
+    said = await answer(json.dumps(STOP | {"params": params}), await service.methods(""))
+    assert ('"result"' if works else "may not") in said
+
+
+def test_no_method_of_the_page_takes_a_path_or_a_command():
+    for one in declared().values():
+        offered = one.parameters if one.read_only or one.on_page is True else one.on_page or ()
+        assert not {"path", "folder", "file", "data", "source", "script"} & set(offered), one.name
+
+
+async def test_the_manual_is_served_with_its_anchors_and_nothing_beside_it(page):
+    async with page() as (server, _):
+        paths = ["studies.md", "", "images/peer.svg", "conf.py", "../README", "images/../conf.py"]
+        replies = [await request(server, "", "GET", f"/manual/{path}") for path in paths]
+    assert [reply.status for reply in replies] == [200, 200, 200, 404, 404, 404]
+    assert b'<h1 id="studies">' in replies[0].body
+    assert b'href="/manual/studies"' in replies[1].body

@@ -1,0 +1,36 @@
+"""`gossipd manual`: read the manual where only the package is installed."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from typing import Any
+
+from cli.arguments import described
+
+
+def add_command(commands: Any) -> None:
+    """Declare the command."""
+    about = described("read a page of the manual", "gossipd manual", "gossipd manual privacy")
+    command = commands.add_parser("manual", **about)
+    command.add_argument("page", nargs="?", default="", help="without it, list the pages")
+    command.set_defaults(run=_show)
+
+
+def _show(arguments: argparse.Namespace) -> int:
+    import pydoc  # imported here: --help should not wait for them
+
+    from gossipd import manual
+
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # as other programs end before `| head`
+    name = arguments.page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
+    if file := manual.pages().get(name):
+        pydoc.pager(file.read_text("utf-8"))
+        return 0
+    listed = "\n".join(f"{page:26}{title}" for page, title in manual.titles().items())
+    if name:
+        print(f"gossipd: there is no page {name!r}. Choose one:\n{listed}", file=sys.stderr)
+        return 2
+    print(listed)
+    return 0

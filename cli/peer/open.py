@@ -1,0 +1,113 @@
+"""`gossipd open`: open the daemon's page, and start the daemon in the background if none runs."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+from cli.arguments import described
+from cli.peer import start
+from cli.printable import printable_lines
+from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
+
+if TYPE_CHECKING:
+    from daemon.config.settings import Config
+
+POLL_S = 0.1
+SHOWN_LINES = 20  # of the log of a start that has failed
+
+
+def add_command(commands: Any) -> None:
+    """Declare the command."""
+    about = described(
+        "open your site's page in the browser; starts the daemon in the background if none runs",
+        "gossipd open",
+        "gossipd open --no-browser --port 7500",
+    )
+    command = commands.add_parser("open", **about)
+    command.set_defaults(run=_open)
+    _add_own_flags(command)
+    start.add_flags(command.add_argument_group("as for gossipd start"))
+
+
+def _add_own_flags(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    parser.add_argument("--no-browser", action="store_true", help="only print the page's address")
+    parser.add_argument("--port", type=int, default=0, help="of the page, for an SSH tunnel")
+    return parser
+
+
+def _open(arguments: argparse.Namespace) -> int:
+    from cli.control.pages import link, new_link, opens_browser
+
+    config = start.recalled(arguments).config
+    target = Target(config.control_socket)
+    _, flags = _add_own_flags(argparse.ArgumentParser()).parse_known_args(arguments.words[1:])
+    try:
+        if not _answers(target):
+            _start_daemon(config, flags)
+        elif unused := _unused(flags):
+            print(f"gossipd runs already. To use {unused}, stop it first.", file=sys.stderr)
+        answer = new_link(target, arguments.port, read_only=False)
+    except ControlError as error:
+        print(f"gossipd: {printable_lines(str(error))}", file=sys.stderr)
+        return error.exit_code
+    except KeyboardInterrupt:
+        return 130
+    if arguments.json:
+        print(json.dumps(answer))
+        return 0
+    print("gossipd runs until you stop it on its page. You can close this terminal.")
+    if not arguments.no_browser and opens_browser(answer["url"]):
+        print("If the page does not appear, ", end="")
+    print(link(answer))
+    return 0
+
+
+def _unused(flags: list[str]) -> str:
+    """The flags that have no effect on a daemon that runs."""
+    names = {flag.partition("=")[0] for flag in flags if flag.startswith("--")}
+    return ", ".join(sorted(names - {"--data-dir", "--json"}))
+
+
+def _answers(target: Target) -> bool:
+    """Raises ControlError if a daemon is there but refuses."""
+    try:
+        call(target, "node.info")
+    except ControlError as error:
+        if error.exit_code != UNREACHABLE:
+            raise
+        return False
+    return True
+
+
+def _start_daemon(config: Config, flags: list[str]) -> None:
+    """Return when it answers. It has a session of its own, so it outlives the terminal. Raises
+    ControlError with what the daemon said, if that ends."""
+    import subprocess  # imported here: --help should not wait for it
+
+    file = config.background_log
+    try:
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.touch(mode=0o600)
+        with file.open("ab") as log:
+            begins_at = log.tell()
+            daemon = subprocess.Popen(
+                [sys.executable, "-P", "-m", "cli.gossipd", "start", "--log-format=text", *flags],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+    except OSError as error:
+        message = f"cannot write {file}: {error.strerror}; name another folder with --data-dir"
+        raise ControlError(REFUSED, message) from None
+    print(f"starting gossipd; its log is {file}", file=sys.stderr)
+    while not _answers(Target(config.control_socket)):
+        if daemon.poll() is not None:
+            lines = file.read_bytes()[begins_at:].decode(errors="replace").splitlines()
+            said = "\n".join(line.removeprefix("gossipd: ") for line in lines[-SHOWN_LINES:])
+            raise ControlError(max(daemon.returncode, REFUSED), said or "the daemon has ended")
+        time.sleep(POLL_S)

@@ -1,0 +1,48 @@
+"""The manual as web pages, for owners who have neither a terminal nor the internet."""
+
+from __future__ import annotations
+
+import html
+import itertools
+import re
+
+from gossipd import manual
+
+HTML = "text/html; charset=utf-8"
+PICTURES = {".png": "image/png", ".svg": "image/svg+xml"}
+FRAME = """<!doctype html><html lang="en"><meta charset="utf-8"><title>{title} · gossipd</title>
+<meta name="viewport" content="width=device-width"><link rel="icon" href="/icon.svg"><style>
+:root {{ color-scheme: light dark; font: 1rem/1.55 system-ui, sans-serif }}
+body {{ max-width: 48rem; margin: 2rem auto; padding: 0 1rem; overflow-wrap: break-word }}
+pre {{ padding: 1rem; background: #8882; border-radius: .5rem; white-space: pre-wrap }}
+table {{ display: block; overflow-x: auto; border-collapse: collapse }} img {{ max-width: 100% }}
+th, td {{ padding: .4rem; border-bottom: 1px solid #8886; text-align: left; vertical-align: top }}
+</style><nav><a href="/manual/index">gossipd manual</a></nav><main>{body}</main></html>"""
+
+
+def content(path: str) -> tuple[bytes, str] | None:
+    """A page or picture with its media type; None if the manual has no such path."""
+    for file in manual.FOLDER.glob("images/*"):
+        if path == f"images/{file.name}" and file.suffix in PICTURES:
+            return file.read_bytes(), PICTURES[file.suffix]
+    name, titles = path.removesuffix(".md"), manual.titles()
+    if name in titles:
+        text = manual.pages()[name].read_text("utf-8")
+    elif name in ("", "index"):
+        text = "# Manual\n" + "".join(f"\n- [{titles[one]}](/manual/{one})" for one in titles)
+    else:
+        return None
+    title = html.escape(titles.get(name, "Manual"))
+    return FRAME.format(title=title, body=_rendered(text)).encode(), HTML
+
+
+def _rendered(text: str) -> str:
+    """Headings get the anchors that GitHub gives them, to which the pages link."""
+    from markdown_it import MarkdownIt  # imported here: most daemons never need it
+
+    parser = MarkdownIt().enable("table")
+    tokens = parser.parse(text)
+    for token, following in itertools.pairwise(tokens):
+        if token.type == "heading_open":
+            token.attrSet("id", re.sub(r"[^\w -]", "", following.content.lower()).replace(" ", "-"))
+    return str(parser.renderer.render(tokens, parser.options, {}))

@@ -1,0 +1,50 @@
+"""The part of the control API that the page may call.
+
+The other methods take paths, commands or code. Without them, a page's token cannot be used to read
+or write files of this machine.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from daemon.control.app import Service
+from daemon.control.errors import Code, RpcError
+from daemon.control.jsonrpc import Method
+from daemon.events import EventLog
+
+
+@dataclass(frozen=True, slots=True)
+class PageService:
+    """Implements `control.app.Service`, with the methods that are `read_only` or `on_page`."""
+
+    whole: Service
+
+    async def methods(self, job: str) -> Mapping[str, Method]:
+        """Raises RpcError."""
+        return {name: _limited(one) for name, one in (await self.whole.methods(job)).items()}
+
+    async def events_of(self, job: str) -> EventLog:
+        """Raises RpcError."""
+        return await self.whole.events_of(job)
+
+    async def metrics(self) -> str:
+        """As for other clients."""
+        return await self.whole.metrics()
+
+
+def _limited(method: Method) -> Method:
+    allowed = method.on_page
+    if method.read_only or allowed is True:
+        return method
+
+    @functools.wraps(method.handler)
+    async def checked(**arguments: Any) -> Any:
+        if not allowed or not set(arguments) <= set(allowed):
+            raise RpcError(Code.NOT_ALLOWED, f"the page may not make this call of {method.name}")
+        return await method.handler(**arguments)
+
+    return replace(method, handler=checked)

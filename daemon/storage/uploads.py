@@ -1,0 +1,67 @@
+"""The files that the owner has chosen in the browser, as copies in the data directory.
+
+A browser tells no paths, so the page sends the content. It names an upload by an id, and therefore
+cannot name any other file of this machine.
+
+Rules kept here:
+- an upload is one file or one folder, below a folder with its id that only the owner can read;
+- uploads hold records, so backups leave them out, as they do all data.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Collection
+from pathlib import Path
+
+FOLDER = "uploads"
+ID = re.compile(r"[0-9a-f]{32}")
+MAX_DEPTH, MAX_NAME_BYTES = 32, 255
+
+
+class NoUpload(Exception):
+    """An id or a name is not that of an upload. The message is for the owner."""
+
+
+class Uploads:
+    """The uploads of a data directory."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.folder = data_dir.absolute() / FOLDER
+
+    def path(self, upload: str) -> Path:
+        """The uploaded file, or the uploaded folder. Raises NoUpload."""
+        found = list(self._folder_of(upload).glob("*"))
+        if len(found) != 1:
+            raise NoUpload("The file has not arrived, or is gone. Choose it again.")
+        return found[0]
+
+    def place(self, upload: str, name: str) -> Path:
+        """Where the file with this relative path belongs. Raises NoUpload."""
+        parts = name.split("/")
+        if len(parts) > MAX_DEPTH or not all(map(_is_name, parts)):
+            raise NoUpload(f"The name {name[:200]!r} cannot be used. Rename the file.")
+        folder = self._folder_of(upload)
+        if any(other.name != parts[0] for other in folder.glob("*")):
+            raise NoUpload("Choose one file or one folder.")
+        return folder.joinpath(*parts)
+
+    def remove(self, upload: str) -> None:
+        """Delete an upload, if it exists. Raises NoUpload for a text that is no id."""
+        shutil.rmtree(self._folder_of(upload), ignore_errors=True)
+
+    def keep_only(self, uploads: Collection[str]) -> None:
+        """Delete all other uploads."""
+        for folder in self.folder.glob("*"):
+            if ID.fullmatch(folder.name) and folder.name not in uploads:
+                self.remove(folder.name)
+
+    def _folder_of(self, upload: str) -> Path:
+        if not ID.fullmatch(upload):
+            raise NoUpload("The id of an upload has 32 hexadecimal digits. Choose the file again.")
+        return self.folder / upload
+
+
+def _is_name(part: str) -> bool:
+    return part not in ("", ".", "..") and "\0" not in part and len(part.encode()) <= MAX_NAME_BYTES
