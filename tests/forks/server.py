@@ -42,7 +42,7 @@ def load(source, modules):
 
 
 def serve(listener, owner):
-    """Returns only in a fork: its request and files."""
+    """Returns only in a fork: its request."""
     forks = {}  # the connection for each id
     woken, wake = os.pipe2(os.O_NONBLOCK)
     signal.set_wakeup_fd(wake)
@@ -72,22 +72,30 @@ def serve(listener, owner):
             request = json.loads(text)
             if request.pop("new_session"):
                 os.setsid()
-            with connection:
-                connection.send(b"%d" % os.getpid())
-            return request | {"files": dict(zip(request["files"], files, strict=True))}
+            # As with a real Popen, the caller gets the id only when the files are in place.
+            caller = fcntl.fcntl(connection, fcntl.F_DUPFD, max(request["files"]) + 1)
+            connection.close()
+            place(dict(zip(request.pop("files"), files, strict=True)))
+            os.write(caller, b"%d" % os.getpid())
+            os.close(caller)
+            return request
     for pid in forks:
         os.kill(pid, signal.SIGKILL)
     os._exit(0)
 
 
-def prepare(files, cwd, env, path):
-    """Give the fork what a new interpreter would have."""
+def place(files):
+    """Give each descriptor the number that is its key."""
     copies = {n: fcntl.fcntl(file, fcntl.F_DUPFD, max(files) + 1) for n, file in files.items()}
     for file in files.values():
         os.close(file)
     for number, file in copies.items():
         os.dup2(file, number)
         os.close(file)
+
+
+def prepare(cwd, env, path):
+    """Give the fork what a new interpreter would have."""
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         old = getattr(sys, name)
         raw = open(number, old.mode + "b", 0 if number and old.write_through else -1, closefd=False)  # noqa: SIM115
