@@ -11,13 +11,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from gossipd.daemon import connect
+from gossipd.fixed_point import LARGEST, digits_of, floats_of
 from gossipd.printable import printable
 from gossipd.script.speaking import say
 
 PIECE = 1 << 18  # integers in one call, so that they fit into a request
-# A float is three digits of at most 56 bits, so that those of 64 sites fit an int64.
-UNITS = (2.0**40, 2.0**-16, 2.0**-72)
-LARGEST = 2.0**48 * UNITS[0]
 
 
 @dataclass
@@ -59,12 +57,7 @@ def total(array: Any) -> Any:
 def _of_floats(values: NDArray[np.float64]) -> NDArray[np.float64]:
     if not (np.abs(values) < LARGEST).all():
         raise ValueError("gossipd.total adds finite numbers within ±3e26; leave out missing values")
-    digits = []
-    for unit in UNITS:
-        digits.append(np.rint(values / unit))
-        values = values - digits[-1] * unit
-    high, middle, low = _of_integers(np.stack(digits), "floats")
-    return np.asarray(high * UNITS[0] + middle * UNITS[1] + low * UNITS[2])
+    return floats_of(_of_integers(digits_of(values), "floats"))
 
 
 def _of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:

@@ -90,7 +90,7 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
         )
 
 
-def test_the_example_finds_the_principal_components_of_the_pooled_rows(year, stack):
+def test_the_example_finds_the_principal_components_although_a_script_crashes(year, stack):
     example, scripts = ROOT / "examples" / "principal_components", []
     rows = np.random.default_rng(0).normal([1e6, 0, -3], [50, 2, 0.1], (90, 3))
     year.start("North", "--job", str(example / "job.toml"))
@@ -100,6 +100,11 @@ def test_the_example_finds_the_principal_components_of_the_pooled_rows(year, sta
         if site != "North":
             ticket = year.ctl("North", "invite", "--site", site).strip()
             flags += ["--listen", "127.0.0.1:0", "--join", ticket]
+        if site == SITES[-1]:  # after the example's first total
+            crashing = year.folder / "crashing.py"
+            crashing.write_text(f"import gossipd, os\nos._exit(gossipd.total({len(own)}))")
+            crash = subprocess.run([*GOSSIPD, "run", *flags, crashing], timeout=LIMIT_S)
+            assert crash.returncode == len(rows)
         command = [*GOSSIPD, "run", *flags, example / "components.py", table]
         scripts.append(stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE)))
         stack.callback(end_process, scripts[-1], LIMIT_S)

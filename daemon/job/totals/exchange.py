@@ -5,6 +5,9 @@ fetches the others' slices of the sum. Requests wait at the other end until thei
 follow from the stored keys and the total's number, so a site that returns offers the same bytes
 again. A site that has completed a total answers a request for a share with that total.
 
+Training's sum has the same masks, but its own transfers (`sums.transfers`): it gives up on a slow
+member and uses each key once, whereas a total must wait and must be repeatable.
+
 Rules kept here:
 - the digest of the terms is stored before they leave. Other terms never get the same number;
 - a total is stored before it is used, so that this site can always give it to a slower one;

@@ -1,0 +1,35 @@
+"""Floats as integers, for totals that have the same bits at every site.
+
+A number is written as three integers, the digits of a very large base. That covers the range of
+statistics in one total, and the sites need not agree on a scale, which would reveal their largest
+values.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+from numpy.typing import NDArray
+
+# A digit has 56 bits, so those of 64 sites fit an int64. The first has 48, and room for a mark.
+UNITS = (2.0**40, 2.0**-16, 2.0**-72)
+LARGEST = 2.0**48 * UNITS[0]
+INVALID = 1 << 56
+
+
+def digits_of(values: NDArray[np.float64]) -> NDArray[np.int64]:
+    """[3, *shape], rounded to 2e-22. A value that is not finite or beyond LARGEST is marked."""
+    is_valid = np.abs(values) < LARGEST
+    rest = np.where(is_valid, values, 0.0)
+    digits = np.empty((len(UNITS), *values.shape), np.int64)
+    for place, unit in enumerate(UNITS):
+        digits[place] = np.rint(rest / unit)
+        rest -= digits[place] * unit
+    digits[0] = np.where(is_valid, digits[0], INVALID)
+    return digits
+
+
+def floats_of(digits: NDArray[np.int64]) -> NDArray[np.float64]:
+    """The numbers that a total of digits stands for; NaN where a term was marked."""
+    high, middle, low = digits
+    total = high * UNITS[0] + middle * UNITS[1] + low * UNITS[2]
+    return np.where(high < INVALID // 2, total, np.nan)
