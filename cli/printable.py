@@ -14,9 +14,8 @@ from __future__ import annotations
 import codecs
 import io
 import sys
-from typing import Any
 
-from gossipd.printable import printable, printable_lines, unescaped
+from gossipd.printable import printable, printable_answer, printable_lines, unescaped
 
 __all__ = ["accept_all_text", "printable", "printable_answer", "printable_lines"]
 
@@ -39,16 +38,3 @@ def _in_ascii(error: UnicodeError) -> tuple[str, int]:
     lacking = error.object[error.start : error.end]
     escaped = "".join(IN_ASCII.get(c) or ascii(c)[1:-1] for c in lacking)
     return escaped, error.end
-
-
-def printable_answer(answer: Any) -> Any:
-    """The same for all text in a JSON value."""
-    match answer:
-        case str():
-            return printable(answer)
-        case list():
-            return [printable_answer(item) for item in answer]
-        case dict():
-            return {printable(key): printable_answer(value) for key, value in answer.items()}
-        case _:
-            return answer

@@ -28,13 +28,15 @@ CHANGES = 0x10 | 0x40 | 0x100 | 0x400
 # A change of the network is several changes in a row.
 SETTLED_S = 0.3
 COMPARE_S = 10.0
+NAMED = "named_address"  # in the store: the one that the owner has given on the page
 
 
 def own_addresses(node: Node) -> tuple[str, ...]:
-    """Where others reach this peer, as far as this machine and its router know."""
+    """Where others reach this peer, as far as its owner, this machine and its router know."""
     towards = [split_address(given)[0] for given in given_addresses(node.config.overlay.join)]
     found = announced_addresses(node.overlay.address, towards)
-    return (*node.router.addresses, *found)[:MAX_OWN_ADDRESSES]
+    named = node.store.get(NAMED).split()
+    return tuple(dict.fromkeys((*named, *node.router.addresses, *found)))[:MAX_OWN_ADDRESSES]
 
 
 def announce(node: Node) -> None:

@@ -21,6 +21,7 @@ from daemon.job.training.supervisor import StartLearner
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview
 from daemon.site_tickets import SiteTickets
+from daemon.steps.state import Steps
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
 from learner.schema import SchemaError
@@ -85,10 +86,12 @@ class Node:
         self.started_at = time.monotonic()
         self.certificate_lock = trio.Lock()  # one renewal, or change of key, at a time
         self.graph_lock = trio.Lock()  # one process at a time describes a graph
+        self.steps = Steps(config.data_dir)
         self.wants_restart = False
         self._stopping = trio.Event()
         _limit(overlay, config.overlay)
-        self._successors, self._successor = trio.open_memory_channel[Node](1)
+        self._replaced = trio.Event()
+        self._successor: Node = self
 
     @property
     def listener(self) -> Catalogue:
@@ -124,7 +127,8 @@ class Node:
 
     async def successor(self) -> Node:
         """The node that takes the place of this one after `restart`, once it is up."""
-        return await self._successor.receive()
+        await self._replaced.wait()
+        return self._successor
 
     async def first_neighbour(self) -> str | None:
         """The id of a neighbour, once there is a link; None if there is none within a while."""
@@ -135,7 +139,9 @@ class Node:
 
     def replaced_by(self, node: Node) -> None:
         """Another node took the place of this one."""
-        self._successors.send_nowait(node)
+        node.steps = self.steps  # a step may be waiting for that node
+        self._successor = node
+        self._replaced.set()
 
     def stop(self) -> None:
         """Begin to leave."""

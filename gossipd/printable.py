@@ -59,3 +59,16 @@ class _Escaping:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.below, name)
+
+
+def printable_answer(answer: Any) -> Any:
+    """`printable` for all text in a JSON value."""
+    match answer:
+        case str():
+            return printable(answer)
+        case list():
+            return [printable_answer(item) for item in answer]
+        case dict():
+            return {printable(key): printable_answer(value) for key, value in answer.items()}
+        case _:
+            return answer

@@ -87,6 +87,37 @@ class DraftJob(Question[str]):
 
 
 @dataclass(frozen=True)
+class ShowDraft(Question[tuple[str, Table]]):
+    """The text of a drafted job, and the `draft` of the method steps.state."""
+
+    answered_by = "learner.drafts.previews:of_draft"
+
+    draft: DraftJob
+
+
+@dataclass(frozen=True)
+class Shown:
+    """`file` and `match` are those of the method steps.state. `given`: the owner's settings that
+    hold for these data; `matching`: their names, values and factors with the proposed ones."""
+
+    file: Table
+    match: Table | None = None
+    given: Table = field(default_factory=dict)
+    matching: Table = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class ShowData(Question[Shown]):
+    """The first rows of data, and how they fit the `job` with the proposed matching."""
+
+    answered_by = "learner.drafts.previews:of_data"
+
+    source: str
+    job: str
+    own: Table
+
+
+@dataclass(frozen=True)
 class ColumnFigures(Question[Table]):
     """The rounded means and spreads of a table that fits the job."""
 

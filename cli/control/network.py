@@ -9,27 +9,10 @@ from typing import Any
 
 from cli.arguments import standard_input
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
-from cli.printable import printable_lines
+from cli.printable import printable_answer, printable_lines
 from cli.tables import moment, table
 from gossipd.client import Target, call
 
-MOST_NAMES = 12
-MAIL = """\
-Please train with us. Your data stay on your machine: gossipd sends models only.
-A model can reveal something about its records; you read what this job does about it in step 3.
-
-1. Install gossipd from the file that came with this mail (Linux, Python 3.11 or newer):
-       python3 -m venv ~/gossipd-env
-       . ~/gossipd-env/bin/activate
-       pip install gossipd-{version}-py3-none-any.whl
-2. Check that your data fit the job. This sends nothing about them, and the ticket stays valid.
-   {data}
-       gossipd data check {place} --join {ticket}
-3. Join, and approve the job after you have read it. {name}:
-       gossipd start --data {place} --join {ticket}
-
-The ticket is like a password. It admits {uses} until {until}.
-"""
 TTL_S = 3600.0
 
 
@@ -164,8 +147,9 @@ def _invite(target: Target, arguments: Arguments) -> None:
     answer = call(target, "network.invite", params)
     view = invitation
     if arguments.mail:
-        wanted = _wanted(call(target, "job.show")["job"])
-        view = partial(mail, wanted=wanted)
+        from daemon.advice.invitation import mail  # slow to find out the version
+
+        view = partial(mail, job=printable_answer(call(target, "job.show")["job"]))
     present(lambda: answer, view, arguments)
     if arguments.mail:
         print("gossipctl: attach the file that `make wheel` builds", file=sys.stderr)
@@ -205,36 +189,6 @@ def _admits(ticket: dict[str, Any]) -> str:
 def invitation(answer: dict[str, Any]) -> str:
     """`gossipctl invite`: only the ticket, so that scripts can use the output."""
     return str(answer["ticket"])
-
-
-def _wanted(job: dict[str, Any] | None) -> tuple[str, str]:
-    """What stands for the receiver's data in the commands, and what it has to be."""
-    data = job["data"] if job is not None else {}
-    if columns := data.get("columns"):
-        names = [name for name, column in columns.items() if column.get("kind") != "left out"]
-        more = ", …" if len(names) > MOST_NAMES else ""
-        return "FILE", f"FILE is a table with the columns {', '.join(names[:MOST_NAMES])}{more}:"
-    if classes := data.get("classes"):
-        return "FOLDER", f"FOLDER has a sub-folder of images for each of: {', '.join(classes)}."
-    return "DATA", "DATA is a file or a folder of yours:"
-
-
-def mail(answer: dict[str, Any], wanted: tuple[str, str]) -> str:
-    """`gossipctl invite --mail`."""
-    from daemon.version import VERSION  # slow to find out
-
-    count = answer["uses"]
-    return MAIL.format(
-        version=VERSION,
-        place=wanted[0],
-        data=wanted[1],
-        ticket=answer["ticket"],
-        until=moment(answer["expires_at"]),
-        name=f"The others see you as {answer['site']}"
-        if answer.get("site")
-        else "Add --name to choose what others call you",
-        uses="one peer" if count == 1 else f"{count} peers",
-    )
 
 
 def deputized(answer: dict[str, Any]) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
 from cli.tables import pairs, size, table
 from cli.without_daemon import also_without_daemon
+from daemon.advice.consent import on_sums
 from gossipd.client import USAGE, ControlError, Target, call
 
 NOT_YET = (
@@ -117,10 +118,7 @@ def secure_sums(sums: dict[str, Any] | None) -> list[tuple[str, str]]:
         return []
     return [
         (name if place == 0 else "", line)
-        for name, text in (
-            ("secure sums", " ".join(sums["sentences"])),
-            ("who counts", sums["whom"]),
-        )
+        for name, text in on_sums(sums)
         for place, line in enumerate(textwrap.wrap(text, WIDTH, break_on_hyphens=False))
     ]
 

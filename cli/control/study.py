@@ -1,4 +1,4 @@
-"""Studies: job begin and job repeat, and what the status and the approval say of a study."""
+"""Studies: job begin and job repeat, and what the status says of a study."""
 
 from __future__ import annotations
 
@@ -89,17 +89,4 @@ def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:
         )
         for site in sites
         if site["state"] != "ready"
-    ]
-
-
-def described(study: dict[str, Any] | None) -> list[tuple[str, str | None]]:
-    """The lines of an approval. The author's texts are escaped, and stay on one line each, so that
-    they cannot pass for other lines."""
-    study = study or {}
-    return [
-        ("study", study.get("title") or None),
-        ("purpose", study.get("purpose", "").replace("\\n", " ").strip() or None),
-        ("contact", study.get("contact") or None),
-        ("sites", ", ".join(study.get("sites", ())) or None),
-        ("begins without", ", ".join(study.get("without", ())) or None),
     ]

@@ -15,8 +15,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from cli.control.approval import LATER, YES, question, waits_for_owner, what_stays, what_was_read
+from cli.control.approval import LATER, YES, question, what_stays
 from cli.printable import printable_lines
+from daemon.advice.consent import waits_for_owner, what_was_read
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.events import follow
 

@@ -39,12 +39,12 @@ def awaited_sites(job: LocalJob) -> tuple[str, str] | None:
     advice = [_detail(site), _remedy(site, is_certified=bool(me.chain))]
     if is_outside:
         advice = [NO_SITE]
-    elif not progress.author and _could_begin(job, sites):
+    elif not progress.author and could_begin(job, sites):
         advice.append(WITHOUT)
     return f"The study waits for {in_words(sites)}.", " ".join(filter(None, advice))
 
 
-def _could_begin(job: LocalJob, without: list[Site]) -> bool:
+def could_begin(job: LocalJob, without: list[Site]) -> bool:
     """Whether enough sites would be left, and none of these is this one or only needs a moment."""
     me, posted = job.local.overlay.my_id, job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):

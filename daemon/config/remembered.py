@@ -10,7 +10,9 @@ Rules kept here:
 - a file that is not named is read again. It wins where it has changed since the last start;
 - if that file is gone, as after a restore on another machine, its settings of the site stay;
 - the limits on the use of the data are remembered with the data. Permissions are not;
-- paths of data are stored as absolute ones, so the working directory does not matter.
+- paths of data are stored as absolute ones, so the working directory does not matter;
+- data that were chosen on the page are remembered like a flag. Their settings (`OF_UPLOAD`) replace
+  those of the file, and are dropped when other data are named.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +35,7 @@ from daemon.config.settings import (
     default_config_file,
 )
 from gossipd.tasks.withholding import LEAST_RECORDS
-from learner.job.data_sources import PATHS, SOURCES, missing_path, source_of
+from learner.job.data_sources import PATHS, SOURCES, missing_path, source_of, upload_with
 from learner.job.references import is_code_reference
 from learner.schema import Problem, toml_value
 from overlay.identity.keys import write_secret
@@ -46,6 +48,7 @@ SITE = (
     *(f"data.{key.name}" for key in fields(DataSettings)),
     *(f"privacy.{key.name}" for key in fields(PrivacySettings)),
 )
+OF_UPLOAD = ("source", "matchings", *DataSettings().own)  # keys of [data]
 # Further settings, which are remembered only where they are stricter than their default.
 LIMITS: dict[str, Callable[[Any], bool]] = {
     "learner.approve": lambda value: value == "always",
@@ -116,6 +119,8 @@ def recall(
     before = last.in_file if is_same_file else {}
     changed = {key for key, value in written.items() if before.get(key) != value}
     given = {key: value for key, value in given.items() if key not in changed | now.keys()}
+    if upload_with(str(last.given.get(SOURCE))):
+        _settle_upload(given, table.get("data"), warnings)
     folder = _folder(written, changed, last.folder if is_same_file else "")
     if folder != _working_directory():
         paths = {key: written[key] for key in (SOURCE, DATASETS) if key in written}
@@ -132,7 +137,9 @@ def recall(
         ("command line", options),
     ]
     config = config_of(layers, path, [*of_file, *problems])
-    recalled += [f"{key} = {toml_value(value)}" for key, value in given.items() if value != ""]
+    recalled += [
+        f"{key} = {toml_value(value)}" for key, value in given.items() if value not in ("", {}, [])
+    ]
     if config.learner.enabled and (missing := missing_path(config.data.source)):
         warnings.append(
             f"this peer cannot train without its data: {missing}; put it back, or restart with"
@@ -148,13 +155,33 @@ def recall(
     return Start(config, memory, tuple(recalled), tuple(warnings))
 
 
+def _settle_upload(given: Settings, in_file: object, warnings: list[str]) -> None:
+    """Keep the settings of uploaded data and those of other data apart."""
+    if SOURCE not in given:
+        warnings.append("the data that are named now replace those that were chosen on the page")
+    for key in OF_UPLOAD:
+        if SOURCE not in given:
+            given.pop(f"data.{key}", None)
+        elif f"data.{key}" in given and isinstance(in_file, dict):
+            in_file.pop(key, None)
+
+
+def remember_also(data_dir: Path, settings: Settings) -> None:
+    """Add settings of the SITE, as if they had been flags of the last start. Raises OSError."""
+    last = _read(data_dir / FILE, [])
+    _write(data_dir / FILE, replace(last, given=last.given | settings))
+
+
 def remember(start: Start) -> None:
     """Store a start's memory. The caller holds the data directory. Raises OSError."""
-    path = start.config.data_dir / FILE
-    if start.memory == Memory():
+    _write(start.config.data_dir / FILE, start.memory)
+
+
+def _write(path: Path, memory: Memory) -> None:
+    if memory == Memory():
         path.unlink(missing_ok=True)
     else:
-        write_secret(path, json.dumps(asdict(start.memory), indent=2).encode() + b"\n")
+        write_secret(path, json.dumps(asdict(memory), indent=2).encode() + b"\n")
 
 
 def _read(path: Path, warnings: list[str]) -> Memory:

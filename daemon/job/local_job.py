@@ -86,7 +86,7 @@ class LocalJob:
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
-        authors = Authors(config.learner.jobs_from, local.overlay, self.id)
+        self.authors = authors = Authors(config.learner.jobs_from, local.overlay, self.id)
         self.orders = Orders(local, self.notices, authors)
         self.spreader = JobSpreader(
             local,

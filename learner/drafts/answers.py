@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any
 
+from gossipd.bases.storage import Say
 from gossipd.printable import escaping, printable
 from learner.data.tables.matching import fit
 from learner.data.tables.source import does_not_fit, opened
 from learner.drafts.check import check
 from learner.drafts.drafted_job import draft_job
-from learner.drafts.drafting import figures
+from learner.drafts.drafting import Draft, figures
 from learner.job import columns
 from learner.job.choices import Choices
 from learner.job.columns import OwnTable
@@ -30,6 +31,13 @@ def checked(question: CheckData) -> Checked:
 
 def drafted(question: DraftJob) -> str:
     """Raises LearnerError if the data cannot be used."""
+    return text_of(
+        question, lambda line: print(f"gossipd: {printable(line)}", file=sys.stderr, flush=True)
+    )
+
+
+def text_of(question: DraftJob, say: Say, columns: dict[str, Draft] | None = None) -> str:
+    """The same with `say` and `columns` of `draft_job`."""
     with _escaped_output():
         text = draft_job(
             question.source,
@@ -49,7 +57,8 @@ def drafted(question: DraftJob) -> str:
             epsilon=question.epsilon,
             statistics=question.statistics,
             trains=question.trains,
-            say=lambda line: print(f"gossipd: {printable(line)}", file=sys.stderr, flush=True),
+            say=say,
+            columns=columns,
         )
     return text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8
 

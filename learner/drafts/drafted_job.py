@@ -8,6 +8,7 @@ import unicodedata
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from gossipd.bases.pin import PICTURES, Base
 from gossipd.bases.storage import Say
@@ -26,6 +27,9 @@ from learner.job.columns import OwnTable, tasks_for
 from learner.job.round_length import round_length
 from learner.job.settings import Data, Optimizer, Training
 from learner.schema import toml_value
+
+if TYPE_CHECKING:
+    from learner.drafts.drafting import Draft
 
 COLUMNS = """\
 # What the columns mean, for all owners. Each owner's columns and values are found by their names.
@@ -91,6 +95,7 @@ class Wishes:
     account: Account
     has_statistics: bool
     trains: bool
+    columns: dict[str, Draft] = field(default_factory=dict)  # filled from a table
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +156,7 @@ def draft_job(
     statistics: bool = False,
     trains: bool = True,
     say: Say = lambda _: None,
+    columns: dict[str, Draft] | None = None,
 ) -> str:
     """The job's TOML text, in which no figure rests on fewer than `least` records. `rows`: the
     records of all owners, 0 if they are to tell each other. With the column `time`, the job
@@ -159,7 +165,7 @@ def draft_job(
     downloaded. With a roster of `sites`, training goes on while `owners` of them are there. With
     an `epsilon`, the job has differential privacy, and guesses `rows` that are 0. A study with
     `statistics` has a model only if it `trains`. `say` gets lines for the owner alone, and last the
-    account of what is left out. Raises LearnerError."""
+    account of what is left out. `columns` gets those of a table. Raises LearnerError."""
     form, _, path = source.partition(":")
     has_choices = choices not in (None, Choices())
     for_tables = {"--time": bool(time), "--column": has_choices, "--statistics": statistics}
@@ -170,6 +176,8 @@ def draft_job(
         rest, weights = _of_table(path, predict, kind, own, time, events, choices, wishes)
     else:
         rest, weights = _of_images(Path(path).expanduser(), wishes)
+    if columns is not None:
+        columns.update(wishes.columns)
     everybody = len(sites) or owners
     private = _private(rest, path, epsilon, everybody, rows) if epsilon else None
     notes = [*private.notes(), *[study.NOT_PRIVATE] * bool(sites)] if private else []
@@ -296,6 +304,7 @@ def _of_table(
         )
     except (Unclear, ValueError) as error:
         raise LearnerError("data", f"{path}: {error}") from error
+    wishes.columns.update(drafted)
     # The loss of several columns is their mean, so each weighs less against the penalty.
     shared_by = 1 if task.has_events else sum(one.column.predict for one in drafted.values())
     network = HEAD if choice.reads_all else TABLE

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 from learner.job.references import is_code_reference
@@ -77,3 +78,9 @@ def is_public(source: str) -> bool:
 def is_local(source: str) -> bool:
     """Whether a source runs code or reads paths of the peer's machine."""
     return is_code_reference(source) or source.partition(":")[0] in PATHS
+
+
+def upload_with(path: str | Path) -> Path | None:
+    """The folder of the upload (`daemon.storage.uploads`) in which an absolute path lies."""
+    found = re.match(r".*?/uploads/[0-9a-f]{32}(?=/|$)", str(path), re.DOTALL)
+    return Path(found[0]) if found else None

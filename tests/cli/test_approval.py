@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from cli.control.approval import code_to_read
 from cli.peer.approval import _watch_job
+from daemon.advice.consent import code_to_read
 from gossipd.client import Target
 from learner.job.settings import Job
 from learner.schema import as_table

@@ -2,6 +2,7 @@
 
 A cell is a path, absolute or from the table's folder. It may also be a file's name, with or
 without its ending, if exactly one picture up to DEPTH folders below the table has that name.
+A table that was uploaded on the page can name only files of its own upload.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import Table, missing
 from learner.job.columns import Column
+from learner.job.data_sources import upload_with
 
 DEPTH = 2
 SAMPLED = 50  # cells that tell what a column is
@@ -39,7 +41,7 @@ class Finder:
     """For the table in one folder."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self._folder, self._upload = folder, upload_with(folder)
 
     def path(self, cell: str) -> str:
         """The absolute path of the file that a cell names, or ''."""
@@ -49,6 +51,9 @@ class Finder:
         places = [self._folder / os.path.expanduser(written)]
         if written.startswith(f"{self._folder.name}/"):
             places.append(self._folder.parent / written)
+        if self._upload is not None:
+            whole = (Path(os.path.normpath(place)) for place in places)
+            places = [place for place in whole if place.is_relative_to(self._upload)]
         for place in places:
             if os.path.isfile(place):
                 return str(place)

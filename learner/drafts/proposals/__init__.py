@@ -74,14 +74,14 @@ def propose(
     for name, column in used.items():
         heading, by_name = renamed.get(name, (pairs.get(name, ""), ""))
         if (here := candidates.get(heading)) is None:
-            matches.append(Match(name, _meaning(column)))
+            matches.append(Match(name, meaning_of(column)))
             continue
         spare.pop(heading, None)
         is_set = name in own.values or name in own.factors
         values, by_value = ({}, "") if is_set else proposed_values(column, here)
         factor, by_unit = (None, "") if is_set or values else proposed_factor(name, column, here)
         guesses = tuple(filter(None, (by_name, by_value, by_unit)))
-        both = name, _meaning(column), heading, _own_meaning(here)
+        both = name, meaning_of(column), heading, _own_meaning(here)
         doubts = _on_description(name, column, here) * (here is namesakes.get(name))
         doubts += _on_unit(name, column, here) * (not (is_set or values or factor))
         matches.append(Match(*both, name in renamed, values, factor, guesses, doubts))
@@ -135,7 +135,8 @@ def _label_lists(
             yield Match(name, meaning)
 
 
-def _meaning(column: Column) -> str:
+def meaning_of(column: Column) -> str:
+    """What a job says of a column, in a line."""
     values = _listed(listed_values(column) or [*column.labels], column.labels)
     if not values and column.kind == "number" and column.spread:
         values = usual(as_rule(column)).removeprefix("the job's ")

@@ -72,7 +72,10 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
         raise Refused(_unreadable(error)) from error
     if len(filled) != 1:
         example = " ".join(next(iter(filled), "SHEET").splitlines())
-        raise Refused(f"{len(filled)} sheets have rows; name one of them, as in {name}#{example}")
+        names = f" ({' '.join(', '.join(filled).split()):.300})" * bool(filled)
+        raise Refused(
+            f"{len(filled)} sheets have rows{names}; name one of them, as in {name}#{example}"
+        )
     return rows
 
 

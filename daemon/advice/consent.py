@@ -1,0 +1,212 @@
+"""What an owner reads before approving a job, in the same words in a terminal and on the page.
+
+The functions take an answer of `job.show`, which may be that of an earlier release.
+"""
+
+from __future__ import annotations
+
+from difflib import unified_diff
+from typing import Any
+
+from gossipd.bases.pin import megabytes
+from gossipd.inputs.columns import UNSEEN
+from gossipd.printable import printable
+from learner.job.columns import group_column
+
+Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is not shown
+
+SHORT = 8  # characters of an id
+ASKS_JOB, ASKS_MEMBERS = "Train this job on your data?", "Let these members count?"
+LATER_VERSIONS = "later versions with the same model, data and privacy"
+CODE = (
+    "This code of the job would run on your machine, with your data before it. It could hide them"
+    " in the model, which others get."
+)
+TRUST = "Approve it only if you understand it or trust its author."
+NOT_CONFINED = "your files"  # in `not_prevented`
+CAN_READ = (
+    "It can read the system's software, Python with its packages, and the following, also where"
+    " links in them lead:"
+)
+CLOSED = "It cannot read your other files or use the network."
+UNCHANGED = "Nor can it change files outside its own folders, or reach your other programs."
+STILL_OPEN = (
+    "It can find out whether a file exists, with its size and dates, and use all cores, memory and"
+    " disk space."
+)
+OLD_LIMITS = (
+    "The running daemon is of an earlier version, which does not keep it from changing your"
+    " files or reaching your other programs; restart the daemon before you approve."
+)
+MOST_CHANGES, MOST_COLUMNS = 12, 30
+BASE_RATE = (
+    "your site's base rate (how frequent or high the outcome is) to the other members and to all"
+    " who get the model, because each site has its own intercept"
+)
+OPEN = "none: neighbours can learn about single records from the models (docs/privacy.md)"
+SUM_ONLY = "no differential privacy: nothing limits what the sums tell about single records"
+
+
+def waits_for_owner(answer: dict[str, Any]) -> bool:
+    """Whether an answer of `job.show` has a job or members to approve."""
+    return bool(answer.get("unapproved") or (answer.get("sums") or {}).get("question"))
+
+
+def what_was_read(answer: dict[str, Any]) -> dict[str, Any]:
+    """The arguments of `job.approve` for an owner who has read all of this."""
+    return shown_members(answer) | ({"code": answer["code"]["hash"]} if answer.get("code") else {})
+
+
+def shown_members(answer: dict[str, Any]) -> dict[str, Any]:
+    """Those that were shown, so that a member that joins meanwhile does not count."""
+    sums = answer.get("sums")
+    return {"members": [member["peer"] for member in sums["members"]]} if sums else {}
+
+
+def code_to_read(brought: dict[str, Any], risk: str = CODE) -> str:
+    """The whole code, the `risk` of running it, and its limits. Lines that are new since the last
+    version begin with +, and those that are gone with -."""
+    now = brought["text"].splitlines()
+    if brought["before"] is None:
+        changed, shown = "", [f"  {line}" for line in now]
+    else:
+        before = brought["before"].splitlines()
+        found = unified_diff(before, now, n=len(before) + len(now), lineterm="")
+        marked = list(found)[3:] or [f" {line}" for line in now]
+        shown = [f"{line[0]} {line[1:]}" for line in marked]
+        count = sum(line[0] != " " for line in shown)
+        changed = f", {count} lines changed (+ and -) since the code that you approved"
+    head = f"{brought['file']}, {len(now)} lines{changed}:"
+    return "\n".join([head, "", *shown, "", risk, *_limits(brought), TRUST])
+
+
+def _limits(brought: dict[str, Any]) -> list[str]:
+    """Lines that say what the code can do on this machine, and what it cannot."""
+    free = brought["not_prevented"]
+    gaps = f"This machine cannot keep it from {' and '.join(free)}."
+    if NOT_CONFINED in free:
+        return [f"{gaps} It can do all that you can."]
+    if "reads" not in brought:
+        return [gaps if free else CLOSED, OLD_LIMITS]
+    places = [f"  {printable(place)}" for place in brought["reads"]]
+    return [CAN_READ, *places, gaps if free else f"{CLOSED} {UNCHANGED}", STILL_OPEN]
+
+
+def terms(
+    answer: dict[str, Any], neighbours: int, most_columns: int = MOST_COLUMNS
+) -> dict[str, Lines]:
+    """What the owner of the data is asked to approve, by the titles of its parts."""
+    job = answer["job"]
+    training, privacy = job["training"], job["privacy"]
+    work = f"{training['local_epochs']} passes" if training["local_epochs"] else (
+        f"{training['local_steps']} step{'s' * (training['local_steps'] != 1)}"
+        f"{' or more' if training.get('passes') else ''}"
+    )  # fmt: skip
+    if training.get("round_s"):
+        work = f"{training['round_s']:g} s"
+    author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
+    limit = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
+    if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
+        limit += ", not for each patient or group: with n records, one has up to n times that"
+    sends = f"the model after each round, to neighbours (now {neighbours})"
+    if sums := answer.get("sums"):
+        sends = "your update after each round, masked, in slices to all members"
+    trains = f"{job['model']['name']}, {training['rounds']} rounds of {work}"
+    if has_no_model := job.get("statistics", {}).get("only"):
+        trains, sends = "no model", "your part of the totals, to the study's sites"
+    unlimited = SUM_ONLY if sums or has_no_model else OPEN
+    totals = enumerate(answer.get("totals", ()))
+    return {
+        "Who asks, and why": [
+            ("job", job["name"]),
+            *_study(job.get("study")),
+            ("asks you", author if answer["author"] else None),
+            ("changed", _changed(answer.get("changes"))),
+        ],
+        "What is done with your data": [
+            ("trains", trains),
+            ("starts from", None if has_no_model else _start(answer)),
+            *_base(answer.get("base")),
+            ("on", answer["private_data"] or job["data"]["source"]),
+            *_columns(job["data"].get("columns") or {}, most_columns),
+        ],
+        "What leaves this machine": [
+            ("sends", sends),
+            *(("" if number else "totals", line) for number, line in totals),
+            ("tells", None if has_no_model else _told(job)),
+            ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
+            ("never sends", "your records"),
+        ],
+        "How your records are protected": [
+            ("privacy", limit if privacy["mechanism"] != "none" else unlimited),
+            ("budget", answer.get("budget")),
+        ],
+    }
+
+
+def _start(answer: dict[str, Any]) -> str | None:
+    if answer.get("version", 1) == 1:
+        return None
+    if answer["job"]["training"].get("start") == "fresh":
+        return "fresh weights"
+    return "the last version's model if it fits, with the records of all sites that trained it"
+
+
+def _base(base: dict[str, Any] | None) -> Lines:
+    """The pretrained model. Only its files are checked; the rest is what the author says."""
+    if base is None:
+        return []
+    sources = ", else ".join(base["sources"])
+    return [
+        ("base", f"the pretrained model {base['name']}, {megabytes(base['size_bytes'])}"),
+        ("its licence", f"{base['licence']}, says the job" if base["licence"] else "none is named"),
+        ("its origin", f"{base['origin']}, says the job"),
+        ("taken from", f"{sources}; checked by SHA-256" if sources else "it is here already"),
+        ("ATTENTION", base["lacks"] or None),
+    ]
+
+
+def _told(job: dict[str, Any]) -> str | None:
+    """What others learn of the number of records (`learner.job.sizes`)."""
+    if job["privacy"]["mechanism"] != "none":
+        return None
+    if job["algorithm"]["weighting"] == "samples" or job.get("study", {}).get("sites"):
+        return "the other members how many records you train on and hold out"
+    return "the other members about how many records you train on"
+
+
+def _columns(columns: dict[str, dict[str, Any]], most: int) -> Lines:
+    """What the model predicts of a table, and from what."""
+    used = {name: column for name, column in columns.items() if column["kind"] not in UNSEEN}
+    predicted = [name for name, column in used.items() if column.get("predict")]
+    read = [name for name in used if name not in predicted]
+    if len(read) > most:
+        read[most:] = [f"and {len(read) - most} more (gossipctl job show)"]
+    return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(read) or None)]
+
+
+def _changed(changes: list[str] | None) -> str | None:
+    """What is new since the owner approved a job of this network, None if that was never."""
+    if changes is None:
+        return None
+    more = len(changes) - MOST_CHANGES
+    shown = changes[:MOST_CHANGES] + [f"and {more} more settings"] * (more > 0)
+    return "since the last job that you approved: " + ("; ".join(shown) or "nothing")
+
+
+def _study(study: dict[str, Any] | None) -> Lines:
+    """The author's texts are escaped, and stay on one line each, so that
+    they cannot pass for other lines."""
+    study = study or {}
+    return [
+        ("study", study.get("title") or None),
+        ("purpose", study.get("purpose", "").replace("\\n", " ").strip() or None),
+        ("contact", study.get("contact") or None),
+        ("sites", ", ".join(study.get("sites", ())) or None),
+        ("begins without", ", ".join(study.get("without", ())) or None),
+    ]
+
+
+def on_sums(sums: dict[str, Any]) -> list[tuple[str, str]]:
+    """What secure aggregation hides, and among whom."""
+    return [("secure sums", " ".join(sums["sentences"])), ("who counts", sums["whom"])]

@@ -1,0 +1,59 @@
+"""The mail that invites an owner, for `gossipctl invite --mail` and for the page."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from daemon.version import VERSION
+
+MOST_NAMES = 12
+MAIL = """\
+Please train with us. Your data stay on your machine: gossipd sends models and totals only.
+These can reveal something about your records; you read what this job does about it in step 3.
+{study}
+1. Install gossipd from the file that came with this mail (Linux, Python 3.11 or newer):
+       python3 -m venv ~/gossipd-env
+       . ~/gossipd-env/bin/activate
+       pip install gossipd-{version}-py3-none-any.whl
+2. Open its page in your browser, and paste this whole mail there:
+       gossipd open
+3. Choose your data, read what is asked, and approve it.{name}
+   You need {data}.
+
+Your ticket is like a password. It admits {uses} until {until}:
+{ticket}
+
+On a machine without a browser, check your data and join with:
+       gossipd data check {place} --join TICKET
+       gossipd start --data {place} --join TICKET
+"""
+
+
+def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
+    """The text for an answer of `network.invite`, and the `job` of `job.show`."""
+    count, study = answer["uses"], (job or {}).get("study", {})
+    labels = {"title": "Study", "purpose": "Purpose", "contact": "Contact"}
+    about = "".join(f"{label}: {study[key]}\n" for key, label in labels.items() if study.get(key))
+    place, data = _wanted(job["data"] if job else {})
+    return MAIL.format(
+        study=about and "\n" + about.replace("\\n", "\n"),
+        version=VERSION,
+        place=place,
+        data=data,
+        ticket=answer["ticket"],
+        until=time.strftime("%Y-%m-%d %H:%M", time.localtime(answer["expires_at"])),
+        name=f" The others see you as {answer['site']}." if answer.get("site") else "",
+        uses="one peer" if count == 1 else f"{count} peers",
+    )
+
+
+def _wanted(data: dict[str, Any]) -> tuple[str, str]:
+    """What stands for the receiver's data in the commands, and what they have to be."""
+    if columns := data.get("columns"):
+        names = [name for name, column in columns.items() if column.get("kind") != "left out"]
+        shown = ", ".join(names[:MOST_NAMES]) + " and more" * (len(names) > MOST_NAMES)
+        return "FILE", f"a table with the columns {shown}; yours may have other names and units"
+    if classes := data.get("classes"):
+        return "FOLDER", f"a folder with a sub-folder of images for each of: {', '.join(classes)}"
+    return "DATA", "a file or a folder with your records"

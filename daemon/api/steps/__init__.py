@@ -1,0 +1,1 @@
+"""The control API's methods for the steps of the page, from an invitation to the answer."""

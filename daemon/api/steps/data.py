@@ -1,0 +1,302 @@
+"""The control API's methods with which an owner reads an invitation, and chooses and matches data.
+
+Rules kept here:
+- the ticket is used only when the data fit, and their owner has accepted the matching;
+- the data in use stay so until others are accepted;
+- another file gets the accepted matching for the columns that it has too.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any, Literal
+
+import trio
+
+from daemon.api.overlay import join
+from daemon.api.steps.status import state_of, study_of, takes_data
+from daemon.api.steps.working import changed, look, renewed, working, wrong
+from daemon.config.remembered import OF_UPLOAD, remember_also
+from daemon.config.settings import DataSettings
+from daemon.control.declaring import method
+from daemon.control.errors import RpcError
+from daemon.job.local_job import LocalJob
+from daemon.node import Node
+from daemon.previews import ATTACHMENTS_S
+from daemon.steps.state import Chosen, Form, Invited, View
+from daemon.steps.wording import field_of, for_page
+from learner.job.data_sources import TABLES, path_of, upload_with
+from learner.job.proposal import PARTS, merged
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.settings import Job
+from learner.programs import ProgramFailed
+from learner.questions import ShowData, Shown
+from learner.schema import SchemaError
+from overlay.addresses import is_loopback, split_address
+from overlay.enrolment.messages import Denied, Unreachable
+from overlay.enrolment.preview import ask_for_job
+from overlay.enrolment.tickets import is_ticket, read_ticket, write_ticket
+from overlay.transport.websocket import Tcp
+
+READING = "Reading your data"
+NO_TICKET = "This text has no ticket. Paste the whole invitation, with its line gossipd-ticket-…"
+NO_ANSWER = (
+    "The inviting site does not answer at {addresses}. Ask it whether gossipd runs, and whether its"
+    " firewall lets you reach this address. The reason: {error}"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """How a file is written, where it does not tell."""
+
+    sheet: str | None = None
+    decimal: Literal["", ".", ","] | None = None
+    dates: Literal["", "day first", "month first"] | None = None
+    missing: dict[str, list[str | float]] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Correction:
+    """What the owner says of one column of the job; None leaves it to the proposal."""
+
+    heading: str | None = None
+    values: dict[str, str] | None = None
+    factor: float | None = None
+    unmeasured: bool = False
+
+
+@method("steps.ticket", on_page=True)
+async def read_invitation(node: Node, /, text: str) -> dict[str, Any]:
+    """Ask the inviting member for its study. `text` is a ticket or a mail; it stays valid."""
+    async with working(node, "Asking the inviting site", "ticket"):
+        try:
+            ticket = read_ticket(text)
+        except ValueError as error:
+            raise wrong("ticket", str(error) if is_ticket(text) else NO_TICKET) from None
+        if not node.catalogue.may_change_network() or node.signer is None:
+            raise wrong("ticket", "This site is in a study already, and cannot join another.")
+        try:
+            preview = await ask_for_job(Tcp(loopback_only=bool(node.config.lie.attack)), ticket, "")
+            job = await _parsed(job_text := preview.job.decode(errors="replace"))
+        except Unreachable as error:
+            message = NO_ANSWER.format(addresses=", ".join(ticket.addresses), error=error)
+            raise wrong("ticket", message) from None
+        except Denied as error:
+            raise wrong("ticket", f"The invitation cannot be used: {error}") from None
+        except SchemaError as error:
+            advice = "if the inviting site has a newer gossipd, install that"
+            raise wrong("ticket", f"{error.problems[0]}; {advice}") from None
+        if job.trains_script:
+            raise wrong("ticket", "This job trains a script of yours, so join it in a terminal.")
+        invited = Invited(write_ticket(ticket), job_text, study_of(job))
+        await settle(node, invited=invited, chosen=None, draft=None, form=Form())
+    return await state_of(node)
+
+
+async def _parsed(text: str) -> Job:
+    """In a thread: with thousands of columns it takes seconds."""
+    return await trio.to_thread.run_sync(
+        lambda: job_from_json(text, source="the study", limit=MAX_WHOLE_JOB_BYTES)
+    )
+
+
+async def _study(node: Node) -> Job | None:
+    """The job that the data have to fit; None for a founder who has none yet."""
+    first, invited = node.catalogue.first, node.steps.state.invited
+    if first.posted is None:
+        return await _parsed(invited.job) if invited else None
+    with trio.move_on_after(ATTACHMENTS_S):
+        return await first.attachments.whole(first.posted.job, lambda reason: None)
+    raise wrong("upload", "The study's columns have not arrived yet. Try again in a minute.")
+
+
+@method("steps.choose", on_page=True)
+async def choose(node: Node, job: LocalJob, /, upload: str) -> dict[str, Any]:
+    """Read an uploaded table or folder of pictures, and propose how it matches the study."""
+    if not takes_data(job):
+        raise wrong("upload", "This job's data cannot be chosen on the page.")
+    async with working(node, READING, "upload"):
+        path, study, data = node.steps.uploads.path(upload), await _study(node), node.config.data
+        given, sheet = {}, ""
+        if study is not None:
+            given = merged(data.own, data.matchings.get(study.name, {}))
+            given |= {"missing": data.missing, "date_numbers": data.date_numbers}
+            if study.data.columns and len(tables := _tables_in(path)) == 1:
+                (sheet,) = tables
+        chosen = await _read(node, Chosen(upload, sheet, given), study)
+        form = _for_headings(node.steps.state.form, chosen.file["headings"])
+        await settle(node, chosen=chosen, draft=None, step="outcome", form=form)
+    return await state_of(node)
+
+
+def _for_headings(form: Form, headings: list[str]) -> Form:
+    """The form without choices of columns that only an earlier file had."""
+    form = replace(form, kinds={h: kind for h, kind in form.kinds.items() if h in headings})
+    if form.outcome in headings and {form.time, form.since, form.censored_at} <= {"", *headings}:
+        return form
+    return replace(
+        form, outcome="", kind="", classes=[], time="", events=[], since="", censored_at=""
+    )
+
+
+def _tables_in(folder: Path) -> list[str]:
+    return sorted(file.name for file in folder.glob("[!.]*") if file.suffix.lower() in TABLES)
+
+
+def source_for(node: Node, chosen: Chosen) -> str:
+    """The data source, which lies inside the upload. Raises NoUpload, RpcError."""
+    path, sheet = node.steps.uploads.path(chosen.upload), chosen.sheet
+    if not sheet:
+        return f"{'folder' if path.is_dir() else 'csv'}:{path}"
+    if path.is_dir() and sheet in _tables_in(path):
+        return f"csv:{path / sheet}"
+    if path.is_dir() or ".." in sheet.split("/") or not sheet.isprintable():
+        raise wrong("sheet", f"{path.name} has no table {sheet!r:.80}. Check the name.")
+    return f"csv:{path}#{sheet}"
+
+
+def chosen_data(node: Node) -> Chosen:
+    """Raises RpcError if there are none."""
+    if (chosen := node.steps.state.chosen) is None:
+        raise wrong("upload", "Choose your data first.")
+    return chosen
+
+
+async def _read(node: Node, chosen: Chosen, study: Job | None) -> Chosen:
+    source = source_for(node, chosen)
+    try:
+        shown = await look(ShowData(source, study.to_json() if study else "", chosen.given))
+    except ProgramFailed as error:
+        field = field_of(str(error), "sheet" if chosen.sheet else "upload")
+        shown = Shown({"problem": for_page(str(error)), "field": field}, given=chosen.given)
+    file = {
+        "name": Path(path_of(source)).name,
+        "kind": "table" if source.startswith("csv:") else "pictures",
+        **{"count": 0, "problem": "", "field": "", "values": {}, "classes": {}},
+        **{"notes": [], "headings": [], "rows": []},
+        **shown.file,
+    }
+    match = shown.match and reworded(shown.match)
+    return replace(chosen, given=shown.given, matching=shown.matching, file=file, match=match)
+
+
+def reworded(view: View) -> View:
+    """A match, a draft or one of their columns with its messages in the page's words."""
+    found = dict(view)
+    for key in view.keys() & {"summary", "why"}:
+        found[key] = for_page(view[key])
+    for key in view.keys() & {"problems", "notes", "account"}:
+        found[key] = [*map(for_page, view[key])]
+    return found | ({"columns": [*map(reworded, view["columns"])]} if "columns" in view else {})
+
+
+@method("steps.match", on_page=True)
+async def correct(
+    node: Node, /, columns: dict[str, Any] | None = None, reading: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Read the chosen data again, with further corrections.
+
+    `columns` has, by the job's names, the owner's `heading`, `values` or `factor`, or `unmeasured`.
+    `reading` has the `sheet`, and `decimal`, `dates` and `missing` as under [data]."""
+    async with working(node, READING, "upload"):
+        chosen = chosen_data(node)
+        how = {k: v for k, v in asdict(changed(Reading(), reading)).items() if v is not None}
+        sheet = how.pop("sheet", chosen.sheet)
+        given = chosen.given | how
+        for name, said in (columns or {}).items():
+            given = _corrected(given, chosen, name, said)
+        chosen = replace(chosen, sheet=sheet, given=given)
+        node.steps.change(chosen=await _read(node, chosen, await _study(node)))
+    return await state_of(node)
+
+
+def _corrected(given: View, chosen: Chosen, name: str, said: object) -> View:
+    """The owner's settings with a correction. Raises RpcError."""
+    field = f"columns.{name}"
+    shown = {one["name"]: one["heading"] for one in (chosen.match or {}).get("columns", ())}
+    if name not in shown or not isinstance(said, dict):
+        raise wrong(field, f"{name!r:.80} must be a column of the study, with its corrections.")
+    before = Correction(shown[name], *(given.get(part, {}).get(name) for part in PARTS[1:]))
+    # What was said of one of the owner's columns does not hold for another.
+    is_same = said.get("heading", shown[name]) == shown[name]
+    now = changed(before if is_same else Correction(), said, field)
+    if now.heading and now.heading not in chosen.file["headings"]:
+        raise wrong(field, f"Your table has no column {now.heading!r:.80}. Choose another.")
+    if now.factor is not None and not (now.factor and math.isfinite(now.factor)):
+        raise wrong(field, "Enter a number other than 0; 1 if your unit is the study's.")
+    values = now.values and {value: word for value, word in now.values.items() if word}
+    if values and len({*values.values()}) < len(values):
+        raise wrong(field, "One of your values is chosen twice. Give each one meaning.")
+    others = [one for one in given.get("unmeasured", ()) if one != name]
+    found = given | {"unmeasured": others + [name] * now.unmeasured}
+    for part, value in zip(PARTS, (now.heading or None, values, now.factor), strict=True):
+        found[part] = {key: one for key, one in given.get(part, {}).items() if key != name}
+        if value is not None and not now.unmeasured:
+            found[part][name] = value
+    return found
+
+
+@method("steps.use", on_page=True)
+async def use(node: Node, /) -> dict[str, Any]:
+    """Use the chosen data with their matching from now on, and join with the ticket, if any."""
+    async with working(node, "Connecting to the other sites", "ticket"):
+        chosen, study, invited = chosen_data(node), await _study(node), node.steps.state.invited
+        if study is None or not (chosen.match and chosen.match["fits"]):
+            raise wrong("upload", "These data do not fit the study yet. Correct what is marked.")
+        before = node.config.data
+        configure(node, settings_of(node, chosen, study.name))
+        if invited is not None and node.catalogue.may_change_network():
+            try:
+                await _join(node, invited.ticket)
+            except RpcError:
+                configure(node, before)
+                raise
+        node = await renewed(node)
+        await settle(node, chosen=None, invited=None)
+    return await state_of(node)
+
+
+async def _join(node: Node, ticket: str) -> None:
+    hosts = [split_address(one)[0] for one in read_ticket(ticket).addresses]
+    if not all(map(is_loopback, hosts)):  # as `gossipd start --join` does
+        await node.store.in_thread(node.store.put, {"host": "*"})
+    await join(node, ticket)
+
+
+def settings_of(node: Node, chosen: Chosen, job: str) -> DataSettings:
+    """The section [data] for these data, and the job with this name."""
+    before = node.config.data
+    general = {key: value for key, value in chosen.given.items() if key not in PARTS}
+    general["unmeasured"] = tuple(general.get("unmeasured", ()))
+    matchings = {
+        name: one for name, one in (before.matchings | {job: chosen.matching}).items() if one
+    }
+    return DataSettings(
+        source_for(node, chosen), before.dir, before.part, matchings=matchings, **general
+    )
+
+
+def configure(node: Node, data: DataSettings) -> None:
+    """Give these data to the next node, and to all later starts. Raises OSError."""
+    remember_also(node.config.data_dir, {f"data.{key}": getattr(data, key) for key in OF_UPLOAD})
+    node.config = replace(node.config, data=data)
+
+
+async def settle(node: Node, **changes: Any) -> None:
+    """Change the state, and delete the uploads that nothing uses any more. Raises OSError."""
+    in_use = upload_with(path_of(node.config.data.source))
+    before = node.steps.state.uploads
+    node.steps.change(in_use=in_use.name if in_use else "", **changes)
+    await trio.to_thread.run_sync(node.steps.delete_unused, before)
+
+
+@method("steps.cancel", on_page=True)
+async def cancel(node: Node, /) -> dict[str, Any]:
+    """Go back: delete the chosen data that are not in use yet, or else forget the invitation."""
+    async with working(node, "Going back"):
+        state = node.steps.state
+        await settle(node, chosen=None, draft=None, invited=state.invited if state.chosen else None)
+    return await state_of(node)

@@ -1,0 +1,157 @@
+"""The control API's methods with which a founder drafts a study and submits it.
+
+The job is the one that `gossipd init` drafts, with the texts that a founder would write into it.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from dataclasses import asdict, replace
+from typing import Any
+
+import trio
+
+from daemon.api.job.posting import checked_job, post
+from daemon.api.steps.data import chosen_data, configure, reworded, settings_of, settle, source_for
+from daemon.api.steps.status import state_of
+from daemon.api.steps.working import changed, errors_at, look, renewed, working, wrong
+from daemon.config.remembered import remember_also
+from daemon.control.declaring import method
+from daemon.node import Node
+from daemon.steps.state import Form, View
+from gossipd.inputs.columns import one_line
+from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, sites_needed
+from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
+from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.questions import DraftJob, ShowDraft
+
+
+@method("steps.save", on_page=True)
+async def save(node: Node, /, form: dict[str, Any] | None = None, step: str = "") -> dict[str, Any]:
+    """Store some keys of the page's `form`, and go to the `step` outcome, columns or study."""
+    state = node.steps.state
+    if step not in ("", "outcome", *(("columns", "study") if state.draft else ())):
+        raise wrong("outcome", "Choose the outcome first; then come the columns and the study.")
+    with errors_at(""):
+        node.steps.change(form=changed(state.form, form), step=step or state.step)
+    return await state_of(node)
+
+
+@method("steps.draft", on_page=True)
+async def draft(node: Node, /, form: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Store the `form`, and draft the columns of a study from the chosen data. Nothing is sent."""
+    await save(node, form)
+    async with working(node, "Drafting the study from your data", "outcome"):
+        _, view = await look(ShowDraft(_question(node, node.steps.state.form)))
+        node.steps.change(draft=reworded(view), step="columns")
+    return await state_of(node)
+
+
+def _question(node: Node, form: Form) -> DraftJob:
+    """For a job without sites. Raises RpcError."""
+    first = node.catalogue.first
+    if first.posted is not None or node.steps.state.invited or first.authors.own_objection():
+        raise wrong("", "This site is in a study already, and cannot begin another.")
+    chosen = chosen_data(node)
+    if chosen.file["kind"] == "table" and not form.outcome:
+        raise wrong("outcome", "Choose the column that the model is to predict.")
+    if not {*form.kinds.values()} <= {*KINDS}:
+        raise wrong("kinds", f"The kind of a column is one of: {', '.join(KINDS)}.")
+    times = (form.censored_at, form.since) if form.time else ("", "")
+    return DraftJob(
+        source_for(node, chosen),
+        predict=[form.outcome] * bool(form.outcome),
+        kind="" if form.time else form.kind,
+        owners=2,
+        base="" if form.pretrained else "none",
+        own=chosen.given,
+        least=node.config.share.least_records,
+        time=form.time,
+        events=form.events if form.time else [],
+        classes=[*filter(None, map(one_line, form.classes))],
+        choices=asdict(Choices(form.kinds, *times)),
+    )
+
+
+@method("steps.submit", on_page=True)
+async def submit(node: Node, /, form: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Store the `form`, and make its study the network's first job, with the chosen data."""
+    await save(node, form)
+    async with working(node, "Creating the study"):
+        filled = node.steps.state.form
+        question, study, chosen = _question(node, filled), _study(filled), chosen_data(node)
+        _check_options(filled, len(study.sites), is_table=chosen.file["kind"] == "table")
+        question = replace(
+            question,
+            sites=[*study.sites],
+            owners=sites_needed(len(study.sites), is_secure=filled.secure_aggregation),
+            secure_aggregation=filled.secure_aggregation,
+            epsilon=filled.epsilon,
+            statistics=filled.statistics,
+        )
+        text, view = await look(ShowDraft(question))
+        table = await trio.to_thread.run_sync(tomllib.loads, text)
+        table["study"] |= {key: getattr(study, key) for key in MAX_TEXTS}
+        for column in view["columns"]:
+            table["data"]["columns"][column["name"]] |= _described(column, filled)
+        job = await checked_job(node.config, table, None)
+        configure(node, settings_of(node, chosen, job.name))
+        node = await renewed(node)
+        await post(node.catalogue.first, job)
+        await settle(node, chosen=None, draft=reworded(view))
+        if filled.secure_aggregation:
+            _require_secure_aggregation(node)
+    return await state_of(node)
+
+
+def _study(form: Form) -> Study:
+    """Raises RpcError."""
+    purpose = "\n".join(map(one_line, form.purpose.strip().splitlines()))
+    sites = tuple(filter(None, map(site_name, form.sites)))
+    study = Study(one_line(form.title), purpose, one_line(form.contact), sites)
+    if not study.title:
+        raise wrong("title", "Give the study a title. The other sites read it first.")
+    for problem in check_study(study, "the study"):
+        field = problem.key.removeprefix("study.")
+        raise wrong(field, f"The {field} " * (field != "sites") + f"{problem.message}.")
+    if len(sites) < 2 or not site_name(form.sites[0]):
+        raise wrong("sites", "Name at least two sites, yours first.")
+    return study
+
+
+def _check_options(form: Form, sites: int, *, is_table: bool) -> None:
+    """Raises RpcError."""
+    if form.secure_aggregation and not LEAST_MEMBERS <= sites <= MOST_MEMBERS:
+        needed = f"Secure aggregation is for {LEAST_MEMBERS} to {MOST_MEMBERS} sites"
+        raise wrong("secure_aggregation", f"{needed}. Change the sites, or turn it off.")
+    if form.epsilon and not LEAST_EPSILON <= form.epsilon <= MOST_EPSILON:
+        allowed = f"from {LEAST_EPSILON:g} to {MOST_EPSILON:g}"
+        raise wrong("epsilon", f"Enter a number {allowed}; 1 to 8 are usual.")
+    if form.statistics and form.epsilon:
+        raise wrong("statistics", "ε would not cover the statistics. Turn one of the two off.")
+    if form.statistics and not is_table:
+        raise wrong("statistics", "Statistics need a table. Turn them off.")
+
+
+def _described(column: View, form: Form) -> View:
+    """The keys of a drafted column that the founder has written."""
+    heading, found = column["heading"], View()
+    if heading in form.descriptions:
+        found["description"] = one_line(form.descriptions[heading])
+    if heading in form.units and column["kind"] == "number" and not column["unit"]:
+        found["unit"] = one_line(form.units[heading])
+    if heading in form.labels:  # of listed values only: a rare one must not get into the job
+        labels = column["labels"] | form.labels[heading]
+        found["labels"] = {
+            v: text for v in column["values"] if (text := one_line(labels.get(v, "")))
+        }
+    return found
+
+
+def _require_secure_aggregation(node: Node) -> None:
+    """As after `gossipd init --secure-aggregation`, this peer trains no job without it."""
+    remember_also(node.config.data_dir, {"privacy.secure_aggregation": True})
+    node.config = replace(
+        node.config, privacy=replace(node.config.privacy, secure_aggregation=True)
+    )
+    node.catalogue.reconfigure(node.config)

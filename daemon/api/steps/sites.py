@@ -1,0 +1,127 @@
+"""The control API's methods with which a founder invites sites, begins without some, or repeats.
+
+An invitation is kept until it is used, because a new one would cancel the one that was mailed.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Any
+
+from daemon.address_watch import NAMED, own_addresses
+from daemon.advice.invitation import mail
+from daemon.api import tickets
+from daemon.api.job import study
+from daemon.api.steps.status import state_of, unused_invitations
+from daemon.api.steps.working import errors_at, working, wrong
+from daemon.control.declaring import method
+from daemon.job.local_job import LocalJob
+from daemon.job.state.roster import Standing
+from daemon.node import Node
+from daemon.steps.state import View
+from daemon.steps.wording import for_page
+from learner.schema import as_table
+from overlay.addresses import is_address, is_loopback, joined_address, split_address
+
+HERE_ONLY = "This invitation works only on this machine."
+HOME_ONLY = (
+    "This invitation works only inside your own network or VPN. For other sites, ask your IT"
+    " department to forward TCP port {port} to this machine, and enter the address that it names."
+)
+FIXED = "gossipd was started with the address {}. Enter that, or ask who runs it to change it."
+
+
+@method("steps.invite", on_page=True)
+async def invite(
+    node: Node, job: LocalJob, /, address: str | None = None, site: str = ""
+) -> dict[str, Any]:
+    """Make an invitation for each site that is not invited yet, or a new one for a `site`.
+
+    `address` is the host, or host:port, at which the others reach this peer; '' for this machine's
+    own addresses. If it changes, the unused invitations are replaced."""
+    async with working(node, "Writing the invitations", "site"):
+        if job.posted is None or node.registrar is None or not node.credentials.may_enrol:
+            raise wrong("site", "Only the founder of a study can invite its sites.")
+        steps, table, made = node.steps, as_table(job.posted.job), await unused_invitations(node)
+        address = steps.state.address if address is None else address.strip()
+        wanted = [site] if site else [name for name in _uninvited(job) if name not in made]
+        wanted += [*made] * (address != steps.state.address)
+        node = await _reachable(node, address)
+        for name in dict.fromkeys(wanted):
+            answer = await tickets.invite(node, site=name)
+            made[answer["site"]] = _invitation(node, answer, table)
+            steps.change(invitations=dict(made))
+        steps.change(address=address)
+    return await state_of(node)
+
+
+def _uninvited(job: LocalJob) -> list[str]:
+    """The sites without member and ticket. The first is the founder's, which may not have its
+    certificate yet."""
+    assert job.posted is not None
+    states = {site.name: site.state for site in job.local.progress.roster}
+    sites = job.posted.job.study.sites[
+        job.is_trained and not job.local.sites.of(job.local.overlay.my_id) :
+    ]
+    return [
+        site
+        for site in sites
+        if states.get(site, Standing.NOT_INVITED) is Standing.NOT_INVITED
+        and not job.local.sites.members_of(site)
+    ]
+
+
+async def _reachable(node: Node, typed: str) -> Node:
+    """A node that listens for those who dial this address, and announces it. Raises RpcError."""
+    settings, (host, port) = node.config.overlay, split_address(node.overlay.address)
+    named = typed and _address(typed, port)
+    if settings.advertise:
+        if named and split_address(named) not in map(split_address, settings.advertise):
+            raise wrong("address", FIXED.format(settings.advertise[0]))
+        return node
+    is_remote = not is_loopback(split_address(named)[0]) if named else not settings.listen
+    if is_remote and is_loopback(host):
+        if settings.listen:
+            raise wrong("address", FIXED.format(host))
+        await node.listen_for_others()
+        node = await node.successor()
+        named = typed and _address(typed, split_address(node.overlay.address)[1])
+    await node.store.in_thread(node.store.put, {NAMED: named})
+    node.overlay.describe_me(addresses=own_addresses(node))
+    return node
+
+
+def _address(typed: str, port: int) -> str:
+    """wss://host:port, with this `port` unless another was typed. Raises RpcError."""
+    bare = typed.removeprefix("wss://")
+    for text in (bare, f"{bare}:{port}", f"[{bare}]:{port}"):
+        with suppress(ValueError):
+            host, at = split_address(text)
+            if at and re.fullmatch(r"[\w.:\[\]-]{1,200}", text, re.ASCII) and is_address(text):
+                return f"wss://{joined_address(host, at)}"
+    raise wrong("address", f"Write a name or an IP address, as in study.example.org:{port}.")
+
+
+def _invitation(node: Node, answer: View, job: View) -> View:
+    port = split_address(node.overlay.address)[1]
+    warning = answer["warning"].replace(tickets.LOCAL_TICKET, HERE_ONLY)
+    warning = warning.replace(tickets.HOME_TICKET.format(port=port), HOME_ONLY.format(port=port))
+    kept = {key: answer[key] for key in ("site", "ticket", "expires_at")}
+    return kept | {"text": mail(answer, job), "warning": for_page(warning)}
+
+
+@method("steps.begin", on_page=True)
+async def begin(node: Node, job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
+    """As job.begin, with errors in the page's words."""
+    with errors_at("without"):
+        await study.begin(job, without)
+    return await state_of(node)
+
+
+@method("steps.repeat", on_page=True)
+async def repeat(node: Node, job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
+    """As job.repeat from fresh weights, with errors in the page's words."""
+    with errors_at("without"):
+        await study.repeat(job, without=without)
+    return await state_of(node)

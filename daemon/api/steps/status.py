@@ -1,0 +1,222 @@
+"""The control API's methods that tell the page where its owner stands.
+
+Only `steps.state` has rows and tickets, so a read-only client cannot call it.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from daemon.advice import consent, roster, secure_sums
+from daemon.advice.headline import Headline, headline
+from daemon.api.job.posting import show
+from daemon.control.declaring import method
+from daemon.control.errors import refused
+from daemon.job.local_job import LocalJob
+from daemon.job.state.roster import Standing, missing
+from daemon.node import Node
+from daemon.steps.state import Chosen, View
+from daemon.steps.wording import OPTIONS, for_page, without_paths
+from gossipd.printable import printable_answer, printable_lines
+from learner.job.choices import KINDS
+from learner.job.data_sources import OWN, path_of
+from learner.job.settings import Job
+from overlay.addresses import split_address
+
+MOST_COLUMNS = 200  # in a status, which is asked for often
+OWN_TURN = {
+    "start": "Join a study, or begin one.",
+    "data": "The study needs your data.",
+    "match": "Check how your data will be read.",
+    "outcome": "Choose what the study is to predict.",
+    "columns": "Check what the study will use of your data.",
+    "study": "Describe the study, and name its sites.",
+    "approve": "The study waits for your approval.",
+}
+# Where `roster.REMEDIES` has a command.
+REMEDIES = roster.REMEDIES | {
+    Standing.NOT_INVITED: "{site} needs an invitation from the founder.",
+    Standing.NOT_JOINED: "{site} has not finished the steps in its invitation yet.",
+    Standing.TWICE: "Two machines stand for {site}; the founder has to revoke one.",
+    Standing.NOT_APPROVED: "Ask {site} to open its page and approve the study.",
+    Standing.MISFIT: "{site} sees on its page what to correct.",
+}
+
+
+@method("steps.status", read_only=True)
+async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
+    """The owner's `step` on the page, whom the study `waits_for`, and what the owner `may` do.
+
+    The steps are start, data, match, outcome, columns, study, approve, wait, train and answer.
+    `busy` says what a slow step is doing, and `revision` changes with steps.state."""
+    state, progress, posted = node.steps.state, job.local.progress, job.posted
+    step, me, invited = _step(node, job), node.overlay.my_id, None if posted else state.invited
+    is_author = invited is None and not job.authors.own_objection()
+    absent = [] if progress.has_begun else missing(progress.roster)
+    names = [site.name for site in absent]
+    of_totals = job.study.stage().waits_for if job.study and step == "train" else ()
+    may_post = is_author and posted is not None and not job.board.unapproved
+    return {
+        "step": step,
+        "role": "" if step == "start" else "founder" if is_author else "partner",
+        "busy": node.steps.busy,
+        "revision": state.revision,
+        **asdict(_headline(node, job, step)),
+        "study": study_of(posted.job) if posted else invited and invited.study,
+        "site": job.local.sites.of(me),
+        "sites": [
+            {
+                "name": site.name,
+                "state": str(site.state),
+                "detail": for_page(site.detail),
+                "is_own": site.peer == me,
+                "expected": site.expected,
+            }
+            for site in progress.roster
+        ],
+        "waits_for": names or [*of_totals],
+        "round": progress.round,
+        "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
+        "data": Path(path_of(job.config.data.source)).name,
+        "may": {
+            "choose_data": takes_data(job),
+            "invite": bool(progress.roster and node.registrar and node.credentials.may_enrol),
+            "begin_without": names if may_post and roster.could_begin(job, absent) else [],
+            "repeat": may_post and step in ("train", "answer"),
+            "cancel": bool(state.chosen or invited),
+        },
+    }
+
+
+def takes_data(job: LocalJob) -> bool:
+    """Whether the page can choose this job's data. An added job has them from `job.join`."""
+    is_script = job.posted is not None and job.posted.job.trains_script
+    return job.config.learner.enabled and not job.id and not is_script
+
+
+def _step(node: Node, job: LocalJob) -> str:
+    state, progress, posted = node.steps.state, job.local.progress, job.posted
+    if state.chosen is not None and takes_data(job):
+        return "match" if posted or state.invited else state.step
+    if posted is None:
+        return "data" if state.invited else "wait" if job.authors.own_objection() else "start"
+    if takes_data(job) and (job.config.data.source or posted.job.data.source) == OWN:
+        return "data"
+    if job.is_trained and not posted.refused:
+        sums = secure_sums.described(job) if job.approval_keeper.departed() else None
+        if job.board.unapproved or job.approval_keeper.needed() or (sums and sums["question"]):
+            return "approve"
+    stage = job.study.stage().state if job.study else "none"
+    if stage == "done" or (stage == "none" and progress.state.startswith("finished")):
+        return "answer"
+    has_begun = progress.has_begun or progress.round or progress.state == "training"
+    return "train" if has_begun else "wait"
+
+
+def _headline(node: Node, job: LocalJob, step: str) -> Headline:
+    if step in OWN_TURN:
+        return Headline("attention" if step == "approve" else "quiet", OWN_TURN[step])
+    if job.posted is None and not node.overlay.links:
+        return Headline("quiet", "This site is connecting to the others.")
+    found, awaited = headline(node, job), roster.awaited_sites(job)
+    if step == "wait" and awaited and (found.tone == "quiet" or found.sentence == awaited[0]):
+        sites = [site for site in missing(job.local.progress.roster) if site.state in REMEDIES]
+        advice = REMEDIES[sites[0].state].format(site=sites[0].name) if sites else ""
+        if job.local.progress.state not in ("paused", "stopped"):
+            return Headline("quiet", awaited[0], advice)
+    texts = for_page(found.sentence), for_page(found.advice, may_be_empty=True)
+    return Headline(found.tone, *(re.sub(r"\bpeer(?=s?\b)", "site", text) for text in texts))
+
+
+def study_of(job: Job) -> View:
+    """Who asks what, and why."""
+    study, data = job.study, job.data
+    used = {name: one for name, one in data.columns.items() if one.get("kind") != "left out"}
+    return {
+        "title": study.title or job.name,
+        "purpose": study.purpose,
+        "contact": study.contact,
+        "asker": study.sites[0] if study.sites else "",
+        "sites": [*study.sites],
+        "outcome": [name for name, one in used.items() if one.get("predict")],
+        "needs": "table" if used or data.attached else "pictures" if data.classes else "other",
+        "columns": [
+            {"name": name, "description": one.get("description", ""), "unit": one.get("unit", "")}
+            for name, one in [*used.items()][:MOST_COLUMNS]
+        ],
+        "classes": [*data.classes],
+        "has_model": job.trains,
+    }
+
+
+@method("steps.state", on_page=True)
+async def state_of(node: Node, /) -> dict[str, Any]:
+    """What the owner has entered on the page, and what came of it. Each step returns this.
+
+    - `form`: the inputs; `kinds` and `options` explain some of them
+    - `file`: the chosen data with their first rows, or the `problem` with their `reading`
+    - `match`: whether they fit the study, by column, and their first rows as they will be read
+    - `draft`: the columns of a new study, and the `account` of what is left out
+    - `invitations` that can still be used, and the `address` for which they were made"""
+    state = node.steps.state
+    chosen = state.chosen or Chosen("")
+    reading: View = {"decimal": "", "dates": "", "missing": {}}
+    return {
+        "revision": state.revision,
+        "form": asdict(state.form),
+        "reading": {"sheet": chosen.sheet}
+        | {k: chosen.given.get(k, v) for k, v in reading.items()},
+        "file": chosen.file or None,
+        "match": chosen.match,
+        "draft": state.draft,
+        "kinds": [*KINDS],
+        "options": OPTIONS,
+        "address": state.address,
+        "port": split_address(node.overlay.address)[1],
+        "invitations": [*(await unused_invitations(node)).values()],
+    }
+
+
+async def unused_invitations(node: Node) -> dict[str, View]:
+    """Those of the page that can still be used, by their sites."""
+    if (registrar := node.registrar) is None:
+        return {}
+    valid = {(registrar.site_of(one), one.expires_at) for one, _ in await registrar.tickets()}
+    made = node.steps.state.invitations
+    return {site: one for site, one in made.items() if (site, one["expires_at"]) in valid}
+
+
+@method("steps.approval", read_only=True)
+async def approval(node: Node, job: LocalJob, /) -> dict[str, Any] | None:
+    """What `gossipctl job approve` shows, in titled `parts`; null if nothing is to be approved.
+
+    `params` are those of job.approve for an owner who has read the parts and the `code`."""
+    answer = await show(node, job)
+    if not consent.waits_for_owner(answer):
+        return None
+    is_whole, shown = bool(answer["unapproved"]), printable_answer(answer)
+    if (code := answer["code"] if is_whole else None) and code["text"] is None:
+        raise refused("The study's code has not arrived yet. Try again in a minute.")
+    shown["private_data"] = without_paths(shown["private_data"])
+    parts = consent.terms(shown, len(node.overlay.links), sys.maxsize) if is_whole else {}
+    if sums := shown["sums"]:
+        parts["Secure aggregation"] = [*consent.on_sums(sums | {"whom": sums["question"]})]
+    return {
+        "question": consent.ASKS_JOB if is_whole else consent.ASKS_MEMBERS,
+        "parts": [
+            {"title": title, "lines": [_line(label, text) for label, text in lines if text]}
+            for title, lines in parts.items()
+        ],
+        "code": code and printable_lines(consent.code_to_read(code)),
+        "later": f"Also approve {consent.LATER_VERSIONS}" * is_whole,
+        "params": {"run": answer["run"], **consent.what_was_read(answer)},
+    }
+
+
+def _line(label: str, text: str) -> View:
+    """Other lines quote the author or members, who must not be able to hide a part of them."""
+    return {"label": label, "text": for_page(text) if label == "privacy" else text}
