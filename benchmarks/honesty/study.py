@@ -58,7 +58,7 @@ def trial(scenario: Scenario, seed: int) -> Trial:
     final, groups = trained(job, data), [Group(sites, own, 10) for own in range(len(sites))]
     answers = run_together([answers_of(job, *one) for one in zip(data, final, groups, strict=True)])
     scoring = scoring_of(job, data[0])
-    found, _ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
+    found, *_ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
     x, y = as_arrays(scenario.table(FRESH * sum(sizes), random, rows=1), job)
     parts = zip(final, x.split([FRESH * size for size in sizes]), strict=True)
     with torch.no_grad():
