@@ -1,5 +1,7 @@
 // Quiet line charts, each with a table of the same figures for those who cannot see them.
 
+import { fillTable, h, table } from "./elements.js";
+
 const POINTS = 400;
 const ROWS = 50; // of a table
 const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
@@ -8,24 +10,11 @@ export class Chart {
   // `lines`: {name: label}; rows passed to `show` have these names, and `x`.
   constructor(parent, { title, lines, x = "round", isTime = false }) {
     Object.assign(this, { lines, x, isTime });
-    this.figure = parent.appendChild(document.createElement("figure"));
-    this.figure.innerHTML =
-      "<figcaption></figcaption><div class='plot' aria-hidden='true' inert></div>" +
-      "<details><summary>Table</summary><div class='scrolls' tabindex='0' role='region'><table></table></div></details>";
-    const caption = this.figure.querySelector("figcaption");
-    caption.textContent = title;
-    this.figure.querySelector(".scrolls").setAttribute("aria-label", title);
-    const names = Object.entries(lines);
-    if (names.length > 1) {
-      names.forEach(([, label], place) => {
-        const key = caption.appendChild(document.createElement("span"));
-        key.textContent = ` ${place ? "▬" : "—"} ${label}`;
-        key.style.color = colour(["first", "second"][place]);
-      });
-    }
-    this.table = this.figure.querySelector("details");
-    this.table.addEventListener("toggle", () => this.fill());
-    this.figure.hidden = true;
+    const labels = Object.values(lines);
+    const legend = h(".legend.quiet", labels.length > 1 && labels.map((label) => h("span", label)));
+    this.table = h("details", { ontoggle: () => this.fill() }, h("summary", "Table"), table(title, [], []));
+    const plot = h(".plot", { "aria-hidden": true, inert: true });
+    this.figure = parent.appendChild(h("figure", { hidden: true }, h("figcaption", title, legend), plot, this.table));
     this.rows = [];
   }
 
@@ -36,7 +25,7 @@ export class Chart {
     const plot = Plotting.figure({
       height: 170, sizing_mode: "stretch_width", tools: "", toolbar_location: null,
       x_axis_type: this.isTime ? "datetime" : "linear",
-      background_fill_color: colour("page"), border_fill_color: colour("page"), outline_line_color: null,
+      background_fill_color: colour("card"), border_fill_color: colour("card"), outline_line_color: null,
       min_border_left: 46, min_border_right: 6,
     });
     names.forEach((name, place) => {
@@ -82,20 +71,4 @@ export class Chart {
 export function thinned(rows, count) {
   const step = Math.ceil(rows.length / count) || 1;
   return rows.filter((_, place) => (rows.length - 1 - place) % step === 0);
-}
-
-export function fillTable(table, head, rows) {
-  const row = (cells, name) => {
-    const made = document.createElement("tr");
-    for (const content of cells) {
-      const cell = made.appendChild(document.createElement(name));
-      if (content instanceof Node) cell.append(content);
-      else cell.textContent = content;
-    }
-    return made;
-  };
-  const [top, body] = [document.createElement("thead"), document.createElement("tbody")];
-  top.append(row(head, "th"));
-  body.append(...rows.map((cells) => row(cells, "td")));
-  table.replaceChildren(top, body);
 }

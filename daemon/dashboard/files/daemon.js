@@ -1,24 +1,28 @@
-// The connection to the daemon: JSON-RPC over a websocket that is opened again when it breaks.
+// The connection to the daemon: JSON-RPC over a websocket that is opened again when it breaks, and files over HTTP.
 
-const TRIES_MS = [300, 1000, 2000, 5000];
-const ENDED = "This page's link has ended. For a new one, run: gossipctl dashboard";
+const TRIES_MS = [300, 500, 1000, 2000];
+const REFUSALS = 3; // in a row; a daemon that is just starting or stopping causes one, too
+const ENDED = "This page's link has ended. Open gossipd again, as you did at first, for a new page. Nothing is lost.";
+const AWAY = "gossipd does not answer. Nothing is lost: open gossipd again, as you did at first, and this page goes on.";
+const NOT_CONNECTED = "The connection to gossipd was lost. Try again when it is back.";
 
-export class Daemon {
-  // `onOpen` is called after every connection, `onEvent` with each event, `onLost` with what to tell
-  // the owner.
-  constructor({ onOpen, onEvent, onLost }) {
+class Daemon {
+  // The job that this page is about; "" for the one that this peer trains.
+  job = new URLSearchParams(location.search).get("job") ?? "";
+  waiting = new Map();
+  number = 0;
+  failures = 0;
+  refusals = 0;
+  slowCalls = 0;
+
+  // Exchange the code in the page's address for a token, and connect. `onOpen` is called after every
+  // connection, `onEvent` with each event, `onLost` with what to tell the owner.
+  async start({ onOpen, onEvent, onLost }) {
     Object.assign(this, { onOpen, onEvent, onLost });
-    this.waiting = new Map();
-    this.number = 0;
-    this.failures = 0;
-    this.seen = null;
-  }
-
-  // Exchange the code in the page's address for a token, and connect.
-  async start() {
+    addEventListener("hashchange", () => location.reload()); // a new link, pasted into this tab
     const code = location.hash.slice(1);
     if (code) {
-      history.replaceState(null, "", location.pathname);
+      history.replaceState(null, "", location.pathname + location.search);
       const reply = await fetch("session", { method: "POST", body: code });
       if (reply.ok) sessionStorage.setItem("session", JSON.stringify(await reply.json()));
     }
@@ -28,52 +32,66 @@ export class Daemon {
   }
 
   get isReadOnly() {
-    return this.session?.read_only;
+    return this.session?.read_only ?? true;
+  }
+
+  get isConnected() {
+    return this.socket?.readyState === WebSocket.OPEN;
   }
 
   connect() {
-    const protocols = ["gossipd", `token.${this.session.token}`];
-    this.socket = new WebSocket(`ws://${location.host}/rpc`, protocols);
+    const path = this.job ? `rpc/${encodeURIComponent(this.job)}` : "rpc";
+    this.socket = new WebSocket(`ws://${location.host}/${path}`, ["gossipd", `token.${this.session.token}`]);
     this.socket.onmessage = (message) => this.receive(JSON.parse(message.data));
-    this.socket.onopen = async () => {
-      this.failures = 0;
-      // Events from before a break are sent again.
-      await this.call("events.subscribe", this.seen === null ? {} : { since: this.seen });
+    this.socket.onopen = () => {
+      this.failures = this.refusals = 0;
       this.onOpen();
     };
     this.socket.onclose = () => this.lost();
   }
 
   async lost() {
-    for (const { reject } of this.waiting.values()) reject(new Error("the connection was lost"));
+    for (const { reject } of this.waiting.values()) reject(new Error(NOT_CONNECTED));
     this.waiting.clear();
-    const pause = TRIES_MS[Math.min(this.failures++, TRIES_MS.length - 1)];
-    // A browser does not say why a websocket failed. If the page's server answers, the token is void.
+    // A browser does not say why a websocket failed. If the page's server answers, the job or the token is void.
     const answers = await fetch("icon.svg").then((reply) => reply.ok, () => false);
-    if (answers && this.failures > 2) return this.onLost(ENDED);
-    if (!answers) this.onLost("gossipd does not answer. If it was restarted, run: gossipctl dashboard");
-    setTimeout(() => this.connect(), pause);
+    this.refusals = answers ? this.refusals + 1 : 0;
+    if (this.refusals > REFUSALS) return this.job ? location.replace(location.pathname) : this.onLost(ENDED);
+    if (!answers) this.onLost(AWAY);
+    setTimeout(() => this.connect(), TRIES_MS[Math.min(this.failures++, TRIES_MS.length - 1)]);
   }
 
-  receive(message) {
-    if (message.method === "event") {
-      this.seen = message.params.seq;
-      this.onEvent(message.params);
-      return;
-    }
-    const { resolve, reject } = this.waiting.get(message.id);
-    this.waiting.delete(message.id);
-    if (message.error) reject(new Error(message.error.message));
-    else resolve(message.result);
+  receive({ id, method, params, result, error }) {
+    if (method === "event") return this.onEvent(params);
+    const { resolve, reject } = this.waiting.get(id);
+    this.waiting.delete(id);
+    if (error) reject(Object.assign(new Error(error.message), { field: error.data?.field }));
+    else resolve(result);
   }
 
-  // The result of a method; rejected with the daemon's message.
+  // The result of a method; rejected with the daemon's message, and the `field` that it is about.
   call(method, params = {}) {
     const id = ++this.number;
     return new Promise((resolve, reject) => {
-      if (this.socket.readyState !== WebSocket.OPEN) return reject(new Error("not connected"));
+      if (!this.isConnected) return reject(new Error(NOT_CONNECTED));
       this.waiting.set(id, { resolve, reject });
       this.socket.send(JSON.stringify({ jsonrpc: "2.0", id, method, params }));
     });
   }
+
+  // The same for a method that may take minutes. The daemon answers in order, so later calls wait for it.
+  callSlow(method, params) {
+    this.slowCalls++;
+    return this.call(method, params).finally(() => this.slowCalls--);
+  }
+
+  // The reply to an upload or a download; rejected with the daemon's message.
+  async request(path, options = {}) {
+    const headers = { Authorization: `Bearer ${this.session.token}` };
+    const reply = await fetch(path, { ...options, headers }).catch(() => null);
+    if (!reply?.ok) throw new Error(reply ? await reply.text() : NOT_CONNECTED);
+    return reply;
+  }
 }
+
+export const daemon = new Daemon();

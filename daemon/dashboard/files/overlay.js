@@ -3,7 +3,8 @@
 
 const RADII = [0, 66, 118, 166, 200, 232];
 const DISTANCE = 13; // between two places on the outer rings
-const MARGIN = 25;
+const MARGIN = 35;
+const LETTERS = 18; // of a name
 const NAMED = 24; // with more members, names are shown by pointing only
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -16,7 +17,7 @@ export class Overlay {
     this.dots = create("g", svg);
     this.rings = RADII.map(() => []); // the members' ids by place, null where a place is free
     this.places = new Map(); // id -> [ring, place]
-    this.shown = new Map(); // id -> {circle, title, text}
+    this.shown = new Map(); // id -> {circle, title, plate, text}
   }
 
   show(members) {
@@ -44,8 +45,10 @@ export class Overlay {
     for (const member of members) this.draw(member, isLive(member), members.length <= NAMED);
     this.link(members.filter((m) => m.self || m.neighbour));
     const outermost = Math.max(...[...this.places.values()].map(([ring]) => ring));
-    const reach = Math.max(RADII[outermost], RADII[2]) + MARGIN;
-    this.svg.setAttribute("viewBox", `${-reach} ${-reach} ${2 * reach} ${2 * reach}`);
+    const reach = Math.max(RADII[outermost], RADII[1]) + MARGIN;
+    const { x, width } = this.dots.getBBox();
+    const side = Math.max(reach, RADII[3], -x, x + width);
+    this.svg.setAttribute("viewBox", `${-side} ${-reach} ${2 * side} ${2 * reach}`);
   }
 
   put(id, wanted) {
@@ -77,13 +80,13 @@ export class Overlay {
     if (!shown) {
       const group = create("g", this.dots);
       const circle = create("circle", group);
-      shown = { group, circle, title: create("title", circle), text: create("text", group) };
+      shown = { group, circle, title: create("title", circle), plate: create("rect", group), text: create("text", group) };
       group.dataset.peer = member.name;
       this.shown.set(member.peer, shown);
     }
     const [x, y] = this.position(member.peer);
     const kind = !isLive ? "gone" : member.self ? "me" : member.neighbour ? "neighbour" : "member";
-    const text = isNamed ? member.name : "";
+    const text = isNamed && !member.self ? member.name : "";
     const now = `${x.toFixed(1)} ${y.toFixed(1)} ${kind} ${text}`;
     if (shown.now === now) return;
     shown.now = now;
@@ -93,9 +96,18 @@ export class Overlay {
     shown.circle.setAttribute("r", radius);
     shown.circle.setAttribute("class", kind);
     shown.title.textContent = `${member.name}: ${isLive ? "here" : "gone"}`;
-    shown.text.setAttribute("x", x);
-    shown.text.setAttribute("y", y + radius + 13);
-    shown.text.textContent = text;
+    this.label(shown, text, [x, y], this.angle(member.peer));
+  }
+
+  // A name stands outside its ring, away from the ring's links. Links to outer rings pass behind its plate.
+  label({ text, plate }, name, [x, y], angle) {
+    const [across, down] = [Math.cos(angle), Math.sin(angle)];
+    text.textContent = name.length > LETTERS ? `${name.slice(0, LETTERS - 1)}…` : name;
+    text.setAttribute("x", x + 13 * across);
+    text.setAttribute("y", y + 18 * down);
+    text.setAttribute("text-anchor", Math.abs(across) < 0.3 ? "middle" : across > 0 ? "start" : "end");
+    const box = name ? text.getBBox() : {};
+    for (const key of ["x", "y", "width", "height"]) plate.setAttribute(key, box[key] ?? 0);
   }
 
   link(near) {

@@ -5,6 +5,19 @@ export const percent = (share) => (share == null ? "–" : `${(100 * share).toFi
 export const clock = (at) => new Date(1000 * at).toLocaleTimeString();
 export const plural = (count, thing) => `${count} ${thing}${count === 1 ? "" : "s"}`;
 
+export const capital = (text) => text.replace(/^(?!gossipd)[a-z](?=[a-z]*( |$))/, (letter) => letter.toUpperCase());
+export const asSentence = (text) => capital(text.trim()).replace(/[^.?!…:]$/, "$&.");
+export const separated = (text) => text.split(";").map((part) => part.trim()).filter(Boolean);
+export const numberOf = (text) => Number(text.replace(",", "."));
+export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
+
+// The daemon's advice may end in a command, for which the study's view has a button.
+const COMMAND = /\bgossipctl |\bgossipd (start|init|data|run|manual)\b/;
+export function withoutCommands(text) {
+  const clauses = text.split(/(?<=[.;] |\n)/).filter((clause) => !COMMAND.test(clause));
+  return clauses.join("").trim().replace(/;$/, ".");
+}
+
 export function size(bytes) {
   const units = ["bytes", "kB", "MB", "GB"];
   let place = 0;

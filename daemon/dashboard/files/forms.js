@@ -1,0 +1,89 @@
+// Fields and buttons. What takes time shows its progress, and an error stands beside the field that it is about.
+
+import { $, fill, h, progressBar } from "./elements.js";
+import { asSentence, withoutCommands } from "./words.js";
+
+const QUICK_MS = 250; // what ends sooner gets no progress bar, which would only flicker
+
+// `options`: [value, label] pairs, or values that are their own label.
+export function select(properties, options) {
+  const pairs = options.map((option) => (Array.isArray(option) ? option : [option, option]));
+  return h("select", properties, pairs.map(([value, label]) => h("option", { value }, label)));
+}
+
+// The place for errors whose `field` is this id.
+export const errorOf = (id) => h("p.error", { id: `${id}-error`, role: "alert" });
+
+// Ids have no spaces, but the names of columns do.
+export const idOf = (...parts) => encodeURIComponent(parts.join("."));
+
+export function field(label, control, hint) {
+  const { id } = control;
+  control.setAttribute("aria-describedby", `${id}-hint ${id}-error`);
+  const words = [h("label", { htmlFor: id }, label), h("p.quiet", { id: `${id}-hint` }, hint)];
+  if (control.type === "checkbox") return h(".check", control, h("div", words, errorOf(id)));
+  return h(".stack.tight.field", words, control, errorOf(id));
+}
+
+export const fieldError = (id, message) => Object.assign(new Error(message), { field: id });
+
+function showError(error, otherwise) {
+  const [control, beside] = [$(idOf(error.field)), $(`${idOf(error.field)}-error`)];
+  const place = beside?.closest("[hidden]") === null ? beside : otherwise;
+  place.textContent = asSentence(withoutCommands(error.message) || error.message);
+  place.closest("details")?.setAttribute("open", "");
+  if (control?.matches("input, select, textarea")) control.setAttribute("aria-invalid", "true");
+  control?.focus();
+  place.scrollIntoView({ block: "nearest" });
+}
+
+// Runs one action at a time. Its `element` shows the progress, and errors that belong to no field.
+export class Activity {
+  progress = h(".stack", { role: "status" });
+  error = h("p.error", { role: "alert" });
+  element = h(".activity", this.progress, this.error);
+  last = null; // the promise of the newest action, until that has ended
+
+  // `act` gets a function with which it can tell another text, and the share that is done. A button's action
+  // is dropped if the one before it fails: that may be the correction on which the owner counts.
+  async run(text, act, button) {
+    if (button?.hasAttribute("aria-disabled")) return;
+    button?.setAttribute("aria-disabled", "true"); // a disabled button would lose the focus
+    const turn = Promise.resolve(this.last ?? true).then((worked) => (worked || !button) && this.attempt(text, act));
+    await (this.last = turn);
+    if (this.last === turn) this.last = null;
+    button?.removeAttribute("aria-disabled");
+  }
+
+  async attempt(text, act) {
+    for (const old of document.querySelectorAll(".error")) old.textContent = "";
+    for (const old of document.querySelectorAll("[aria-invalid]")) old.removeAttribute("aria-invalid");
+    const tell = (now, share) => {
+      clearTimeout(timer);
+      fill(this.progress, progressBar(now, share));
+    };
+    const timer = setTimeout(tell, QUICK_MS, text);
+    try {
+      await act(tell);
+      return true;
+    } catch (error) {
+      showError(error, this.error);
+      return false;
+    } finally {
+      clearTimeout(timer);
+      fill(this.progress);
+    }
+  }
+
+  // `look`: "main" or "plain"; `doing`: the text of the progress bar.
+  button(label, act, { look, doing = "One moment …", ...properties } = {}) {
+    const onclick = () => this.run(doing, act, button);
+    const button = h("button", { type: "button", className: look, onclick, ...properties }, label);
+    return button;
+  }
+
+  // The end of a step: the progress above its buttons.
+  footer(...buttons) {
+    return h(".stack.footer", this.element, h(".row", buttons));
+  }
+}

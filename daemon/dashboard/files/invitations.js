@@ -1,0 +1,37 @@
+// The founder's invitations: making them, and copying one for each site.
+
+import { ask, offerCopy } from "./dialogs.js";
+import { card, h } from "./elements.js";
+import { Activity, field, fieldError } from "./forms.js";
+import { bound, study } from "./study.js";
+import { asSentence } from "./words.js";
+
+const addressField = (input) => field("This computer's address", input, study.state.options.address);
+
+export const invitationOf = (site) => study.state?.invitations.find((invitation) => invitation.site === site);
+
+export function showInvitation(site) {
+  const { text, warning } = invitationOf(site);
+  const hint = `Send this to your contact at ${site}, and to nobody else: its ticket lets one computer join as that site.`;
+  offerCopy({ title: `Invitation for ${site}`, hint, warning: warning && asSentence(warning), label: "Invitation", text });
+}
+
+export function invitingCard() {
+  const activity = new Activity();
+  const address = bound(h("input", { id: "address", spellcheck: false }));
+  const invite = () => study.act("steps.invite", { address: address.value.trim() });
+  return card("Invite the other sites", addressField(address), activity.footer(activity.button("Make the invitations", invite, { id: "invite", look: "main" })));
+}
+
+// For a further site, one that has lost its disk, or after a wrong address.
+export function askToInvite() {
+  const [site, address] = [h("input", { id: "site" }), h("input", { id: "address", value: study.state.address })];
+  const act = async () => {
+    const name = site.value.trim();
+    if (!name) throw fieldError("site", "Name the site.");
+    await study.act("steps.invite", { site: name, address: address.value.trim() });
+    showInvitation((invitationOf(name) ?? study.state.invitations.at(-1)).site);
+  };
+  const hint = "For a site of the study, this replaces its invitation or its lost computer. A new site counts when you repeat the study.";
+  ask({ title: "Make a new invitation", content: [field("Site", site, hint), addressField(address)], confirm: "Make the invitation", act });
+}

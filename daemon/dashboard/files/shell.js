@@ -1,0 +1,110 @@
+// What surrounds both views: the top bar, the state of the connection, and the polling of the status.
+
+import { daemon } from "./daemon.js";
+import { ask } from "./dialogs.js";
+import { $, badge, fill, h, live, setText } from "./elements.js";
+import { select } from "./forms.js";
+import { asSentence } from "./words.js";
+
+const STATUS_MS = 2000;
+const SOON_MS = 200;
+const LONGEST_PAUSE_MS = 5000;
+const LATE_MS = 10_000;
+const LATE = "gossipd has not answered for a while, so this page is out of date. If that lasts, tell your IT department.";
+const STOPPED = "gossipd has stopped, and you can close this page. Your study is kept until you open gossipd again.";
+const VIEWS = { Study: "./", Operations: "operations.html" };
+
+let isStopped = false;
+
+function warn(text) {
+  setText($("connection"), text);
+  if (text) document.title = text;
+}
+
+// A lost connection has its own message.
+const report = (error) => daemon.isConnected && warn(asSentence(error.message));
+
+// One call at a time for each of these, at most so often, and none while nobody looks. What always takes
+// long (the members of a large network) is done less often; one slow answer changes nothing.
+export function regularly(pause, act) {
+  let timer = null;
+  let isWanted = false;
+  let took = [0, 0]; // the last two calls
+  const run = async () => {
+    isWanted = false;
+    const began = performance.now();
+    if (!document.hidden && daemon.isConnected) await act().catch(report);
+    took = [took[1], performance.now() - began];
+    timer = null;
+    if (isWanted) want(); // the answer may be older than what has happened meanwhile
+  };
+  const want = () => {
+    isWanted = true;
+    timer ??= setTimeout(run, Math.max(pause, Math.min(LONGEST_PAUSE_MS, 10 * Math.min(...took))));
+  };
+  return want;
+}
+
+// Connect, and call `onStatus` with each new status and its entry of job.list. Returns a function that asks soon.
+export function startView(view, { onStatus, onOpen, onEvent }) {
+  const who = live(".row", identity);
+  const stop = h("button.plain", { id: "stop", hidden: true, onclick: askToStop }, "Stop");
+  const links = Object.entries(VIEWS).map(([name, path]) => h("a", { href: path + location.search, "aria-current": name === view ? "page" : null }, name));
+  fill($("bar"), who, h("nav", { "aria-label": "Views" }, links, h("a", { href: "manual/questions", target: "_blank" }, "Help"), stop));
+  who.show("", [], "");
+
+  const update = async () => {
+    const calls = [daemon.call("node.status"), daemon.call("job.list")];
+    const [status, { jobs }] = await Promise.all(calls);
+    const shown = jobs.findIndex((job) => job.run === status.job?.run);
+    const choices = jobs.map((job) => [job.job || job.name, job.name + (job.unapproved ? " (waits for you)" : "")]);
+    who.show(status.job ? status.name : "", choices, choices[shown]?.[0]);
+    await onStatus(status, jobs[shown]);
+    warn("");
+  };
+  const poll = () => {
+    // A daemon that hangs, or a tunnel that has died, does not close the connection.
+    const late = setTimeout(() => daemon.slowCalls || warn(LATE), LATE_MS);
+    return update().finally(() => clearTimeout(late));
+  };
+  const askStatus = regularly(SOON_MS, poll);
+  daemon.start({
+    onOpen() {
+      isStopped = document.querySelector("main").hidden = false;
+      stop.hidden = daemon.isReadOnly;
+      daemon.call("events.subscribe").then(poll).then(onOpen).catch(report);
+    },
+    onEvent(event) {
+      if (event.kind !== "train.round") askStatus();
+      onEvent?.(event);
+    },
+    onLost(text) {
+      stop.hidden = document.querySelector("main").hidden = true;
+      warn(isStopped ? STOPPED : text);
+    },
+  });
+  setInterval(askStatus, STATUS_MS);
+  document.addEventListener("visibilitychange", askStatus);
+  return askStatus;
+}
+
+function identity(name, jobs, shown) {
+  const onchange = ({ target }) => (location.search = new URLSearchParams({ job: target.value }));
+  return [
+    h("img", { src: "icon.svg", alt: "", width: 24, height: 24 }),
+    h("strong", "gossipd"),
+    h("span.quiet", { id: "who" }, name),
+    daemon.session?.read_only && badge("Read-only"),
+    jobs.length > 1 && select({ id: "shown-job", "aria-label": "Shown study", value: shown, onchange }, jobs),
+  ];
+}
+
+function askToStop() {
+  const text = "Nothing is lost, but the other sites may have to wait until you open gossipd again. " +
+    "You need not stop it to close this page: it works in the background.";
+  const act = async () => {
+    await daemon.call("node.stop");
+    isStopped = true;
+  };
+  return ask({ title: "Stop gossipd on this computer?", content: h("p", text), confirm: "Stop gossipd", act });
+}

@@ -1,0 +1,68 @@
+// The study's answer, its report and model, and predictions for new records.
+
+import { daemon } from "./daemon.js";
+import { card, fill, h, heading, live, notes } from "./elements.js";
+import { Activity, field } from "./forms.js";
+import { laterActions } from "./step-sites.js";
+import { study } from "./study.js";
+import { chooser, download } from "./transfers.js";
+import { withoutCommands } from "./words.js";
+
+export function answerStep() {
+  const activity = new Activity();
+  const top = live(".stack.tight", (title, question) => [h("p.above", title), heading(question)]);
+  const answer = live(".stack", drawAnswer);
+  const actions = live(".row", (may) => laterActions(activity, may));
+  const { has_model: hasModel, needs } = study.status.study;
+  const update = () => {
+    const { sentence, advice, tone, study: asked } = study.status;
+    const { question, sentences, figures } = study.answer;
+    top.show(asked.title, question || "The study's answer");
+    // A warning about this site or its model must not be hidden by the answer.
+    const warning = tone === "attention" ? sentences.reduce((text, known) => text.replace(known, ""), `${sentence} ${advice}`).trim() : "";
+    answer.show(sentences.length || warning ? sentences : [sentence, advice], figures, warning);
+    actions.show(study.may);
+  };
+  const mayAct = !daemon.isReadOnly;
+  return { content: [top, card("", answer, mayAct && downloads(hasModel)), mayAct && hasModel && needs !== "other" && predictions(needs), activity.element, actions], update };
+}
+
+function drawAnswer([first, ...rest], figures, warning) {
+  const figure = ({ title, value, note }) => h("div", h("dt.quiet", title), h("dd.value", value), note && h("dd.quiet", note));
+  return [
+    h("p.note.attention", warning),
+    h(".stack.close", { id: "answer" }, h("p.first", first), h("p", rest.join(" "))),
+    figures.length > 0 && h("dl.figures", figures.map(figure)),
+  ];
+}
+
+async function save(told, what, params) {
+  fill(told);
+  const { name, notes: text } = await download(what, params);
+  fill(told, notes([`Saved as ${name} among your downloads`], "good"), h("p.quiet.lines", withoutCommands(text)));
+}
+
+function downloads(hasModel) {
+  const [activity, told] = [new Activity(), h(".stack.close", { role: "status" })];
+  const button = (what, look) => activity.button(`Download the ${what}`, () => save(told, what), { id: what, look, doing: `Writing the ${what} …` });
+  return [activity.footer(button("report", "main"), hasModel && button("model")), told];
+}
+
+function predictions(needs) {
+  const [activity, told] = [new Activity(), h(".stack.close", { role: "status" })];
+  const { site } = study.status;
+  const own = h("input", { id: "own-records", type: "checkbox", checked: true });
+  const choice = h("div", { hidden: true }, field(`They are records of ${site}`, own, "The model then allows for your site's usual level of the outcome."));
+  activity.run("One moment …", async () => {
+    choice.hidden = !(await daemon.call("job.show")).job.model.site_intercepts?.includes(site);
+  });
+  const predict = (upload) => save(told, "predictions", { upload, site: !choice.hidden && own.checked ? site : "" });
+  const isFolder = needs === "pictures";
+  return card(
+    "Predict for new records",
+    h("p", isFolder ? "Choose a folder of pictures." : "Choose a table like yours; it needs no outcome.", " It stays on this computer, and you get a table of predictions."),
+    choice,
+    activity.footer(chooser(activity, "Choose new records", predict, { id: "predictions", isFolder, doing: "Predicting …" })),
+    told,
+  );
+}

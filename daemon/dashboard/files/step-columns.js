@@ -1,0 +1,76 @@
+// The founder sees what is left out, and corrects and describes the columns. They become the study's codebook.
+
+import { badge, card, folded, h, heading, live, notes } from "./elements.js";
+import { Activity, field, idOf, select } from "./forms.js";
+import { account, entry, missingField } from "./records.js";
+import { study } from "./study.js";
+import { asSentence, capital, listed } from "./words.js";
+
+const DRAFTING = "Looking through your data again …";
+const LEFT_OUT = "left out";
+const LEAD = "Leave out what names a person, and what is not known yet when the prediction is needed. " +
+  "Descriptions are optional: they help the other sites to find their own columns.";
+
+export function columnsStep() {
+  const activity = new Activity();
+  const content = live(".stack", ({ columns, classes, notes: remarks, account: lines }) => [
+    columns.length ? heading("Check and describe the columns", LEAD) : heading("Check what the study will use"),
+    account(lines),
+    notes(remarks),
+    columns.length ? card("Columns", h("div", columns.map((column) => drawColumn(column, activity)))) : card("Classes", h("p", listed(classes))),
+  ]);
+  const footer = activity.footer(
+    activity.button("Continue", () => study.act("steps.save", { step: "study" }), { id: "next", look: "main" }),
+    activity.button("Back", () => study.act("steps.save", { step: "outcome" }), { id: "back" }),
+  );
+  return { content: [content, footer], update: () => content.show(study.state.draft) };
+}
+
+function drawColumn(column, activity) {
+  const { heading: name, kind, why } = column;
+  const label = (text) => [text, h("span.unseen", `: ${name}`)];
+  const text = (key, drafted) => {
+    const oninput = ({ target }) => study.editEntry(key, name, target.value);
+    return h("input", { id: idOf(key, name), value: entry(study.form[key], name) ?? drafted, oninput });
+  };
+  const change = (reading) => activity.run(DRAFTING, () => study.act("steps.match", { reading }).then(() => study.act("steps.draft")));
+  const isUsed = kind !== LEFT_OUT;
+  const hasOwnUnit = column.unit && !entry(study.form.units, name);
+  const more = kind === "number" ? [!hasOwnUnit && field(label("Unit"), text("units", ""))] : labelFields(column);
+  return h(
+    ".column",
+    h(
+      ".stack.tight",
+      h(".row", h("h3", name), column.is_outcome && badge("Outcome", "proposed"), !isUsed && badge("Left out")),
+      h("p.quiet", column.meaning),
+      why && h(column.is_warning ? "p.note.attention" : "p.quiet", asSentence(why)),
+    ),
+    h(
+      ".stack.close",
+      h(".described", !column.is_outcome && field(label("Use as"), kindSelect(column, activity)), isUsed && field(label("Description"), text("descriptions", column.description))),
+      isUsed && folded(label(kind === "number" ? "Unit and missing values" : "Meaning of the values"), h(".fields", more, missingField(idOf("missing", name), name, change))),
+    ),
+  );
+}
+
+function kindSelect({ heading: name, kind }, activity) {
+  const draft = () => study.act("steps.draft").catch((error) => {
+    throw Object.assign(error, { field: `kinds.${name}` });
+  });
+  const onchange = ({ target }) => {
+    study.editEntry("kinds", name, target.value);
+    activity.run(DRAFTING, draft);
+  };
+  // The daemon finds kinds such as yes/no by itself, among the categories.
+  const { kinds } = study.state;
+  const value = entry(study.form.kinds, name) ?? (kinds.includes(kind) ? kind : "category");
+  return select({ id: idOf("kinds", name), value, onchange }, kinds.map((one) => [one, capital(one)]));
+}
+
+function labelFields({ heading: name, values, labels }) {
+  const known = () => ({ ...labels, ...entry(study.form.labels, name) });
+  return values.map((value) => {
+    const oninput = ({ target }) => study.editEntry("labels", name, { ...known(), [value]: target.value });
+    return field(`“${value}” means`, h("input", { id: idOf("labels", name, value), value: entry(known(), value), oninput }));
+  });
+}

@@ -1,0 +1,150 @@
+// A site matches its columns, values and units to the study's codebook. The daemon's proposals are filled in.
+
+import { $, badge, card, fill, folded, h, heading, live, notes } from "./elements.js";
+import { Activity, errorOf, field, fieldError, idOf, select } from "./forms.js";
+import { account, entry, fileCard, missingField, otherDataChooser } from "./records.js";
+import { study } from "./study.js";
+import { asSentence, numberOf, plural } from "./words.js";
+
+const CHECKING = "Checking your data …";
+const UNMEASURED = "\n"; // no heading is a line break
+
+const differs = (column) => column.is_changed || column.unmeasured || column.problems.length + column.notes.length > 0;
+
+export function matchStep() {
+  const activity = new Activity();
+  const [verdict, leftOut, file] = [live(".stack", drawVerdict), live(".stack", account), fileCard(activity)];
+  const codebook = new Codebook(activity);
+  const use = () => {
+    const { match } = study.state;
+    for (const [name, reason] of codebook.refused) throw fieldError(`columns.${name}`, reason);
+    if (match?.fits) return study.act("steps.use");
+    const wrong = match?.columns.find((column) => column.problems.length);
+    if (wrong) throw fieldError(`columns.${wrong.name}`, "Settle this column first.");
+    throw new Error("These data do not fit yet. See the note at the top, or choose other data.");
+  };
+  const footer = activity.footer(
+    activity.button("Use these data", use, { id: "next", look: "main", doing: "Connecting to the study …" }),
+    activity.button("Back", () => study.act("steps.cancel"), { id: "back" }),
+    otherDataChooser(activity),
+  );
+  const update = () => {
+    const { match } = study.state;
+    verdict.show(match);
+    file.update(match);
+    codebook.update(match?.columns ?? []);
+    leftOut.show(match?.account ?? []);
+  };
+  return { content: [verdict, file, codebook.element, leftOut, footer], update };
+}
+
+function drawVerdict(match) {
+  if (!match) return heading("Check your data");
+  const count = (key) => match.columns.filter((column) => column[key].length).length;
+  const [wrong, guessed] = [count("problems"), count("guesses")];
+  const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
+    guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
+  const lead = [match.summary, guessed > 0 && " A proposal is a guess: two measurements can have similar names or numbers."];
+  return [heading(title, lead), notes(match.problems, "attention"), notes(match.notes)];
+}
+
+// The study's columns beside the owner's. A row keeps its place while the owner corrects it.
+class Codebook {
+  element = h(".stack");
+  rows = new Map();
+  pending = new Map(); // corrections that wait for the check before them
+  refused = new Map(); // why a row shows something that the daemon has not taken
+
+  constructor(activity) {
+    this.activity = activity;
+  }
+
+  update(columns) {
+    if (this.pending.size) return;
+    const { name, headings } = study.state.file;
+    const subject = JSON.stringify([name, headings, columns.map((column) => column.name)]);
+    if (subject !== this.subject) this.arrange(columns);
+    this.subject = subject;
+    for (const column of columns) {
+      const row = this.rows.get(column.name);
+      row.show(column, entry(study.state.file.values, column.heading) ?? []);
+      if (column.problems.length) row.closest("details")?.setAttribute("open", "");
+    }
+  }
+
+  arrange(columns) {
+    this.rows = new Map(columns.map(({ name }) => [name, live(".column", (column, own) => this.draw(column, own))]));
+    const rows = (some) => some.length > 0 && h("div", some.map(({ name }) => this.rows.get(name)));
+    const same = columns.filter((column) => !differs(column));
+    const rest = same.length > 0 && folded(`${plural(same.length, "column")} found as the study expects`, rows(same));
+    fill(this.element, columns.length > 0 && card("The study's columns, and yours", rows(columns.filter(differs)), rest));
+  }
+
+  correct(name, changes) {
+    this.refused.delete(name);
+    this.pending.set(name, { ...this.pending.get(name), ...changes });
+    this.activity.run(CHECKING, async () => {
+      const columns = Object.fromEntries(this.pending);
+      this.pending.clear();
+      if (!Object.keys(columns).length) return;
+      await study.act("steps.match", { columns }).catch((error) => {
+        for (const one of Object.keys(columns)) this.refused.set(one, error.message);
+        throw error;
+      });
+    });
+  }
+
+  refuse(name, reason) {
+    this.refused.set(name, reason);
+    $(`${idOf("columns", name)}-error`).textContent = reason;
+  }
+
+  draw(column, own) {
+    const { name, heading: yours, problems, guesses } = column;
+    const id = idOf("columns", name);
+    this.refused.delete(name);
+    const onchange = ({ target: { value } }) => this.correct(name, value === UNMEASURED ? { unmeasured: true } : { heading: value, unmeasured: false });
+    const choices = [!yours && ["", "Choose your column …"], ...study.state.file.headings, !column.is_outcome && [UNMEASURED, "We have no such column"]];
+    const properties = { id, "aria-describedby": `${id}-error`, value: column.unmeasured ? UNMEASURED : yours, onchange };
+    const state = problems.length ? ["To do", "attention"] : guesses.length ? ["Proposed", "proposed"] : column.unmeasured ? ["Left empty"] : ["Fits", "good"];
+    return [
+      h(".stack.tight", h(".row", h("h3", name), column.is_outcome && badge("Outcome"), badge(...state)), h("p.quiet", column.meaning)),
+      h(
+        ".stack.close",
+        h(".stack.tight", h("label", { htmlFor: id }, "Your column", h("span.unseen", ` for ${name}`)), select(properties, choices.filter(Boolean)), h("p.quiet", column.own_meaning)),
+        yours && (column.kind === "number" ? this.numberFields(column) : this.valueFields(column, own)),
+        guesses.length > 0 && h("p.quiet", asSentence(`Why this is proposed: ${guesses.join("; ")}`)),
+        notes(problems, "attention"),
+        notes(column.notes),
+        errorOf(id),
+      ),
+    ];
+  }
+
+  numberFields({ name, unit, factor, heading: yours, problems }) {
+    const onchange = ({ target }) => {
+      const typed = numberOf(target.value || "1");
+      if (typed > 0) this.correct(name, { factor: typed });
+      else this.refuse(name, "Multiply by a number above 0, such as 2.54.");
+    };
+    const input = h("input", { id: idOf("factor", name), inputMode: "decimal", value: factor, placeholder: "1", onchange });
+    const change = (reading) => this.activity.run(CHECKING, () => study.act("steps.match", { reading }));
+    const fields = h(".fields", field(unit ? `To get ${unit}, multiply by` : "Multiply by", input), missingField(idOf("missing", name), yours, change));
+    return factor || problems.length ? fields : folded("Another unit, or codes for “missing”", fields);
+  }
+
+  valueFields({ name, values, problems }, own) {
+    if (!values.length || !own.length) return null;
+    const onchange = () => {
+      const pairs = values.map(({ value }, place) => [value, selects[place].value]).filter(([, yours]) => yours);
+      // Halfway through swapping two codes, both have the same one.
+      if (new Set(pairs.map(([, yours]) => yours)).size === pairs.length) return this.correct(name, { values: Object.fromEntries(pairs) });
+      this.refuse(name, "One of your values is chosen twice. Change the other one too.");
+    };
+    const selects = values.map(({ value, yours }) => select({ id: idOf("values", name, value), value: yours, onchange }, [["", "None"], ...new Set([...own, yours].filter(Boolean))]));
+    return [
+      h(".fields", values.map(({ value, label }, place) => field(`Your value for “${label || value}”`, selects[place]))),
+      problems.length > 0 && h("button.plain", { onclick: () => this.correct(name, { values: {} }) }, "Our values are meant as they are"),
+    ];
+  }
+}

@@ -1,0 +1,71 @@
+// The founder sees the first rows, and chooses what to predict.
+
+import { card, folded, h, heading, live } from "./elements.js";
+import { Activity, errorOf, field, fieldError, idOf, select } from "./forms.js";
+import { entry, fileCard } from "./records.js";
+import { bound, boundBox, study } from "./study.js";
+import { separated } from "./words.js";
+
+export const pretrainedField = () => field("Start from a pretrained model", boundBox("pretrained"), study.state.options.pretrained);
+
+export function outcomeStep() {
+  const activity = new Activity();
+  const file = fileCard(activity);
+  const choices = live(".stack", ({ problem, kind, headings }) => {
+    if (problem) return null;
+    return kind === "pictures" ? card("", pretrainedField(), classesField()) : tableChoices(headings);
+  });
+  const isTable = () => study.state.file.kind === "table";
+  const draft = () => {
+    if (study.state.file.problem) throw fieldError(study.state.file.field, study.state.file.problem);
+    if (isTable() && !study.form.outcome) throw fieldError("outcome", "Choose the column that the model should predict.");
+    return study.act("steps.draft");
+  };
+  const footer = activity.footer(
+    activity.button("Continue", draft, { id: "next", look: "main", doing: "Looking through your data …" }),
+    activity.button("Back", () => study.act("steps.cancel"), { id: "back" }),
+  );
+  const update = () => {
+    file.update();
+    choices.show(study.state.file);
+  };
+  return { content: [heading(isTable() ? "What should the study predict?" : "The study will tell these classes apart"), file, choices, footer], update };
+}
+
+function tableChoices(headings) {
+  const column = (id, none = "None") => bound(select({ id }, [["", none], ...headings]));
+  const [outcome, time, events] = [column("outcome", "Choose a column …"), column("time"), live(".stack", eventFields)];
+  outcome.onchange = time.onchange = ({ target }) => {
+    if (target === outcome || !time.value) study.edit({ events: [] });
+    events.show(time.value && outcome.value);
+  };
+  events.show(time.value && outcome.value);
+  const survival = folded(
+    "The outcome is an event in time (survival)",
+    field("Time until the event or the last contact", time, "A duration or a date. The outcome above says whether the event has happened."),
+    events,
+    h(".fields", field("Date of entry", column("since"), "If the time is a date"), field("Date of the last contact", column("censored_at"), "If the time is empty without an event")),
+  );
+  survival.open = Boolean(time.value);
+  const kind = bound(select({ id: "kind" }, [["", "Automatic"], ["category", "Classes"], ["number", "A number"]]));
+  return card(
+    "",
+    field("Outcome", outcome, "The model learns to predict this column from the others."),
+    survival,
+    folded("More choices", field("Read the outcome as", kind), classesField(), pretrainedField()),
+  );
+}
+
+function eventFields(outcome) {
+  const values = entry(study.state.file.values, outcome) ?? [];
+  const onchange = () => study.edit({ events: values.filter((_, place) => boxes[place].checked) });
+  const boxes = values.map((value) => h("input", { id: idOf("events", value), type: "checkbox", checked: study.form.events.includes(value), onchange }));
+  const fields = boxes.map((box, place) => field(values[place], box));
+  return values.length > 0 && h("fieldset", h("legend", "Values that mean the event"), h(".row", fields), errorOf("events"));
+}
+
+function classesField() {
+  const oninput = ({ target }) => study.edit({ classes: separated(target.value) });
+  const input = h("input", { id: "classes", value: study.form.classes.join("; "), oninput });
+  return field("Classes that only other sites have", input, "Optional. Separate them with semicolons.");
+}

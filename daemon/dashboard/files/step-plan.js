@@ -1,0 +1,48 @@
+// The founder describes the study, names its sites, and chooses its protection and statistics.
+
+import { card, h, heading } from "./elements.js";
+import { Activity, field, fieldError } from "./forms.js";
+import { bound, boundBox, study } from "./study.js";
+import { numberOf } from "./words.js";
+
+export function planStep() {
+  const activity = new Activity();
+  const { options, file } = study.state;
+  const [first = "", ...rest] = study.form.sites;
+  const own = h("input", { id: "own-site", value: first });
+  const others = h("textarea", { id: "sites", rows: 3, value: rest.join("\n") });
+  own.oninput = others.oninput = () => {
+    study.edit({ sites: [own.value.trim(), ...others.value.split("\n").map((name) => name.trim()).filter(Boolean)] });
+  };
+  const epsilon = h("input.short", { id: "epsilon", inputMode: "decimal", placeholder: "None", value: study.form.epsilon || "" });
+  const isEpsilon = () => Number.isFinite(numberOf(epsilon.value)) && numberOf(epsilon.value) > 0;
+  epsilon.oninput = () => study.edit({ epsilon: isEpsilon() ? numberOf(epsilon.value) : 0 });
+
+  const submit = () => {
+    if (!study.form.title.trim()) throw fieldError("title", "Give the study a title.");
+    if (!own.value.trim()) throw fieldError("own-site", "Name your own site.");
+    if (epsilon.value.trim() && !isEpsilon()) throw fieldError("epsilon", "Type a number above 0, or leave this empty.");
+    return study.act("steps.submit");
+  };
+  const content = [
+    heading("Plan the study", "The other sites read all of this before they approve."),
+    card(
+      "Who asks, and why",
+      field("Title", bound(h("input", { id: "title" }))),
+      field("Purpose", bound(h("textarea", { id: "purpose", rows: 2 }))),
+      field("Contact", bound(h("input", { id: "contact" })), "A name, with an e-mail address or a telephone number"),
+    ),
+    card("Sites", field("Your site", own), field("The other sites", others, "One name on each line. Each gets its own invitation in the next step.")),
+    card(
+      "Protection and statistics",
+      field("Secure aggregation", boundBox("secure_aggregation"), options.secure_aggregation),
+      file.kind === "table" && field("Statistics", boundBox("statistics"), options.statistics),
+      field("Differential privacy (ε)", epsilon, options.epsilon),
+    ),
+    activity.footer(
+      activity.button("Create the study", submit, { id: "next", look: "main", doing: "Creating the study …" }),
+      activity.button("Back", () => study.act("steps.save", { step: "columns" }), { id: "back" }),
+    ),
+  ];
+  return { content };
+}

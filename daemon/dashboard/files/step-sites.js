@@ -1,0 +1,97 @@
+// Where the study stands, whom it waits for, and what this site can do meanwhile.
+
+import { daemon } from "./daemon.js";
+import { ask } from "./dialogs.js";
+import { badge, card, h, list, live, progressBar, setText } from "./elements.js";
+import { Activity, field, idOf } from "./forms.js";
+import { askToInvite, invitationOf, invitingCard, showInvitation } from "./invitations.js";
+import { otherDataChooser } from "./records.js";
+import { study } from "./study.js";
+import { capital, duration, listed } from "./words.js";
+
+const ON_THE_WAY = ["not invited", "not joined", "has not approved", "not linked", "not ready"];
+const BACKGROUND = "You can close this page: gossipd works in the background. Leave this computer on until all sites have the answer.";
+
+export function sitesStep() {
+  const activity = new Activity();
+  const [above, title, lead] = [h("p.above"), h("h1", { tabIndex: -1, "aria-live": "polite" }), h("p.lead")];
+  const progress = live(".stack", (text, share) => text && card("", progressBar(text, share)));
+  const inviting = live(".stack", (isDue) => isDue && invitingCard());
+  const sites = live(".stack", drawSites);
+  const remarks = live(".stack", (lines) => lines.length > 0 && card("About your data and this plan", list(lines)));
+  const actions = live(".row", (can) => drawActions(activity, can));
+  const update = ({ train, paused, entry, learner }) => {
+    const { status, may } = study;
+    const isDue = Boolean(may.invite) && status.sites.some((site) => site.expected && site.state === "not invited");
+    const isTraining = status.step === "train";
+    setText(above, status.study?.title ?? "");
+    setText(title, status.sentence);
+    setText(lead, status.advice);
+    progress.show(...(isTraining ? howFar(status, train, paused) : []));
+    inviting.show(isDue);
+    sites.show(status.sites.map((site) => ({ ...site, isInvited: Boolean(invitationOf(site.name)) })));
+    remarks.show((!isTraining && study.state?.form.epsilon && study.state.draft?.notes) || []);
+    if (daemon.isReadOnly) return;
+    const join = entry && !entry.joined && (entry.job || (learner && entry.run));
+    const isMisfit = status.sites.some((site) => site.is_own && site.state === "data do not fit");
+    actions.show({ ...may, invite: may.invite && !isDue, join, isMisfit, resume: paused, pause: train.state === "training" && !paused });
+  };
+  const top = h(".stack.tight", above, title, lead);
+  return { content: [top, progress, inviting, sites, remarks, activity.element, actions, h("p.quiet", BACKGROUND)], update };
+}
+
+// The text and the share of the progress bar.
+function howFar({ round, rounds, tone }, { left_s: left, features, state }, paused) {
+  if (features) return [`Preparing record ${features.done} of ${features.total}`, features.done / features.total];
+  if (round && round < rounds && !state.startsWith("finished")) {
+    return [`Round ${round} of ${rounds}${left && !paused ? ` · time left: ${duration(left)}` : ""}`, round / rounds];
+  }
+  if (tone === "attention" || paused || ["off", "stopped", "paused"].includes(state)) return [];
+  return [round || !rounds ? "The sites compute the answer …" : "Preparing the first round …"];
+}
+
+function drawSites(sites) {
+  const row = ({ name, state, detail, is_own: isOwn, expected, isInvited }) => h(
+    "li.row",
+    h("div", h("strong", name), isOwn && h("span.quiet", " (you)"), h("p.quiet", expected ? capital(detail) : "The study does not wait for this site.")),
+    isInvited && h("button", { id: idOf("invitation", name), onclick: () => showInvitation(name) }, "Show invitation", h("span.unseen", ` for ${name}`)),
+    badge(capital(state), state === "ready" ? "good" : ON_THE_WAY.includes(state) ? "" : "attention"),
+  );
+  return sites.length > 0 && card("Sites", h("ul.sites", sites.map(row)));
+}
+
+function drawActions(activity, can) {
+  const call = (method, params) => () => daemon.call(method, params);
+  return [
+    can.join && activity.button("Take part", call("job.join", { name: can.join }), { id: "join", look: "main" }),
+    can.resume && activity.button("Resume", call("train.resume"), { id: "pause", look: "main" }),
+    can.pause && activity.button("Pause", call("train.pause"), { id: "pause" }),
+    can.begin_without?.length > 0 && h("button", { id: "begin", onclick: () => askToBegin(can.begin_without) }, `Begin without ${listed(can.begin_without)}`),
+    laterActions(activity, can),
+  ];
+}
+
+// What an owner can also do when the study has its answer.
+export function laterActions(activity, can) {
+  return [
+    can.repeat && h("button", { id: "repeat", onclick: askToRepeat }, "Repeat the study"),
+    otherDataChooser(activity, can.isMisfit ? "main" : ""),
+    can.invite && h("button", { id: "invite-again", onclick: askToInvite }, "New invitation"),
+  ];
+}
+
+function askToBegin(without) {
+  const text = "The answer will rest on the other sites, which may be asked to approve again. To include a late site, repeat the study afterwards.";
+  ask({ title: `Begin without ${listed(without)}?`, content: h("p", text), confirm: "Begin", act: () => study.act("steps.begin", { without }) });
+}
+
+function askToRepeat() {
+  const others = study.status.sites.filter((site) => !site.is_own && site.state !== "has withdrawn");
+  const boxes = others.map(({ name }) => h("input", { id: idOf("with", name), type: "checkbox", checked: true, value: name }));
+  const content = [
+    h("p", "The sites approve again, and train a new model on the data that they have chosen by then. This page will show the new answer, so download what you need first."),
+    boxes.length > 0 && h("fieldset.stack.close", h("legend", "With these sites"), boxes.map((box) => field(box.value, box))),
+  ];
+  const act = () => study.act("steps.repeat", { without: boxes.filter((box) => !box.checked).map((box) => box.value) });
+  ask({ title: "Repeat the study?", content, confirm: "Repeat", act });
+}
