@@ -15,7 +15,10 @@ import pytest
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
 POLL_MS = 50
+PHONE = {"width": 390, "height": 844}
 WIDE = {"width": 1280, "height": 960}
+HEIGHT = """Math.max(document.body.offsetHeight,
+    200 + (document.querySelector("dialog .content")?.scrollHeight ?? 0))"""
 
 
 @dataclass(slots=True)
@@ -83,11 +86,18 @@ def browser() -> Iterator[Browser]:
         chromium.close()
 
 
-def picture(window: Window, name: str, *, is_whole: bool = True) -> None:
-    """Make a picture of the documentation again, if SCREENSHOTS names its folder."""
+def whole_picture(window: Window, path: Path) -> None:
+    """In a window that is high enough, or the buttons that stick to its edge hide a part."""
+    page, size = window.page, window.page.viewport_size
+    page.set_viewport_size(size | {"height": page.evaluate(HEIGHT)})
+    page.screenshot(path=path)
+    page.set_viewport_size(size)
+
+
+def picture(window: Window, name: str) -> None:
+    """Save the page for a person to look at, if SCREENSHOTS names a folder."""
     if folder := os.environ.get("SCREENSHOTS"):
-        Path(folder).mkdir(parents=True, exist_ok=True)
-        window.page.screenshot(path=Path(folder) / f"{name}.png", full_page=is_whole)
+        whole_picture(window, Path(folder, f"{name}.png"))
 
 
 def assert_accessible(window: Window) -> None:

@@ -1,10 +1,6 @@
-"""The dashboard in a real browser, with real daemons.
-
-With SCREENSHOTS=docs/images the pictures of the documentation are made again.
-"""
+"""The operators' view in a real browser, and the page of daemons that a terminal has started."""
 
 import http.server
-import os
 import threading
 import time
 from contextlib import contextmanager
@@ -12,15 +8,13 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.system.browser import assert_accessible, browser, picture
+from tests.system.browser import PHONE, assert_accessible, browser, picture
 from tests.system.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
-MORE = ("carol", "dan", "erin") if os.environ.get("SCREENSHOTS") else ()  # for the pictures
-NAMES = ("alice", "bob", *MORE, "frank")
+NAMES = ("alice", "bob", "frank")
 DETECTED_S = 2.0
-PHONE = {"width": 390, "height": 844}
 CHARTS = "document.querySelectorAll('#charts figure:not([hidden]) .bk-Figure').length === 6"
 TRY_SOCKET = """([address, token]) => new Promise((done) => {
     const socket = new WebSocket(address, ["gossipd", `token.${token}`]);
@@ -64,6 +58,11 @@ def other_page():
         server.shutdown()
 
 
+def operations(peer, **params):
+    """A link to the operators' view."""
+    return peer.call("dashboard.open", **params)["url"].replace("#", "operations.html#")
+
+
 def latest_round(window, chart="Training loss"):
     """The last row of a chart's table."""
     table = window.page.locator("figure", has_text=chart).locator("table")
@@ -72,7 +71,7 @@ def latest_round(window, chart="Training loss"):
 
 def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
     alice, *_, frank = peers
-    url = alice.call("dashboard.open")["url"]
+    url = operations(alice)
     window = chromium.open(url)
     page = window.page
     window.wait(f"document.querySelectorAll('#overlay [data-peer]').length === {len(peers)}")
@@ -86,7 +85,7 @@ def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
     before = latest_round(window)
     wait_until(lambda: latest_round(window) > before + 5, 30, "more rounds in the chart")
     loss.locator("summary").click()
-    picture(window, "dashboard")
+    picture(window, "operations")
     assert_accessible(window)
 
     # What joining has brought to this site, as long as only its owner sees it.
@@ -125,7 +124,7 @@ def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
     assert not alice.call("node.status")["paused"]
 
     page.locator("#invite").click()
-    window.wait("document.querySelector('#dialog-value').value.startsWith('gossipd')")
+    window.wait("document.querySelector('#dialog-value')?.value.startsWith('gossipd')")
     assert_accessible(window)
     page.keyboard.press("Escape")
 
@@ -136,7 +135,7 @@ def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
 
     page.locator("#leave").click()
     page.locator("#confirm").click()
-    window.wait("document.querySelector('#sentence').textContent.includes('does not answer')")
+    window.wait("document.querySelector('#connection').textContent.includes('does not answer')")
     assert alice.process.wait(20) == 0
     host = urlsplit(url).netloc
     assert {urlsplit(request).netloc for request in window.requests} == {host}
@@ -147,13 +146,13 @@ def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
 def other_text(chromium, url):
     """What a browser shows for a link that was used already."""
     window = chromium.open(url)
-    window.wait("document.querySelector('#sentence').className === 'attention'")
-    return window.text("#sentence")
+    window.wait("document.querySelector('#connection').textContent")
+    return window.text("#connection")
 
 
 def test_a_wrong_token_and_a_foreign_page_are_refused(network, chromium):
     alice = network.start("alice", "--no-learner")
-    url = alice.call("dashboard.open")["url"]
+    url = operations(alice)
     window = chromium.open(url)
     window.wait("document.querySelector('#sentence').className === 'quiet'")
     token = window.page.evaluate("JSON.parse(sessionStorage.getItem('session')).token")
@@ -173,7 +172,7 @@ def test_the_page_connects_again_after_a_break(network, chromium):
         socket.connect_to_server()
         sockets.append(socket)
 
-    window = chromium.open(alice.call("dashboard.open")["url"], on_socket=relay)
+    window = chromium.open(operations(alice), on_socket=relay)
     window.wait("document.querySelectorAll('#overlay [data-peer]').length === 1")
     sockets[0].close(code=1011)
     network.start("bob", "--no-learner")
@@ -183,15 +182,19 @@ def test_the_page_connects_again_after_a_break(network, chromium):
 
 def test_the_page_tells_of_a_stall_and_follows_again_right_after_it(network, chromium):
     alice = network.start("alice", "--job", str(network.job()))
-    window = chromium.open(alice.call("dashboard.open")["url"])
-    window.wait("document.querySelector('#who').textContent.includes('digits')")
+    window = chromium.open(operations(alice))
+    window.wait("document.querySelector('#who')?.textContent === 'alice'")
     alice.stop()
     try:
-        window.wait("document.querySelector('#sentence').textContent.includes('has not answered')")
+        window.wait(
+            "document.querySelector('#connection').textContent.includes('has not answered')"
+        )
         assert "has not answered" in window.page.title()
     finally:
         alice.resume()
-    window.wait("!document.querySelector('#sentence').textContent.includes('has not answered')", 20)
+    window.wait(
+        "!document.querySelector('#connection').textContent.includes('has not answered')", 20
+    )
     alice.call("train.pause")
     window.wait("document.querySelector('#pause').textContent === 'Resume'", 20)
 
@@ -203,7 +206,7 @@ def test_a_missing_peer_is_named_with_advice(peers, chromium):
     wait_until(lambda: alice.call("train.status")["round"] > first + 20, 60, "some rounds")
     for peer in others:
         peer.kill()
-    url = alice.call("dashboard.open", read_only=True)["url"]
+    url = operations(alice, read_only=True)
     settings = {"viewport": PHONE, "device_scale_factor": 2, "color_scheme": "dark"}
     window = chromium.open(url, **settings)
     window.wait("document.querySelector('#sentence').className === 'attention'", 30)
@@ -213,19 +216,11 @@ def test_a_missing_peer_is_named_with_advice(peers, chromium):
     wider = window.page.evaluate("document.documentElement.scrollWidth - innerWidth")
     assert wider <= 0
     window.wait(CHARTS, 30)
-    picture(window, "dashboard-phone", is_whole=False)
+    picture(window, "operations-phone")
     assert_accessible(window)
-    picture(chromium_amber(chromium, alice), "dashboard-attention")
 
 
-def chromium_amber(chromium, alice):
-    window = chromium.open(alice.call("dashboard.open")["url"])
-    window.wait("document.querySelector('#sentence').className === 'attention'", 30)
-    window.wait(CHARTS, 30)
-    return window
-
-
-def test_an_owner_approves_a_job_for_private_data(network, chromium):
+def test_an_owner_approves_two_jobs_that_came_from_a_terminal(network, chromium):
     rows = ["a,b,target", *(f"{x / 100 - 2},{x % 7 / 7},{x // 200}" for x in range(400))]
     table = network.folder / "own.csv"
     table.write_text("\n".join(rows))
@@ -234,15 +229,26 @@ def test_an_owner_approves_a_job_for_private_data(network, chromium):
         'data = { source = "two-moons", options = { target = "target" } }\n'
         'partition.kind = "none"\ntraining.rounds = 100000\n'
     )
-    network.start("alice", "--job", str(job), "--data", f"csv:{table}")
+    alice = network.start("alice", "--job", str(job), "--data", f"csv:{table}")
     bob = network.start("bob", "--data", f"csv:{table}")
     window = chromium.open(bob.call("dashboard.open")["url"])
-    window.wait("!document.querySelector('#approve').hidden")
-    assert "would train on your data" in window.text("#sentence")
-    picture(window, "approval")
-    window.page.locator("#approve").click()
-    window.wait("document.querySelector('#dialog-text').textContent.includes('stay here')")
+    page = window.page
+    page.set_default_timeout(120_000)
+    page.click("#approve")
+    assert "alice" in window.text("dialog")
+    page.click("#confirm")
+    page.wait_for_selector("[data-step=train] progress[value]")
+    picture(window, "terminal-job")
+    page.click("#pause")
+    page.wait_for_selector("#pause:text('Resume')")
+
+    second = alice.call("job.add", toml=f'name = "second"\n{job.read_text()}')["job"]
+    page.select_option("#shown-job", second)
+    page.wait_for_selector("#join")
+    picture(window, "second-job")
+    page.click("#join")
+    page.click("#approve")
+    page.click("#confirm")
+    page.wait_for_selector("#approve", state="detached")
+    assert not bob.call_about(second, "job.show")["unapproved"]
     assert_accessible(window)
-    window.page.locator("#confirm").click()
-    window.wait("document.querySelector('#sentence').textContent === 'Training goes well.'", 60)
-    assert window.page.locator("#approve").is_hidden()

@@ -3,7 +3,7 @@
 const TRIES_MS = [300, 500, 1000, 2000];
 const REFUSALS = 3; // in a row; a daemon that is just starting or stopping causes one, too
 const ENDED = "This page's link has ended. Open gossipd again, as you did at first, for a new page. Nothing is lost.";
-const AWAY = "gossipd does not answer. Nothing is lost: open gossipd again, as you did at first, and this page goes on.";
+const AWAY = "gossipd does not answer. If it was stopped, open it again as you did at first. Nothing is lost.";
 const NOT_CONNECTED = "The connection to gossipd was lost. Try again when it is back.";
 
 class Daemon {

@@ -20,6 +20,10 @@ export const idOf = (...parts) => encodeURIComponent(parts.join("."));
 export function field(label, control, hint) {
   const { id } = control;
   control.setAttribute("aria-describedby", `${id}-hint ${id}-error`);
+  control.addEventListener("input", () => {
+    control.removeAttribute("aria-invalid");
+    $(`${id}-error`).textContent = "";
+  });
   const words = [h("label", { htmlFor: id }, label), h("p.quiet", { id: `${id}-hint` }, hint)];
   if (control.type === "checkbox") return h(".check", control, h("div", words, errorOf(id)));
   return h(".stack.tight.field", words, control, errorOf(id));
@@ -50,8 +54,12 @@ export class Activity {
     if (button?.hasAttribute("aria-disabled")) return;
     button?.setAttribute("aria-disabled", "true"); // a disabled button would lose the focus
     const turn = Promise.resolve(this.last ?? true).then((worked) => (worked || !button) && this.attempt(text, act));
+    this.element.dataset.busy = "";
     await (this.last = turn);
-    if (this.last === turn) this.last = null;
+    if (this.last === turn) {
+      this.last = null;
+      delete this.element.dataset.busy;
+    }
     button?.removeAttribute("aria-disabled");
   }
 

@@ -56,12 +56,14 @@ function predictions(needs) {
   activity.run("One moment …", async () => {
     choice.hidden = !(await daemon.call("job.show")).job.model.site_intercepts?.includes(site);
   });
-  const predict = (upload) => save(told, "predictions", { upload, site: !choice.hidden && own.checked ? site : "" });
+  const keep = h("input", { id: "keep" });
+  const predict = (upload) => save(told, "predictions", { upload, keep: keep.value.trim(), site: !choice.hidden && own.checked ? site : "" });
   const isFolder = needs === "pictures";
   return card(
     "Predict for new records",
     h("p", isFolder ? "Choose a folder of pictures." : "Choose a table like yours; it needs no outcome.", " It stays on this computer, and you get a table of predictions."),
     choice,
+    !isFolder && field("Column to copy beside the predictions", keep, "Optional: the name of a column such as your case number"),
     activity.footer(chooser(activity, "Choose new records", predict, { id: "predictions", isFolder, doing: "Predicting …" })),
     told,
   );

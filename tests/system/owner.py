@@ -1,0 +1,155 @@
+"""A site's owner, who types `gossipd open` and does all else on the page.
+
+The test of a whole study and the program of the tutorial both use the page through this module.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from gossipd.client import Target, call
+from tests.system.browser import Browser
+
+LIMIT_S = 300.0  # only ends a wait that would hang
+STOP_S = 30.0
+LAPTOP = {"width": 1000, "height": 700}
+
+
+class Owner:
+    """`clicks` counts what the owner has clicked; `printed` is the output of `gossipd open`."""
+
+    def __init__(self, chromium: Browser, folder: Path) -> None:
+        self._chromium, self.folder = chromium, folder
+        self._process: int | None = None  # a pidfd, because the daemon is not our child
+        self.clicks = 0
+
+    def open(self) -> None:
+        """Run the one command, and look at its page."""
+        flags = [f"--data-dir={self.folder}", "--listen=127.0.0.1:0", "--threads=1", "--device=cpu"]
+        self.printed = subprocess.run(
+            [sys.executable, "-P", "-m", "cli.gossipd", "open", "--no-browser", *flags],
+            env=os.environ | {"XDG_CONFIG_HOME": f"{self.folder}-config"},
+            stdout=subprocess.PIPE,
+            text=True,
+            check=True,
+            timeout=LIMIT_S,
+        ).stdout
+        self._process = os.pidfd_open(self.call("node.info")["pid"])
+        rights = ["clipboard-read", "clipboard-write"]
+        link = self.printed.split()[-1]
+        self.window = self._chromium.open(link, viewport=LAPTOP, permissions=rights)
+        self.page = self.window.page
+        self.page.set_default_timeout(1000 * LIMIT_S)
+        self.page.wait_for_selector("[data-step]")
+
+    def call(self, method: str, **params: Any) -> Any:
+        """Ask the daemon directly, to check the page."""
+        return call(Target(self.folder / "control.sock", timeout_s=LIMIT_S), method, params)
+
+    def stop(self) -> None:
+        """Stop the daemon from its page, and close that."""
+        self.page.click("#stop")
+        self.page.click("#confirm")
+        self.page.wait_for_selector("#connection:has-text('has stopped')")
+        assert self._ends_within(LIMIT_S)
+        self.page.context.close()
+
+    def end(self) -> None:
+        """Leave no daemon behind, also after a failure."""
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            if self._process is not None and not self._ends_within(0):
+                signal.pidfd_send_signal(self._process, number)
+                self._ends_within(STOP_S)
+
+    def _ends_within(self, limit_s: float) -> bool:
+        assert self._process is not None
+        if has_ended := bool(select.select([self._process], [], [], limit_s)[0]):
+            os.close(self._process)
+            self._process = None
+        return has_ended
+
+    def see(self, selector: str) -> None:
+        """Wait until the page shows this and is at rest. Fails at once if it shows an error."""
+        self.page.locator(f"{selector}, .error:not(:empty)").first.wait_for()
+        self.window.wait("!document.querySelector('[data-busy]')", LIMIT_S)
+        errors = self.page.locator(".error:not(:empty)").all_inner_texts()
+        assert self.window.count(selector), errors
+
+    def reach(self, step: str) -> None:
+        self.see(f"[data-step={step}]")
+
+    def click(self, selector: str) -> None:
+        self.clicks += 1
+        self.page.click(selector)
+
+    def go_on(self, step: str) -> None:
+        """Press the main button, which leads to `step`."""
+        self.click("#next")
+        self.reach(step)
+
+    def choose(self, path: Path, button: str = "#choose-table") -> None:
+        with self.page.expect_file_chooser() as chooser:
+            self.click(button)
+        chooser.value.set_files(path)
+
+    def plan(self, title: str, purpose: str, contact: str, sites: Sequence[str]) -> None:
+        texts = {"title": title, "purpose": purpose, "contact": contact, "own-site": sites[0]}
+        for name, text in (texts | {"sites": "\n".join(sites[1:])}).items():
+            self.page.fill(f"#{name}", text)
+
+    def invite(self) -> None:
+        self.page.fill("#address", "127.0.0.1")
+        self.click("#invite")
+        self.see("[id^='invitation.']")
+
+    def copy_invitation(self, site: str) -> str:
+        self.page.get_by_role("button", name=f"invitation for {site}").click()
+        self.click("#copy")
+        self.see("#copy:has-text('Copied')")
+        self.page.keyboard.press("Escape")
+        return str(self.page.evaluate("navigator.clipboard.readText()"))
+
+    def paste(self, invitation: str) -> None:
+        self.click("#ticket")
+        self.page.fill("#ticket", invitation)
+
+    def review(self) -> str:
+        """Open the approval, and return its text."""
+        self.click("#approve")
+        self.see("dialog[open]")
+        return self.window.text("dialog")
+
+    def confirm(self) -> None:
+        self.click("#confirm")
+        self.see("body:not(:has(dialog))")
+
+    def download(self, button: str, records: Path | None = None) -> Path:
+        """The file that a button gives, for new `records` if it asks for some."""
+        with self.page.expect_download() as download:
+            if records:
+                self.choose(records, button)
+            else:
+                self.click(button)
+            self.see(f".card:has({button}) .note.good")
+        file = Path(f"{self.folder}-downloads", download.value.suggested_filename)
+        download.value.save_as(file)
+        return file
+
+
+@contextmanager
+def owner(chromium: Browser, folder: Path) -> Iterator[Owner]:
+    """An owner at the first page, with the data directory `folder`."""
+    one = Owner(chromium, folder)
+    try:
+        one.open()
+        yield one
+    finally:
+        one.end()

@@ -1,0 +1,248 @@
+"""A founder and two partners go from `gossipd open` to report, model and predictions.
+
+With SCREENSHOTS=FOLDER, each state is saved there: on a laptop, and on a phone in dark mode.
+"""
+
+import csv
+import itertools
+import random
+import re
+from contextlib import ExitStack
+from urllib.parse import urlsplit
+
+import pytest
+from safetensors.numpy import load_file
+
+from benchmarks.tables.variants import workbook
+from tests.system.browser import PHONE, assert_accessible, browser, picture
+from tests.system.owner import LAPTOP, owner
+
+pytestmark = pytest.mark.long
+
+SITES = ("Cleveland", "Budapest", "Zürich", "Long Beach")  # the last one never comes
+TITLE = "Coronary disease from the first visit"
+PURPOSE = "Find out whether <b>one</b> model serves all our hospitals."
+HEADINGS = ["patient id", "age", "sex", "cholesterol (mg/dl)", "room", "disease"]
+GERMAN = ["Fallnummer", "Alter", "Geschlecht", "Cholesterin (mmol/l)", "Befund"]
+WORDS = {"male": "männlich", "female": "weiblich", "yes": "krank", "no": "gesund"}
+MG_PER_MMOL = 38.67
+ROWS = 150
+COMMAND = re.compile(r"gossipctl|gossipd (start|init|data)|\s--[a-z]")
+FIELDS = """[...document.querySelectorAll("main :is(input, select, textarea)")]
+    .map((one) => `${one.id} ${one.type === "checkbox" ? one.checked : one.value}`).sort()"""
+SAVED = "import('./study.js').then(({ study }) => !Object.keys(study.unsaved).length)"
+NUMBERS = itertools.count(1)
+
+
+def patients(seed, count=ROWS):
+    draw = random.Random(seed)
+    for number in range(count):
+        age, chol = round(draw.gauss(55, 9)), round(draw.gauss(240, 40))
+        sex = "male" if draw.random() < 0.65 else "female"
+        risk = age + 6 * (sex == "male") + chol / 8 + draw.gauss(0, 8)
+        yield [f"P{seed}{number:04}", age, sex, chol, draw.choice("ABC"), ("no", "yes")[risk > 90]]
+
+
+def table(path, rows):
+    with path.open("w", newline="") as file:
+        csv.writer(file).writerows([HEADINGS, *rows])
+    return path
+
+
+def german_workbook(path, rows, columns=None):
+    cells = [
+        [name, age, WORDS[sex], f"{chol / MG_PER_MMOL:.3f}".replace(".", ","), WORDS[disease]]
+        for name, age, sex, chol, _, disease in rows
+    ]
+    path.write_bytes(workbook([row[:columns] for row in (GERMAN, *cells)]))
+    return path
+
+
+def check(site, name):
+    """What holds in every state. The accessibility check takes turns between the two looks."""
+    window, page, number = site.window, site.page, next(NUMBERS)
+    assert not COMMAND.search(window.text("body"))
+    assert window.count("main button.main:visible") <= 1
+    assert not window.count("b")  # of PURPOSE
+    for turn, (size, scheme) in enumerate([(PHONE, "dark"), (LAPTOP, "light")]):
+        page.set_viewport_size(size)
+        page.emulate_media(color_scheme=scheme)
+        picture(window, f"{scheme}/{number:02}-{name}")
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        if number % 2 == turn:
+            assert_accessible(window)
+    assert window.complaints == []
+    assert {urlsplit(request).netloc for request in window.requests} == {urlsplit(page.url).netloc}
+    assert not any("bokeh" in request for request in window.requests)
+
+
+def check_and_return(site, name, *, restart=False):
+    """The same; then a reload or a restart must lead back to this step, with all its input."""
+    check(site, name)
+    site.window.wait(SAVED)
+    step, fields = site.page.get_attribute("#step", "data-step"), site.page.evaluate(FIELDS)
+    if restart:
+        site.stop()
+        site.open()
+    else:
+        site.page.reload()
+    site.reach(step)
+    assert site.page.evaluate(FIELDS) == fields
+
+
+def draft(founder, folder):
+    check(founder, "start")
+    without_outcome = [[*row[:-1], ""] for row in patients(9, 4)]
+    founder.choose(table(folder / "cleveland.csv", [*patients(1), *without_outcome]))
+    founder.reach("outcome")
+    founder.page.press("#next", "Enter")
+    founder.see("#outcome[aria-invalid]:focus")
+    check(founder, "founder-outcome-missing")
+    founder.page.keyboard.type("disease")
+    check_and_return(founder, "founder-outcome")
+    founder.go_on("columns")
+
+    assert "4 " in founder.window.text(".card:has(h2:text('What is left out'))")
+    founder.page.get_by_label("Use as: room").select_option("left out")
+    # The new draft arrives while the founder types.
+    founder.page.get_by_label("Description: age").press_sequentially("years at the")
+    founder.see(".column:has(h3:text('room')) .badge")
+    founder.page.keyboard.type(" first visit")
+    check_and_return(founder, "founder-columns")
+    founder.go_on("study")
+
+    founder.plan(TITLE, PURPOSE, "Dr. Lee, lee@example.org", SITES[:1])
+    founder.click("#next")
+    founder.see("#sites[aria-invalid]")
+    check(founder, "founder-plan-without-sites")
+    founder.page.fill("#sites", "\n".join(SITES[1:]))
+    founder.page.check("#statistics")
+    check_and_return(founder, "founder-plan", restart=True)
+    founder.go_on("wait")
+
+
+def invite(founder):
+    founder.see("#invite")
+    check_and_return(founder, "founder-invites")
+    founder.invite()
+    first = founder.copy_invitation("Budapest")
+    check_and_return(founder, "founder-has-invited")
+    founder.click("[id='invitation.Budapest']")
+    check(founder, "founder-invitation")
+    assert founder.page.input_value("#dialog-value") == first
+    founder.page.keyboard.press("Escape")
+    return first, founder.copy_invitation("Zürich")
+
+
+def join_with_the_same_columns(partner, invitation, folder):
+    partner.paste(invitation)
+    check_and_return(partner, "partner-pastes")
+    partner.go_on("data")
+    for text in ("Cleveland", TITLE, PURPOSE, "years at the first visit"):
+        assert text in partner.window.text("main")
+    assert "room" not in partner.window.text(".needed")
+    check_and_return(partner, "partner-reads")
+    partner.choose(table(folder / "budapest.csv", patients(2)))
+    partner.reach("match")
+    check_and_return(partner, "partner-data-fit")
+    partner.go_on("approve")
+    check_and_return(partner, "partner-is-asked")
+    approval = partner.review()
+    for text in ("Cleveland", PURPOSE, "disease", "cholesterol"):
+        assert text in approval
+    check(partner, "partner-approval")
+    partner.confirm()
+    partner.reach("wait")
+    assert partner.clicks <= 6
+    check_and_return(partner, "partner-waits")
+
+
+def join_with_a_german_workbook(partner, invitation, folder):
+    partner.paste("Dear colleague,")
+    partner.click("#next")
+    partner.see("#ticket[aria-invalid]")
+    check(partner, "partner-without-ticket")
+    partner.paste(invitation)
+    partner.go_on("data")
+    partner.choose(german_workbook(folder / "zürich.xlsx", patients(3)))
+    partner.reach("match")
+    check(partner, "partner-proposals")
+    assert partner.page.input_value("[id='columns.cholesterol']") == "Cholesterin (mmol/l)"
+    for control, choice in {
+        "columns.age": "Alter",
+        "columns.sex": "Geschlecht",
+        "columns.disease": "Befund",
+        "values.sex.male": "männlich",
+        "values.sex.female": "weiblich",
+        "values.disease.yes": "krank",
+        "values.disease.no": "gesund",
+    }.items():
+        if partner.page.input_value(f"[id='{control}']") != choice:
+            partner.page.select_option(f"[id='{control}']", choice)
+            partner.reach("match")
+    check_and_return(partner, "partner-has-matched", restart=True)
+    head, row = (partner.page.locator(cells).all_inner_texts() for cells in ("th", "td"))
+    read, (_, age, sex, chol, _, disease) = dict(zip(head, row, strict=False)), next(patients(3))
+    assert (float(read["age"]), read["sex"], read["disease"]) == (age, sex, disease)
+    assert float(read["cholesterol"]) == pytest.approx(chol, abs=0.5)
+    partner.go_on("approve")
+    partner.review()
+    partner.confirm()
+
+
+def train(founder):
+    founder.see("#begin:text-is('Begin without Long Beach')")
+    check(founder, "founder-waits")
+    founder.click("#begin")
+    check(founder, "founder-begins")
+    founder.confirm()
+    founder.see("[data-step=train], [data-step=answer]")
+    check(founder, "training")
+    founder.page.reload()
+
+
+def take_results(founder, budapest, zurich, folder):
+    for site in (founder, budapest, zurich):
+        site.reach("answer")
+        assert str(3 * ROWS) in site.window.text(".figures")
+        assert site.window.text(".figures") == founder.window.text(".figures")
+    check_and_return(founder, "founder-answer")
+    check_and_return(zurich, "partner-answer", restart=True)
+    assert TITLE in budapest.download("#report").read_text()
+    ours, theirs = (load_file(site.download("#model")) for site in (founder, zurich))
+    assert ours
+    assert all((ours[name] == theirs[name]).all() for name in ours)
+
+    # These differ only in the column that has another unit.
+    new = [["low", 55, "male", 140, "", "no"], ["high", 55, "male", 340, "", "yes"]]
+    zurich.page.fill("#keep", "Fallnummer")
+    file = zurich.download("#predictions", german_workbook(folder / "neu.xlsx", new, columns=-1))
+    _, low, high = csv.reader(file.read_text().splitlines())
+    assert {"low", "no"} <= set(low)
+    assert {"high", "yes"} <= set(high)
+    check(zurich, "partner-has-predictions")
+
+
+def test_three_sites_do_a_whole_study_on_their_pages(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("s")
+    with browser() as chromium, ExitStack() as stack:
+        sites = [stack.enter_context(owner(chromium, folder / name)) for name in "abc"]
+        founder, budapest, zurich = sites
+        draft(founder, folder)
+        first, second = invite(founder)
+        (folder / "invitation.txt").write_text(first)
+        join_with_the_same_columns(budapest, first, folder)
+        join_with_a_german_workbook(zurich, second, folder)
+        train(founder)
+        take_results(*sites, folder)
+
+        guest = chromium.open(founder.call("dashboard.open", read_only=True)["url"])
+        guest.page.wait_for_selector(".figures")
+        assert not guest.count("button:visible, input:visible")
+
+        founder.click("#repeat")
+        founder.page.get_by_label("Long Beach", exact=True).uncheck()
+        check(founder, "founder-repeats")
+        founder.confirm()
+        budapest.reach("approve")
+        check(budapest, "partner-is-asked-again")
