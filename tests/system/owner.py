@@ -6,15 +6,15 @@ The test of a whole study and the program of the tutorial both use the page thro
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from cli.local.daemons import wait_until
 from gossipd.client import Target, call
 from tests.system.browser import Browser
 
@@ -28,7 +28,7 @@ class Owner:
 
     def __init__(self, chromium: Browser, folder: Path) -> None:
         self._chromium, self.folder = chromium, folder
-        self._process: int | None = None  # a pidfd, because the daemon is not our child
+        self._pid: int | None = None
         self.clicks = 0
 
     def open(self) -> None:
@@ -42,7 +42,7 @@ class Owner:
             check=True,
             timeout=LIMIT_S,
         ).stdout
-        self._process = os.pidfd_open(self.call("node.info")["pid"])
+        self._pid = self.call("node.info")["pid"]
         rights = ["clipboard-read", "clipboard-write"]
         link = self.printed.split()[-1]
         self.window = self._chromium.open(link, viewport=LAPTOP, permissions=rights)
@@ -59,22 +59,23 @@ class Owner:
         self.page.click("#stop")
         self.page.click("#confirm")
         self.page.wait_for_selector("#connection:has-text('has stopped')")
-        assert self._ends_within(LIMIT_S)
+        wait_until(self._has_ended, LIMIT_S, "the daemon ends")
         self.page.context.close()
 
     def end(self) -> None:
         """Leave no daemon behind, also after a failure."""
         for number in (signal.SIGTERM, signal.SIGKILL):
-            if self._process is not None and not self._ends_within(0):
-                signal.pidfd_send_signal(self._process, number)
-                self._ends_within(STOP_S)
+            if self._pid is not None and not self._has_ended():
+                with suppress(TimeoutError, ProcessLookupError):
+                    os.kill(self._pid, number)
+                    wait_until(self._has_ended, STOP_S, "the daemon ends")
 
-    def _ends_within(self, limit_s: float) -> bool:
-        assert self._process is not None
-        if has_ended := bool(select.select([self._process], [], [], limit_s)[0]):
-            os.close(self._process)
-            self._process = None
-        return has_ended
+    def _has_ended(self) -> bool:
+        """The daemon is not our child, and may stay a zombie in a container."""
+        try:
+            return "State:\tZ" in Path(f"/proc/{self._pid}/status").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return True
 
     def see(self, selector: str) -> None:
         """Wait until the page shows this and is at rest. Fails at once if it shows an error."""

@@ -103,7 +103,7 @@ def draft(founder, folder):
     founder.go_on("columns")
 
     assert "4 " in founder.window.text(".card:has(h2:text('What is left out'))")
-    founder.page.get_by_label("Use as: room").select_option("left out")
+    founder.page.get_by_label("Kind: room").select_option("left out")
     # The new draft arrives while the founder types.
     founder.page.get_by_label("Description: age").press_sequentially("years at the")
     founder.see(".column:has(h3:text('room')) .badge")

@@ -40,6 +40,10 @@ export class Chart {
       axis.major_label_text_font_size = "11px";
       if (axis.ticker) axis.ticker.desired_num_ticks = 4;
     }
+    if (this.isTime) {
+      plot.yaxes[0].ticker.min_interval = 1; // members are counted
+      Object.assign(plot.xaxes[0].formatter, { milliseconds: "%T", seconds: "%T", minsec: "%T", minutes: "%H:%M", hours: "%H:%M" });
+    }
     for (const grid of [...plot.xgrids, ...plot.ygrids]) grid.grid_line_color = colour("grid");
     Plotting.show(plot, this.figure.querySelector(".plot"));
   }

@@ -20,7 +20,7 @@ export function dataChooser(activity, kind, label, look) {
 }
 
 export function otherDataChooser(activity, look = "plain") {
-  return study.may.choose_data && dataChooser(activity, study.status.study.needs, "Choose other data", look);
+  return study.may.choose_data && study.status.study && dataChooser(activity, study.status.study.needs, "Choose other data", look);
 }
 
 // What is left out of the data, and why.
@@ -60,7 +60,7 @@ function readingFields(reading, activity) {
   const of = (id) => ({ id, value: reading[id], onchange: ({ target }) => change({ [id]: target.value }) });
   return [
     field("Sheet", h("input", of("sheet")), "Its name, if there are several"),
-    field("Decimal sign", select(of("decimal"), [AUTOMATIC, [".", "Point: 1.5"], [",", "Comma: 1,5"]])),
+    field("Decimal mark", select(of("decimal"), [AUTOMATIC, [".", "Point: 1.5"], [",", "Comma: 1,5"]])),
     field("Dates", select(of("dates"), [AUTOMATIC, ["day first", "Day first"], ["month first", "Month first"]])),
     missingField("missing", "*", change),
   ];

@@ -47,7 +47,7 @@ function drawColumn(column, activity) {
     ),
     h(
       ".stack.close",
-      h(".described", !column.is_outcome && field(label("Use as"), kindSelect(column, activity)), isUsed && field(label("Description"), text("descriptions", column.description))),
+      h(".described", !column.is_outcome && field(label("Kind"), kindSelect(column, activity)), isUsed && field(label("Description"), text("descriptions", column.description))),
       isUsed && folded(label(kind === "number" ? "Unit and missing values" : "Meaning of the values"), h(".fields", more, missingField(idOf("missing", name), name, change))),
     ),
   );

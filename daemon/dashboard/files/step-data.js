@@ -13,12 +13,13 @@ export function studyCard({ title, purpose, contact, asker, sites, outcome }, ..
 
 function needs({ needs: kind, columns, classes }) {
   const column = ({ name, unit, description }) => h("li", unit ? `${name} (${unit})` : name, h("p.quiet", description));
-  const isPictures = kind === "pictures";
+  if (kind === "other") return h("p.quiet", "Ask the study's contact which data it needs. ", STAYS);
+  const isPictures = kind === "pictures" && !columns.length;
   return card(
     isPictures ? "You need pictures of these classes" : "You need a table with these columns",
     h("ul.needed", isPictures ? classes.map((name) => h("li", name)) : columns.map(column)),
     !isPictures && h("p", "Your names, codes and units may differ: you match them in the next step. Other columns are not used."),
-    h("p.quiet", FORMATS[kind], " ", STAYS),
+    h("p.quiet", kind === "pictures" && !isPictures ? "Choose the folder that has the table and its pictures." : FORMATS[kind], " ", STAYS),
   );
 }
 
@@ -30,6 +31,7 @@ export function dataStep() {
     needs(asked),
     activity.footer(
       dataChooser(activity, asked.needs, asked.needs === "pictures" ? "Choose your folder" : "Choose your table", "main"),
+      asked.needs === "other" && dataChooser(activity, "pictures", "Choose a folder"),
       mayCancel && activity.button("Back", () => study.act("steps.cancel"), { id: "back" }),
     ),
   ]);

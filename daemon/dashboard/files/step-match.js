@@ -104,7 +104,7 @@ class Codebook {
     const id = idOf("columns", name);
     this.refused.delete(name);
     const onchange = ({ target: { value } }) => this.correct(name, value === UNMEASURED ? { unmeasured: true } : { heading: value, unmeasured: false });
-    const choices = [!yours && ["", "Choose your column …"], ...study.state.file.headings, !column.is_outcome && [UNMEASURED, "We have no such column"]];
+    const choices = [!yours && ["", "Choose your column …"], ...study.state.file.headings, !column.is_outcome && [UNMEASURED, "Not measured at our site"]];
     const properties = { id, "aria-describedby": `${id}-error`, value: column.unmeasured ? UNMEASURED : yours, onchange };
     const state = problems.length ? ["To do", "attention"] : guesses.length ? ["Proposed", "proposed"] : column.unmeasured ? ["Left empty"] : ["Fits", "good"];
     return [

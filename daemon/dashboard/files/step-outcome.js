@@ -67,5 +67,5 @@ function eventFields(outcome) {
 function classesField() {
   const oninput = ({ target }) => study.edit({ classes: separated(target.value) });
   const input = h("input", { id: "classes", value: study.form.classes.join("; "), oninput });
-  return field("Classes that only other sites have", input, "Optional. Separate them with semicolons.");
+  return field("Further classes", input, "Optional: those that only other sites have. Separate them with semicolons.");
 }
