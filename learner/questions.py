@@ -90,7 +90,7 @@ class DraftJob(Question[str]):
 class ShowDraft(Question[tuple[str, Table]]):
     """The text of a drafted job, and the `draft` of the method steps.state."""
 
-    answered_by = "learner.drafts.previews:of_draft"
+    answered_by = "learner.drafts.proposals.previews:of_draft"
 
     draft: DraftJob
 
@@ -110,7 +110,7 @@ class Shown:
 class ShowData(Question[Shown]):
     """The first rows of data, and how they fit the `job` with the proposed matching."""
 
-    answered_by = "learner.drafts.previews:of_data"
+    answered_by = "learner.drafts.proposals.previews:of_data"
 
     source: str
     job: str

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from typing import Any
 
 from daemon.version import VERSION
 
 MOST_NAMES = 12
+AS_SITE = " The others see you as {}."
 MAIL = """\
 Please train with us. Your data stay on your machine: gossipd sends models and totals only.
 These can reveal something about your records; you read what this job does about it in step 3.
@@ -43,9 +45,15 @@ def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
         data=data,
         ticket=answer["ticket"],
         until=time.strftime("%Y-%m-%d %H:%M", time.localtime(answer["expires_at"])),
-        name=f" The others see you as {answer['site']}." if answer.get("site") else "",
+        name=AS_SITE.format(answer["site"]) if answer.get("site") else "",
         uses="one peer" if count == 1 else f"{count} peers",
     )
+
+
+def site_in(text: str, sites: Iterable[str]) -> str:
+    """The site that a mail addresses, or ''. Only the certificate proves it, after joining."""
+    words = " ".join(word for word in text.split() if word.strip(">"))
+    return max((site for site in sites if AS_SITE.format(site) in words), key=len, default="")
 
 
 def _wanted(data: dict[str, Any]) -> tuple[str, str]:

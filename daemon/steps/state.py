@@ -76,6 +76,7 @@ class Invited:
     ticket: str
     job: str
     study: View
+    site: str = ""  # that the mail addresses
 
 
 @dataclass(frozen=True, slots=True)

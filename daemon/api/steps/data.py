@@ -15,8 +15,9 @@ from typing import Any, Literal
 
 import trio
 
+from daemon.advice.invitation import site_in
 from daemon.api.overlay import join
-from daemon.api.steps.status import state_of, study_of, takes_data
+from daemon.api.steps.status import is_summing, state_of, study_of, takes_data
 from daemon.api.steps.working import changed, look, renewed, working, wrong
 from daemon.config.remembered import OF_UPLOAD, remember_also
 from daemon.config.settings import DataSettings
@@ -56,6 +57,7 @@ class Reading:
     decimal: Literal["", ".", ","] | None = None
     dates: Literal["", "day first", "month first"] | None = None
     missing: dict[str, list[str | float]] | None = None
+    brightness: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +93,7 @@ async def read_invitation(node: Node, /, text: str) -> dict[str, Any]:
             raise wrong("ticket", f"{error.problems[0]}; {advice}") from None
         if job.trains_script:
             raise wrong("ticket", "This job trains a script of yours, so join it in a terminal.")
-        invited = Invited(write_ticket(ticket), job_text, study_of(job))
+        invited = Invited(write_ticket(ticket), job_text, study_of(job), site_in(text, job.study.sites))
         await settle(node, invited=invited, chosen=None, draft=None, form=Form())
     return await state_of(node)
 
@@ -179,7 +181,8 @@ async def _read(node: Node, chosen: Chosen, study: Job | None) -> Chosen:
         **{"notes": [], "headings": [], "rows": []},
         **shown.file,
     }
-    match = shown.match and reworded(shown.match)
+    if match := shown.match:
+        match = reworded(match) | {"field": field_of("; ".join(match["problems"]), "")}
     return replace(chosen, given=shown.given, matching=shown.matching, file=file, match=match)
 
 
@@ -200,11 +203,14 @@ async def correct(
     """Read the chosen data again, with further corrections.
 
     `columns` has, by the job's names, the owner's `heading`, `values` or `factor`, or `unmeasured`.
-    `reading` has the `sheet`, and `decimal`, `dates` and `missing` as under [data]."""
+    `reading` has the `sheet`, and `decimal`, `dates` and `missing` as under [data]; its
+    `brightness` confirms pictures that are unlike the job's."""
     async with working(node, READING, "upload"):
         chosen = chosen_data(node)
         how = {k: v for k, v in asdict(changed(Reading(), reading)).items() if v is not None}
         sheet = how.pop("sheet", chosen.sheet)
+        if how.pop("brightness"):
+            how["factors"] = chosen.given.get("factors", {}) | {"brightness": 1}
         given = chosen.given | how
         for name, said in (columns or {}).items():
             given = _corrected(given, chosen, name, said)
@@ -231,7 +237,7 @@ def _corrected(given: View, chosen: Chosen, name: str, said: object) -> View:
     if values and len({*values.values()}) < len(values):
         raise wrong(field, "One of your values is chosen twice. Give each one meaning.")
     others = [one for one in given.get("unmeasured", ()) if one != name]
-    found = given | {"unmeasured": others + [name] * now.unmeasured}
+    found: View = given | {"unmeasured": others + [name] * now.unmeasured}
     for part, value in zip(PARTS, (now.heading or None, values, now.factor), strict=True):
         found[part] = {key: one for key, one in given.get(part, {}).items() if key != name}
         if value is not None and not now.unmeasured:
@@ -246,14 +252,17 @@ async def use(node: Node, /) -> dict[str, Any]:
         chosen, study, invited = chosen_data(node), await _study(node), node.steps.state.invited
         if study is None or not (chosen.match and chosen.match["fits"]):
             raise wrong("upload", "These data do not fit the study yet. Correct what is marked.")
-        before = node.config.data
-        configure(node, settings_of(node, chosen, study.name))
+        if is_summing(node.catalogue.first):
+            raise wrong("upload", "The answer is being computed from your data. Wait for it.")
+        before = node.config
+        node.config = replace(before, data=settings_of(node, chosen, study.name))
         if invited is not None and node.catalogue.may_change_network():
             try:
                 await _join(node, invited.ticket)
             except RpcError:
-                configure(node, before)
+                node.config = before
                 raise
+        configure(node, node.config.data)
         node = await renewed(node)
         await settle(node, chosen=None, invited=None)
     return await state_of(node)

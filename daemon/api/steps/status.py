@@ -35,7 +35,6 @@ OWN_TURN = {
     "outcome": "Choose what the study is to predict.",
     "columns": "Check what the study will use of your data.",
     "study": "Describe the study, and name its sites.",
-    "approve": "The study waits for your approval.",
 }
 # Where `roster.REMEDIES` has a command.
 REMEDIES = roster.REMEDIES | {
@@ -44,6 +43,10 @@ REMEDIES = roster.REMEDIES | {
     Standing.TWICE: "Two machines stand for {site}; the founder has to revoke one.",
     Standing.NOT_APPROVED: "Ask {site} to open its page and approve the study.",
     Standing.MISFIT: "{site} sees on its page what to correct.",
+}
+OF_ISSUER = {
+    Standing.NOT_INVITED: "Make an invitation for each site that has none.",
+    Standing.NOT_JOINED: "Send each site its invitation. It joins once it has chosen its data.",
 }
 
 
@@ -67,7 +70,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "revision": state.revision,
         **asdict(_headline(node, job, step)),
         "study": study_of(posted.job) if posted else invited and invited.study,
-        "site": job.local.sites.of(me),
+        "site": invited.site if invited else job.local.sites.of(me),
         "sites": [
             {
                 "name": site.name,
@@ -83,7 +86,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
         "data": Path(path_of(job.config.data.source)).name,
         "may": {
-            "choose_data": takes_data(job),
+            "choose_data": takes_data(job) and not is_summing(job),
             "invite": bool(progress.roster and node.registrar and node.credentials.may_enrol),
             "begin_without": names if may_post and roster.could_begin(job, absent) else [],
             "repeat": may_post and step in ("train", "answer"),
@@ -96,6 +99,13 @@ def takes_data(job: LocalJob) -> bool:
     """Whether the page can choose this job's data. An added job has them from `job.join`."""
     is_script = job.posted is not None and job.posted.job.trains_script
     return job.config.learner.enabled and not job.id and not is_script
+
+
+def is_summing(job: LocalJob) -> bool:
+    """Whether the study's totals have begun and go on, so that other data would make them fail."""
+    if (study := job.study) is None or job.local.progress.state == "failed":
+        return False
+    return bool(study.totals.count) and study.stage().state in ("computing", "waiting")
 
 
 def _step(node: Node, job: LocalJob) -> str:
@@ -118,24 +128,41 @@ def _step(node: Node, job: LocalJob) -> str:
 
 
 def _headline(node: Node, job: LocalJob, step: str) -> Headline:
+    state = job.local.progress.state
     if step in OWN_TURN:
-        return Headline("attention" if step == "approve" else "quiet", OWN_TURN[step])
-    if job.posted is None and not node.overlay.links:
-        return Headline("quiet", "This site is connecting to the others.")
+        return Headline("quiet", OWN_TURN[step])
+    if step == "approve":
+        return Headline("attention", "The study waits for your approval.", _why_again(job))
     found, awaited = headline(node, job), roster.awaited_sites(job)
-    if step == "wait" and awaited and (found.tone == "quiet" or found.sentence == awaited[0]):
-        sites = [site for site in missing(job.local.progress.roster) if site.state in REMEDIES]
-        advice = REMEDIES[sites[0].state].format(site=sites[0].name) if sites else ""
-        if job.local.progress.state not in ("paused", "stopped"):
-            return Headline("quiet", awaited[0], advice)
+    if job.posted is None and found.tone == "quiet":
+        return Headline("quiet", "This site waits for the study to arrive from the others.")
+    if step == "answer" and found.tone == "quiet" and not state.startswith("finished"):
+        return Headline("good", "The study is finished.")  # its learner is loading again
+    is_idle = found.tone == "quiet" and state not in ("paused", "stopped")
+    if step == "wait" and awaited and (is_idle or found.sentence == awaited[0]):
+        remedies = REMEDIES | (OF_ISSUER if node.registrar and node.credentials.may_enrol else {})
+        sites = [site for site in missing(job.local.progress.roster) if site.state in remedies]
+        advice = remedies[sites[0].state].format(site=sites[0].name) if sites else ""
+        return Headline("quiet", awaited[0], advice)
     texts = for_page(found.sentence), for_page(found.advice, may_be_empty=True)
     return Headline(found.tone, *(re.sub(r"\bpeer(?=s?\b)", "site", text) for text in texts))
+
+
+def _why_again(job: LocalJob) -> str:
+    """Why an owner is asked who has approved or submitted before; else ''."""
+    if not job.board.unapproved:
+        return (
+            "Sites have joined or left since you last agreed. With secure aggregation, each site"
+            " confirms among whom its updates are hidden."
+        )
+    return "The study is repeated or changed, so you are asked again." * bool(job.board.approval.run)
 
 
 def study_of(job: Job) -> View:
     """Who asks what, and why."""
     study, data = job.study, job.data
     used = {name: one for name, one in data.columns.items() if one.get("kind") != "left out"}
+    has_pictures = data.classes or any(one.get("kind") == "picture" for one in used.values())
     return {
         "title": study.title or job.name,
         "purpose": study.purpose,
@@ -143,7 +170,7 @@ def study_of(job: Job) -> View:
         "asker": study.sites[0] if study.sites else "",
         "sites": [*study.sites],
         "outcome": [name for name, one in used.items() if one.get("predict")],
-        "needs": "table" if used or data.attached else "pictures" if data.classes else "other",
+        "needs": "pictures" if has_pictures else "table" if used or data.attached else "other",
         "columns": [
             {"name": name, "description": one.get("description", ""), "unit": one.get("unit", "")}
             for name, one in [*used.items()][:MOST_COLUMNS]

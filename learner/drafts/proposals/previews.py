@@ -21,6 +21,7 @@ from gossipd.inputs.proposal import Match
 from gossipd.inputs.value_labels import with_label
 from learner.data.account import HEADING, NOTHING
 from learner.data.disk import folders
+from learner.data.disk.brightness import CONFIRMED
 from learner.data.tables.files.cells import number_text
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.matching import Fit, fit
@@ -61,7 +62,7 @@ def of_data(question: ShowData) -> Shown:
         if job is not None and job.data.columns:
             match, matching = _matched(question.source, table, job, own)
             return Shown(file, match, given, matching)
-    return Shown(file, job and _checked(question.source, job, own), given, merged(given))
+    return Shown(file, _checked(question.source, job, own) if job else None, given, merged(given))
 
 
 def _folder(path: Path) -> View:
@@ -94,7 +95,7 @@ def _still_valid(own: OwnTable, table: Table) -> View:
     def is_here(name: str) -> bool:
         if name in own.names:
             return own.names[name] in table.columns
-        return name == ALL_COLUMNS or bool(matched([name], table.columns))
+        return name in (ALL_COLUMNS, CONFIRMED) or bool(matched([name], table.columns))
 
     return {
         part: {name: value for name, value in getattr(own, part).items() if is_here(name)}

@@ -1,0 +1,288 @@
+"""The methods behind the page's steps. Child processes and the node's renewal are left out."""
+
+import json
+import os
+import random
+import re
+import secrets
+import subprocess
+import textwrap
+
+import pytest
+import trio
+from PIL import Image
+
+from cli.control.approval import consent
+from daemon.api.methods import declared
+from daemon.api.steps import data, founding, working
+from daemon.config.remembered import recall, remember, remember_also
+from daemon.control.errors import RpcError
+from daemon.previews import preview
+from daemon.steps.state import Steps
+from daemon.steps.wording import COMMAND, field_of, for_page
+from learner import programs
+from learner.data.tables.picture_paths import Finder
+
+STUDY = {"outcome": "disease", "title": "Hearts", "sites": ["North", "South", "West"]}
+ILL = {"disease": {"heading": "Spalte 4", "values": {"yes": "K", "no": "G"}}}
+
+
+@pytest.fixture(autouse=True)
+def in_process(monkeypatch, tmp_path):
+    async def ask(question):
+        await trio.sleep(1)
+        with programs.prepared(question) as call:
+            said = programs.reply(programs.function_named(question.answered_by), call.stdin)
+        return programs.answer_in(subprocess.CompletedProcess([], 0, said), question)
+
+    async def renewed(node):
+        return node
+
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(working, "ask", ask)
+    monkeypatch.setattr(data, "renewed", renewed)
+    monkeypatch.setattr(founding, "renewed", renewed)
+
+
+def ward(*, german=False):
+    draw = random.Random(1)
+    lines = [
+        "Alter;sex;Cholesterin (mmol/l);Spalte 4" if german else "age,sex,chol (mg/dl),disease"
+    ]
+    for row in range(60):
+        age, chol = (round(draw.gauss(55, 9)), round(draw.gauss(250, 40))) if row else (63, 232)
+        is_male, is_ill = row % 3 == 0, row % 4 == 0
+        if german:
+            cells = age, "männlich" if is_male else "weiblich", f"{chol / 38.665:.2f}", "GK"[is_ill]
+            lines.append(";".join(map(str, cells)).replace(".", ","))
+        else:
+            lines.append(f"{age},{'male' if is_male else 'female'},{chol},{('no', 'yes')[is_ill]}")
+    return "\n".join(lines)
+
+
+def place(peer, name, upload=""):
+    upload = upload or secrets.token_hex(16)
+    file = peer.node.steps.uploads.place(upload, name)
+    file.parent.mkdir(parents=True, exist_ok=True)
+    return upload, file
+
+
+async def choose(peer, text):
+    upload, file = place(peer, "ward.csv")
+    file.write_text(text, "utf-8")
+    return await peer.call("steps.choose", upload=upload)
+
+
+async def founder(start, **form):
+    peer = await start("a")
+    await choose(peer, ward())
+    await peer.call("steps.submit", form=STUDY | form)
+    await peer.until(lambda: peer.progress.roster and peer.progress.roster[0].peer)
+    return peer
+
+
+async def step(peer):
+    return (await peer.call("steps.status"))["step"]
+
+
+async def field(peer, method, **params):
+    with pytest.raises(RpcError) as caught:
+        await peer.call(method, **params)
+    assert not re.search(f"{COMMAND}|uploads", str(caught.value))
+    return caught.value.data["field"]
+
+
+async def test_a_founder_corrects_and_describes_the_columns_of_a_study(peers):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        assert await step(a) == "start"
+        assert (await choose(a, ward()))["file"]["rows"][0] == ["63", "male", "232", "yes"]
+        assert await field(a, "steps.draft") == await step(a) == "outcome"
+        found = await a.call("steps.draft", form=STUDY | {"kinds": {"age": "left out"}})
+        assert found["draft"]["account"] == ["columns not used: age: as you have chosen"]
+        assert await step(a) == "columns"
+        labels = {"sex": {"male": "men", "rare": "one patient"}}
+        await a.call("steps.save", form={"descriptions": {"chol (mg/dl)": "fat"}, "labels": labels})
+        assert Steps(a.config.data_dir).state == a.node.steps.state
+
+        await a.call("steps.submit", form={"secure_aggregation": True, "statistics": True})
+        job = a.job.posted.job
+        assert (job.study.title, job.peers_needed, job.has_statistics) == ("Hearts", 3, True)
+        assert job.data.columns["chol"]["description"] == "fat"
+        assert job.data.columns["sex"]["labels"] == {"male": "men"}
+        assert "uploads" not in job.to_json()
+        assert a.job.board.only_masked
+        await choose(a, ward())
+        with pytest.raises(RpcError, match="in a study already"):
+            await a.call("steps.submit")
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        {"title": " "},
+        {"sites": ["North", "north"]},
+        {"sites": ["", "South", "West"]},
+        {"epsilon": 1e-9},
+        {"epsilon": "three"},
+        {"statistics": True, "epsilon": 3},
+        {"secure_aggregation": True, "sites": ["North", "South"]},
+        {"events": [], "outcome": "sex", "time": "age"},
+        {"kinds": {"sex": "number"}},
+        {"base": "a/folder"},
+    ],
+)
+async def test_a_mistake_names_its_field(peers, form):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        await choose(a, ward())
+        assert await field(a, "steps.submit", form=STUDY | form) == next(iter(form))
+        assert a.job.posted is None
+
+
+async def test_a_study_of_pictures_reads_no_settings_in_their_folder(peers):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        upload, file = place(a, "scans/gossipd.toml")
+        file.write_text('[data]\nsource = "digits"')
+        for n in range(40):
+            file = place(a, f"scans/{('cat', 'dog')[n % 2]}/{n}.png", upload)[1]
+            Image.frombytes("L", (16, 16), random.Random(n).randbytes(256)).save(file)
+        found = await a.call("steps.choose", upload=upload)
+        assert found["file"]["classes"] == {"cat": 20, "dog": 20}
+        await a.call("steps.submit", form=STUDY | {"outcome": "", "pretrained": False})
+        assert a.node.config.data.source == f"folder:{file.parents[1]}"
+        assert (await a.call("steps.choose", upload=upload))["match"]["fits"]
+        assert await field(a, "steps.match", reading={"sheet": "../../other.csv"}) == "sheet"
+        assert not (await choose(a, ward()))["match"]["fits"]
+
+
+async def test_an_invitation_stays_the_same_until_it_is_used_or_the_address_changes(peers):
+    async with peers(certified=True) as start:
+        a = await founder(start)
+        south, west = (await a.call("steps.invite", address="127.0.0.1"))["invitations"]
+        assert "gossipd open" in south["text"]
+        assert (await a.call("steps.invite"))["invitations"] == [south, west]
+        assert await field(a, "steps.invite", address="my machine") == "address"
+        await start("b", ticket=south["text"])
+        (new,) = (await a.call("steps.invite", address="localhost"))["invitations"]
+        assert (new["site"], new["ticket"] == west["ticket"]) == ("West", False)
+
+
+async def test_a_pasted_mail_shows_the_study_and_keeps_its_ticket(peers, monkeypatch):
+    async with peers(certified=True) as start, peers(certified=True) as start_alone:
+        a, b = await founder(start, purpose="Why not"), await start_alone("b")
+        monkeypatch.setattr(data, "ask_for_job", lambda *_: preview(a.catalogue, "", "id"))
+        mail = (await a.call("steps.invite", address="127.0.0.1"))["invitations"][0]["text"]
+        assert await field(b, "steps.ticket", text=mail[:200]) == "ticket"
+        await b.call("steps.ticket", text="\n> ".join(textwrap.wrap(mail, 60)))
+        study = (await b.call("steps.status"))["study"]
+        assert (study["asker"], study["purpose"], await step(b)) == ("North", "Why not", "data")
+        assert (await b.call("steps.status"))["site"] == "South"
+        assert (await choose(b, ward(german=True)))["match"]
+
+        readable = [n for n, one in declared().items() if n.startswith("steps.") and one.read_only]
+        said = json.dumps([await peer.call(name) for peer in (a, b) for name in readable])
+        assert not re.search("gossipd-ticket|weiblich", said)
+        for before in ("data", "start"):
+            await b.call("steps.cancel")
+            assert await step(b) == before
+        assert not [*b.node.steps.uploads.folder.glob("*/*")]
+
+
+async def test_a_partner_matches_names_values_and_units_once(peers):
+    async with peers(certified=True) as start:
+        await founder(start)
+        b = await start("b", site="South")
+        await b.until(lambda: b.job.posted)
+        assert await step(b) == "data"
+        found = (await choose(b, ward(german=True)))["match"]
+        assert not re.search(rf"{COMMAND}|\[data", json.dumps(found))
+        assert await field(b, "steps.use") == "upload"
+        assert await field(b, "steps.match", columns={"chol": {"factor": 0}}) == "columns.chol"
+        assert await field(b, "steps.match", reading={"codebook": "a.csv"}) == "codebook"
+        found = (await b.call("steps.match", columns=ILL))["match"]
+        assert found["rows"][0] == ["63", "231.99", "yes", "male"]
+        await b.call("steps.use")
+
+        assert (await choose(b, ward(german=True)))["match"]["rows"] == found["rows"]
+        assert (await choose(b, ward()))["match"]["rows"][0] == ["63", "232", "yes", "male"]
+        found = (await b.call("steps.match", columns={"age": {"unmeasured": True}}))["match"]
+        assert (found["fits"], found["rows"][0][0]) == (True, "")
+        await b.call("steps.use")
+        (kept,) = b.node.steps.uploads.folder.glob("*/*")
+        assert b.node.config.data.source == f"csv:{kept}"
+        assert next_start(b.config.data_dir).config.data == b.node.config.data
+
+
+async def test_the_approval_has_all_words_of_the_terminal(peers, tmp_path):
+    async with peers(certified=True) as start:
+        await founder(start, secure_aggregation=True, purpose="All; see gossipctl --help")
+        (tmp_path / "b.csv").write_text(ward())
+        b = await start("b", site="South", data={"source": f"csv:{tmp_path / 'b.csv'}"})
+        await b.until(lambda: b.job.posted and b.local.sites.members_of("North"))
+        assert await step(b) == "approve"
+        found = await b.call("steps.approval")
+        terminal = consent(await b.call("job.show"), {"neighbours": b.overlay.links})
+        lines = [line for part in found["parts"] for line in part["lines"]]
+        assert (
+            " ".join(f"{one['label']} {one['text']}" for one in lines).split() == terminal.split()
+        )
+        await b.call("job.approve", **found["params"])
+        assert await step(b) == "wait"
+
+
+async def test_a_step_ends_without_its_page_but_not_without_its_daemon(peers):
+    async with peers() as start:
+        a = await start("a")
+        with trio.move_on_after(0.5):
+            await choose(a, ward())
+        assert await step(a) == "outcome"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: field(a, "steps.draft", form=STUDY))
+            await trio.sleep(0.5)
+            assert (await a.call("steps.status"))["busy"]
+            a.node.stop()
+        assert a.node.steps.state.draft is None
+
+
+def next_start(data_dir, file=None, **flags):
+    short = {"node.data_dir": str(data_dir), "control.socket": "/run/unused.sock"}
+    return recall(file, flags=short | flags, environ={})
+
+
+def test_the_settings_of_an_upload_and_of_other_data_stay_apart(tmp_path):
+    (file := tmp_path / "own.toml").write_text("[data.factors]\nchol = 38")
+    remember(next_start(tmp_path, file))
+    source = f"csv:{tmp_path}/uploads/{'a' * 32}/ward.csv"
+    remember_also(tmp_path, {"data.source": source, "data.factors": {}, "data.decimal": ","})
+    found = next_start(tmp_path).config.data
+    assert (found.source, found.factors, found.decimal) == (source, {}, ",")
+    other = next_start(tmp_path, **{"data.source": "digits"})
+    assert (other.config.data.factors, other.config.data.decimal) == ({"chol": 38}, "")
+    assert "chosen on the page" in other.warnings[0]
+
+
+def test_an_uploaded_table_names_only_files_of_its_upload(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (folder := tmp_path / "uploads" / ("a" * 32) / "scans").mkdir(parents=True)
+    (outside := tmp_path / "outside.png").touch()
+    (inside := folder / "inside.png").touch()
+    up = os.path.relpath(outside, folder)
+    for cell in (str(outside), up, f"scans/{up}", "~/outside.png"):
+        assert Finder(folder).path(cell) == ""
+    assert Finder(folder).path("scans/inside.png") == str(inside)
+    assert Finder(folder.parents[1]).path(str(outside)) == str(outside)
+
+
+@pytest.mark.parametrize(
+    ("text", "shown", "at"),
+    [
+        (f"/home/a b/uploads/{'a' * 32}/w.csv: is empty", "w.csv: is empty", ""),
+        ("It is away; see: gossipctl status. Ask it.", "It is away. Ask it.", ""),
+        ("a date; give --column 'a b=left out'", "a date; set its kind to “left out”", "kinds"),
+        ("only --unknown helps", "only --unknown helps", ""),
+    ],
+)
+def test_a_message_keeps_its_finding_and_gets_the_remedy_of_the_page(text, shown, at):
+    assert (for_page(text), field_of(text, "")) == (shown, at)
