@@ -93,7 +93,9 @@ async def read_invitation(node: Node, /, text: str) -> dict[str, Any]:
             raise wrong("ticket", f"{error.problems[0]}; {advice}") from None
         if job.trains_script:
             raise wrong("ticket", "This job trains a script of yours, so join it in a terminal.")
-        invited = Invited(write_ticket(ticket), job_text, study_of(job), site_in(text, job.study.sites))
+        invited = Invited(
+            write_ticket(ticket), job_text, study_of(job), site_in(text, job.study.sites)
+        )
         await settle(node, invited=invited, chosen=None, draft=None, form=Form())
     return await state_of(node)
 

@@ -155,7 +155,9 @@ def _why_again(job: LocalJob) -> str:
             "Sites have joined or left since you last agreed. With secure aggregation, each site"
             " confirms among whom its updates are hidden."
         )
-    return "The study is repeated or changed, so you are asked again." * bool(job.board.approval.run)
+    return "The study is repeated or changed, so you are asked again." * bool(
+        job.board.approval.run
+    )
 
 
 def study_of(job: Job) -> View:
