@@ -110,6 +110,8 @@ class Curve:
     median: float | None
     points: list[Point]
     is_median_withheld: bool = False  # else a median of None is not reached
+    median_low: float | None = None  # of its 95 % interval; None as for the median
+    median_high: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,11 +55,13 @@ def curves(
     for at, risk, ended in zip(drawn, at_risk, events, strict=True):
         # With several rows a patient, as many rows as so many patients have on average.
         fewest = -(-least * int(counts[at].sum()) // int(patients[at].sum()))
-        points, median = _curve(moments, risk, ended, marks, fewest, bool(hides_rows[at]))
+        shares = _shares(risk, ended)
+        points = _points(moments, risk, ended, marks, fewest, hides=bool(hides_rows[at]))
         records = None if hides_rows[at] else int(counts[at].sum())
         happened = None if hides_events[at] else int(counts[at, 1])
         is_withheld = bool(is_small(ended.sum(), fewest))
-        found.append(Curve(levels[at], records, happened, median, points, is_withheld))
+        median, low, high = (None if is_withheld else _halved(moments, one) for one in shares)
+        found.append(Curve(levels[at], records, happened, median, points, is_withheld, low, high))
     tests: tuple[LogRank | None, ...] = ()
     if len(drawn) > 1 and is_grouped:
         notes.append("There is no log-rank test, because rows of one id are dependent.")
@@ -99,26 +101,39 @@ def _life_table(steps: Floats, of_events: Floats, grid: Integers) -> Integers:
     return np.stack([at_risk, np.bincount(np.searchsorted(grid, of_events), minlength=len(grid))])
 
 
-def _curve(
-    times: Floats, at_risk: Integers, events: Integers, marks: Integers, least: int, hides: bool
-) -> tuple[list[Point], float | None]:
-    """The points at the `marks`, and the median. Intervals are Greenwood's, of log(−log). If the
-    curve `hides` its number of rows, it has no numbers at risk, and few digits."""
+def _shares(at_risk: Integers, events: Integers) -> Floats:
+    """[3, times]: the curve, and the ends of Greenwood's interval of its log(−log)."""
     survival = np.cumprod(1 - events / np.maximum(at_risk, 1))
     variance = np.cumsum(events / np.maximum(at_risk * (at_risk - events), 1))
+    errors, inside = np.zeros_like(survival), (survival > 0) & (survival < 1)
+    errors[inside] = np.sqrt(variance[inside]) / -np.log(survival[inside])
+    shares: Floats = survival ** np.exp(NORMAL_95 * np.outer([0, 1, -1], errors))
+    return shares
+
+
+def _halved(times: Floats, shares: Floats) -> float | None:
+    """The median. For the ends of a curve's interval, these are the ends of the median's
+    (Brookmeyer and Crowley, 1982)."""
+    halved = times[shares <= 0.5 + ROUNDING]
+    return rounded(halved[0]) if len(halved) else None
+
+
+def _points(
+    times: Floats, at_risk: Integers, events: Integers, marks: Integers, least: int, *, hides: bool
+) -> list[Point]:
+    """The curve at the `marks`. If it `hides` its number of rows, it has no numbers at risk, and
+    few digits."""
+    shares = _shares(at_risk, events)
     shows_share = _far_apart(np.cumsum(events)[marks], int(events.sum()), least)
     shows_risk = _far_apart(at_risk[0] - at_risk[marks], int(at_risk[0]), least)
     points = []
     for at, has_share, has_risk in zip(marks, shows_share, shows_risk, strict=True):
-        share, figures = survival[at], []
+        figures = []
         if has_share and at_risk[at] >= max(1, least):
-            error = np.sqrt(variance[at]) / -np.log(share) if 0 < share < 1 else 0.0
-            powers = np.exp(NORMAL_95 * error * np.array([0, 1, -1]))
-            figures = [rounded(share**power, 2 if hides else 8) for power in powers]
+            figures = [rounded(share, 2 if hides else 8) for share in shares[:, at]]
         risk = int(at_risk[at]) if has_risk and not hides else None
         points.append(Point(rounded(times[at]), risk, *figures))
-    halved = times[survival <= 0.5 + ROUNDING]
-    return points, rounded(halved[0]) if len(halved) and events.sum() >= least else None
+    return points
 
 
 def _far_apart(counts: Integers, end: int, least: int) -> list[bool]:

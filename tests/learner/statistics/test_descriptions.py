@@ -96,6 +96,8 @@ def test_curves_and_log_rank_agree_with_the_libraries(tmp_path):
         days, ill = (data[name][data["ward"] == curve.value] for name in ("days", "ill"))
         pooled = lifelines.KaplanMeierFitter().fit(days, ill)
         assert (curve.median or np.inf, curve.events) == (pooled.median_survival_time_, ill.sum())
+        ends = lifelines.utils.median_survival_times(pooled.confidence_interval_).iloc[0].tolist()
+        assert [curve.median_low or np.inf, curve.median_high or np.inf] == ends
         for time, at_risk, *figures in map(astuple, curve.points):
             expected = [pooled.predict(time), *pooled.confidence_interval_.asof(time)]
             assert at_risk == (days >= time).sum()
