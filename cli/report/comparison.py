@@ -19,9 +19,10 @@ MEANINGS = {
     "last": "the joint model after round {round}",
     "at home": "that model, fine-tuned at this site",
 }
+JOINT = "joint"  # what commands call "last"
 LEAST_IN_BIN = 10
 INTERVALS = "In brackets: 95 % intervals, where there are enough records for one."
-NOT_COMPARED = "To see what joining has brought, run gossipctl compare before this report."
+NOT_COMPARED = "It was not compared with a model of this site alone (gossipctl compare)."
 
 
 def counted(counts: Mapping[str, Any]) -> str:
@@ -38,17 +39,20 @@ def models(facts: Facts) -> list[Block]:
     """The verdict, and the figures of each model on records that did not choose it."""
     found = facts.comparison
     known = {name: found["models"][name] for name in SIDE_BY_SIDE if name in found["models"]}
-    meanings = [f"{name.capitalize()}: {MEANINGS[name].format_map(found)}." for name in known]
+    meanings = [
+        f"{named(name).capitalize()}: {MEANINGS[name].format_map(found)}." for name in known
+    ]
     head = f"On {counted(known['constant']['counts'])}. {' '.join(meanings)}"
     if found.get("event"):
         head += " An event is predicted where its probability is above 0.5."
     figures = {name: model["figures"] for name, model in known.items()}
     gain = known.get("last", {}).get("over_alone") or {}
     blocks: list[Block] = [
-        Paragraph(facts.verdict if "alone" in known else NOT_COMPARED),
         Paragraph(f"{head} {INTERVALS}"),
         _table(facts, figures, "last", gain),
     ]
+    if "alone" not in known and not facts.answer.get("evaluation"):
+        blocks.append(Paragraph(NOT_COMPARED))
     if (best := found["models"].get("best")) is not None:
         text = (
             f"Best: the joint model after round {best['round']}, on the {counted(best['counts'])}"
@@ -77,7 +81,13 @@ def _table(
         row = [title(facts, name, found.get("event") or "")]
         cells = [estimate(name, one.get(name), unit) for one in figures.values()]
         rows.append([*row, *cells, *[difference(name, gain.get(name), unit)] * bool(gain)])
-    return Table(("figure", *figures, *[f"{model} − alone"] * bool(gain)), rows)
+    head = ("figure", *figures, *[f"{model} − alone"] * bool(gain))
+    return Table([*map(named, head)], rows)
+
+
+def named(heading: str) -> str:
+    """The heading of a model's column, in the report's words."""
+    return heading.replace("last", JOINT)
 
 
 def title(facts: Facts, name: str, event: str = "") -> str:
@@ -90,7 +100,7 @@ def title(facts: Facts, name: str, event: str = "") -> str:
 def plots(facts: Facts) -> list[Block]:
     """The ROC curve and the calibration plot, where the task has them."""
     found = facts.comparison.get("models", {})
-    drawn = {name: found[name] for name in DRAWN if name in found}
+    drawn = {named(name): found[name] for name in DRAWN if name in found}
     event = facts.comparison.get("event")
     blocks: list[Block] = []
     if roc := {name: [(x, y) for x, y in one["roc"]] for name, one in drawn.items() if one["roc"]}:
@@ -108,7 +118,7 @@ def plots(facts: Facts) -> list[Block]:
             f"On the same {counted(found['constant']['counts'])}. A point of the calibration plot"
             f" stands for {span} predictions with similar probabilities."
         )
-        blocks += [Paragraph(text), Plot("Calibration", axes, lines, "ideal", has_marks=True)]
+        blocks += [Plot("Calibration", axes, lines, "ideal", has_marks=True), Paragraph(text)]
     return blocks
 
 

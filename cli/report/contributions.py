@@ -63,8 +63,7 @@ def took_part(found: Contributions, seen: list[dict[str, Any]]) -> list[Block]:
     has_sites = any(part["is_certified"] for part in sites + inherited)
     for title, parts in (("site", sites), ("inherited from", inherited)):
         if parts:
-            rows = [(_name(part, has_sites), records_of(part), rounds_of(part)) for part in parts]
-            blocks.append(Table((title, "training records", "rounds with steps"), rows))
+            blocks.append(_table(title, parts, has_sites))
     notes = [ROUGH * any(part["records"] and not part["is_exact"] for part in sites + inherited)]
     if found.get("model_sha256"):
         notes += _about_the_end(found)
@@ -81,6 +80,16 @@ def took_part(found: Contributions, seen: list[dict[str, Any]]) -> list[Block]:
     elif reasons := [(one["name"], one["left_out"]) for one in others if one["left_out"]]:
         blocks.append(Table(("member", WHY_NOT), reasons))
     return blocks
+
+
+def _table(title: str, parts: list[dict[str, Any]], has_sites: bool) -> Table:
+    head = [title, "training records", "rounds with steps", "held-out records"]
+    rows = [
+        [_name(part, has_sites), records_of(part), rounds_of(part), records_of(part, "held_out")]
+        for part in parts
+    ]
+    end = None if any(row[-1] for row in rows) else -1
+    return Table(head[:end], [row[:end] for row in rows])
 
 
 def _name(part: dict[str, Any], has_sites: bool) -> str:
@@ -100,11 +109,11 @@ def _about(records: int) -> str | None:
 
 def _about_the_end(found: Contributions) -> list[str]:
     mine, sites = found["model_sha256"], found["sites"]
-    notes = [f"The final tensors have the SHA-256 {mine}."]
+    notes = []
     if missing := [_not_ended(part) for part in sites if not part["has_ended"]]:
         notes.append(f"The last statement is missing of {', '.join(missing)}.")
     if apart := [part["name"] for part in sites if part["model_sha256"] not in ("", mine)]:
-        notes.append(f"Those of {', '.join(apart)} differ from them.")
+        notes.append(f"The final weights of {', '.join(apart)} differ from this site's.")
     return notes
 
 
@@ -112,11 +121,11 @@ def _not_ended(part: dict[str, Any]) -> str:
     return "an earlier member of " * bool(part["model_sha256"]) + str(part["name"])
 
 
-def records_of(part: dict[str, Any]) -> str | None:
+def records_of(part: dict[str, Any], which: str = "records") -> str | None:
     """None if the site does not tell."""
-    if part["records"] is None:
+    if part.get(which) is None:
         return None
-    return f"{'' if part['is_exact'] else 'about '}{part['records']}"
+    return f"{'' if part['is_exact'] else 'about '}{part[which]}"
 
 
 def rounds_of(part: dict[str, Any]) -> str:

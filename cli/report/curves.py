@@ -11,8 +11,13 @@ from cli.report.document import Chart, Plot
 WIDTH, HEIGHT = 460, 210
 LEFT, RIGHT, TOP, BOTTOM = 54, 10, 10, 30
 TICKS = 4
-SIDE, MARGIN = 300, 48  # of a square plot, and left of and below it
-STYLES = 4  # of lines, in page.css: --line-0 and so on
+SIDE, MARGIN = 240, 48  # of a square plot, and left of and below it
+COLOURS, DASHES = 4, 3  # of lines, in the page's style
+
+
+def line_style(number: int) -> str:
+    """The classes of a line. Dashes tell lines apart also without colours."""
+    return f"line-{number % COLOURS} dash-{number % DASHES}"
 
 
 def svg(chart: Chart) -> str:
@@ -51,7 +56,7 @@ def svg(chart: Chart) -> str:
             )
     for number, line in enumerate(lines):
         path = " ".join(f"{place_x(x):.1f},{place_y(y):.1f}" for x, y in line)
-        style = f'class="line line-{number % STYLES}"'
+        style = f'class="line {line_style(number)}"'
         if len(line) == 1:
             left, _, top = path.partition(",")
             parts.append(f'<circle {style} cx="{left}" cy="{top}" r="2.5"/>')
@@ -87,7 +92,7 @@ def square_svg(plot: Plot) -> str:
         f'<line class="diagonal" x1="{left}" y1="{bottom}" x2="{right}" y2="{top}"/>',
     ]
     for number, line in enumerate(plot.lines.values()):
-        places, style = [place(x, y) for x, y in line], f'class="line line-{number % STYLES}"'
+        places, style = [place(x, y) for x, y in line], f'class="line {line_style(number)}"'
         parts.append(f'<polyline {style} points="{" ".join(map(",".join, places))}"/>')
         if plot.has_marks:
             parts += [f'<circle {style} cx="{x}" cy="{y}" r="3"/>' for x, y in places]

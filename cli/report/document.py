@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+INDENT = "  "  # begins a row that belongs to the row above
+
 
 @dataclass(frozen=True, slots=True)
 class Paragraph:
@@ -15,11 +17,36 @@ class Paragraph:
 
 
 @dataclass(frozen=True, slots=True)
+class Answer:
+    """What a reader sees first. Each of the `figures` is a title, a value and a note."""
+
+    text: str
+    figures: Sequence[tuple[str, str, str]]
+
+
+@dataclass(frozen=True, slots=True)
+class Items:
+    """A list of statements."""
+
+    texts: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Forest:
+    """For each row of a table, an estimate with the ends of its interval, or None."""
+
+    spans: Sequence[tuple[float, float, float] | None]
+    is_ratio: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Table:
-    """Rows of cells; None is not known."""
+    """Rows of cells; None is not known. A page draws the `forest` plot beside them."""
 
     head: Sequence[str]
     rows: Sequence[Sequence[str | None]]
+    note: str = ""
+    forest: Forest | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +80,28 @@ class Plot:
     has_marks: bool = False
 
 
-Block = Paragraph | Table | Code | Chart | Plot
+@dataclass(frozen=True, slots=True)
+class Survival:
+    """Curves over a `time`: by name the points (time, share, low, high), and the numbers `at_risk`
+    at the `times` of the axis."""
+
+    title: str
+    time: str
+    times: Sequence[float]
+    lines: Mapping[str, Sequence[tuple[float, float, float, float]]]
+    at_risk: Mapping[str, Sequence[str]]
+    note: str
+
+
+@dataclass(frozen=True, slots=True)
+class Details:
+    """What few readers need. A page folds it away. It stands at the end of its section."""
+
+    title: str
+    blocks: Sequence[Block]
+
+
+Block = Paragraph | Answer | Items | Table | Code | Chart | Plot | Survival | Details
 
 
 @dataclass(frozen=True, slots=True)

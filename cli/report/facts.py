@@ -47,6 +47,11 @@ class Facts:
         return not self.job["job"].get("statistics", {}).get("only")
 
     @property
+    def is_private(self) -> bool:
+        """Whether the job asks for differential privacy."""
+        return bool(self.job["job"].get("privacy", {}).get("mechanism", "none") != "none")
+
+    @property
     def contributions(self) -> dict[str, Any]:
         """Whose records are in the model; {} from a daemon of an earlier release."""
         found: dict[str, Any] = self.record.get("contributions", {})

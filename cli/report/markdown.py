@@ -7,7 +7,20 @@ import re
 from collections.abc import Sequence
 from itertools import groupby
 
-from cli.report.document import Block, Chart, Code, Document, Paragraph, Plot, Table
+from cli.report.document import (
+    INDENT,
+    Answer,
+    Block,
+    Chart,
+    Code,
+    Details,
+    Document,
+    Items,
+    Paragraph,
+    Plot,
+    Survival,
+    Table,
+)
 from cli.tables import DASH, number
 
 POINTS = 12  # rounds in the table of a chart
@@ -42,8 +55,20 @@ def _block(block: Block) -> str:
     match block:
         case Paragraph(text, is_warning):
             return f"> **{escaped(text)}**" if is_warning else escaped(text)
-        case Table(head, rows):
-            return _table(head, rows)
+        case Answer(text, figures):
+            items = [
+                f"{name}: {value}" + f" ({note})" * bool(note) for name, value, note in figures
+            ]
+            return f"**{escaped(text)}**\n\n{_block(Items(items))}".strip()
+        case Items(texts):
+            return "\n".join(f"- {escaped(text)}" for text in texts)
+        case Details(title, blocks):
+            return "\n\n".join([f"### {escaped(title)}", *map(_block, blocks)])
+        case Table(head, rows, note):
+            return f"{_table(head, rows)}\n\n{escaped(note)}".strip()
+        case Survival():
+            head = [f"number at risk, by {block.time}", *(f"{time:g}" for time in block.times)]
+            return _table(head, [[name, *counts] for name, counts in block.at_risk.items()])
         case Code(text):
             longest = max((len(list(run)) for c, run in groupby(text) if c == "`"), default=0)
             fence = "`" * max(3, longest + 1)
@@ -56,7 +81,10 @@ def _block(block: Block) -> str:
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str | None]]) -> str:
     def line(cells: Sequence[str | None]) -> str:
-        return f"| {' | '.join(DASH if cell is None else escaped(cell) for cell in cells)} |"
+        indent = "&emsp;" * (cells[0] or "").startswith(INDENT)
+        return (
+            f"| {indent}{' | '.join(DASH if cell is None else escaped(cell) for cell in cells)} |"
+        )
 
     return "\n".join([line(head), f"|{' --- |' * len(head)}", *map(line, rows)])
 

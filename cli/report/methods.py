@@ -56,6 +56,7 @@ def summary(facts: Facts) -> str:
             f" {job['algorithm']['name']}"
         )
     personal = ", ".join(model.get("personal", ()))
+    digest = facts.contributions.get("model_sha256")
     sentences = [
         f"{who} trained {trained}{_versions(facts)}. The records stayed at the sites.",
         origin(facts.contributions),
@@ -72,6 +73,7 @@ def summary(facts: Facts) -> str:
         _private(facts),
         f"The job's seed is {job['seed']}.",
         _times(facts),
+        f"The final tensors have the SHA-256 {digest}." if digest else "",
     ]
     return " ".join(filter(None, sentences))
 
@@ -219,7 +221,7 @@ def _use(column: dict[str, Any]) -> str | None:
 
 
 def columns(facts: Facts) -> list[Block]:
-    """What the columns of a table mean, the classes, and notes on this site's data."""
+    """What the columns of a table mean, and the classes."""
     data = facts.job["job"]["data"]
     blocks: list[Block] = []
     if known := data.get("columns"):
@@ -233,8 +235,7 @@ def columns(facts: Facts) -> list[Block]:
             blocks.append(Paragraph(f"And {len(known) - MOST_COLUMNS} more columns."))
     if data.get("classes"):
         blocks.append(Paragraph(f"Classes: {', '.join(data['classes'])}."))
-    notes = facts.record.get("notes") or facts.status.get("data_notes") or ()
-    return [*blocks, *(Paragraph(f"At this site: {note}") for note in notes)]
+    return blocks
 
 
 def _values(column: dict[str, Any]) -> str | None:

@@ -4,14 +4,31 @@ and dark, and on paper."""
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from collections.abc import Sequence
 from html import escape
+from itertools import groupby
 
-from cli.report.curves import STYLES, square_svg, svg
-from cli.report.document import Block, Chart, Code, Document, Paragraph, Plot, Section, Table
-from cli.tables import DASH, is_numeric
+from cli.report.curves import line_style, square_svg, svg
+from cli.report.document import (
+    INDENT,
+    Answer,
+    Block,
+    Chart,
+    Code,
+    Details,
+    Document,
+    Items,
+    Paragraph,
+    Plot,
+    Section,
+    Survival,
+    Table,
+)
+from cli.report.estimates import forest_cells, survival_svg
+from cli.report.spreadsheet import as_csv
+from cli.tables import DASH
 
-COLOURS = ("first", "second", "third", "fourth")  # of the lines of a chart
 STYLE = """
 :root {
   color-scheme: light dark;
@@ -26,52 +43,86 @@ STYLE = """
 }
 * { box-sizing: border-box; }
 body {
-  max-width: 62rem; margin: 0 auto; padding: 1.5rem 1rem 3rem;
-  background: var(--page); color: var(--text); font: 1rem/1.5 system-ui, sans-serif;
+  max-width: 58rem; margin: 0 auto; padding: 1.5rem 1rem 3rem;
+  background: var(--page); color: var(--text); font: .95rem/1.45 system-ui, sans-serif;
 }
 h1 { margin: 0; font-size: 1.9rem; line-height: 1.2; overflow-wrap: anywhere; }
-h2 { margin: 2rem 0 .5rem; font-size: 1.2rem; }
-p { margin: .5rem 0; max-width: 48rem; overflow-wrap: anywhere; }
-.about, figcaption span, th { color: var(--quiet); }
+h2 { margin: 1.6rem 0 .4rem; font-size: 1.2rem; overflow-wrap: anywhere; }
+p, ul { margin: .5rem 0; overflow-wrap: anywhere; }
+a, summary { color: var(--first); }
+summary { cursor: pointer; padding: .15rem 0; font-size: .9rem; }
+details[open] { margin-bottom: 1rem; }
+.about, .note, dt { color: var(--quiet); font-size: .82rem; }
+p.note { margin: .25rem 0 .9rem; }
+.note a { white-space: nowrap; }
 .warning { border-inline-start: 3px solid var(--attention); padding-inline-start: .8rem; }
-.scrolls { overflow-x: auto; }
-table { border-collapse: collapse; font-size: .9rem; margin: .5rem 0; }
-th, td { padding: .25rem 1.1rem .25rem 0; text-align: start; vertical-align: top; }
-th { font-weight: 600; white-space: nowrap; }
-td { border-top: 1px solid var(--grid); overflow-wrap: break-word; max-width: 32rem; }
-.number { text-align: end; white-space: nowrap; font-variant-numeric: tabular-nums; }
-.interval { display: block; color: var(--quiet); font-size: .8rem; }
+.answer { padding: .6rem 1.1rem; border-radius: .5rem; background: var(--panel); }
+.answer p { font-size: 1.15rem; }
+dl { display: flex; flex-wrap: wrap; gap: .6rem 2.2rem; margin: .8rem 0 .4rem; }
+dd { margin: 0; }
+dd b { font-size: 1.7rem; line-height: 1.2; }
+.scrolls { overflow-x: auto; margin-top: .5rem; }
+table {
+  min-width: 55%; border-collapse: collapse; border-block: 1px solid var(--quiet);
+  font-size: .85rem; font-variant-numeric: tabular-nums;
+}
+th, td { padding: .1rem 1.1rem .1rem 0; text-align: start; vertical-align: top; }
+th { font-weight: 600; vertical-align: bottom; border-bottom: 1px solid var(--quiet); }
+td { border-top: 1px solid var(--grid); overflow-wrap: break-word; max-width: 28rem; }
+td span { white-space: nowrap; }
+.below td { border-top: 0; }
+.below td:first-child { padding-inline-start: 1rem; }
+.forest { position: relative; width: 15rem; min-width: 12rem; }
+.forest svg { position: absolute; left: 0; bottom: 0; height: 100%; overflow: visible; }
+th.forest { padding: 0 0 1.3rem; text-align: center; }
+th.forest svg { height: 1.4rem; }
 pre {
   padding: .8rem; background: var(--panel); font: .8rem/1.45 ui-monospace, monospace;
   white-space: pre-wrap; overflow-wrap: anywhere; columns: 19rem; column-gap: 1.5rem;
 }
 .charts {
   display: grid; gap: 1rem 1.5rem;
-  grid-template-columns: repeat(auto-fit, minmax(min(22rem, 100%), 1fr));
+  grid-template-columns: repeat(auto-fit, minmax(min(19rem, 100%), 1fr));
 }
-figure { margin: 0; max-width: 32rem; }
-figcaption { font-size: .9rem; font-weight: 600; }
-figcaption span { font-weight: 400; margin-inline-start: .6rem; white-space: nowrap; }
+figure { margin: .5rem 0 0; }
+figure > svg { max-width: 30rem; }
+figure .scrolls svg { min-width: 34rem; max-width: 48rem; }
+figcaption { font-size: .85rem; font-weight: 600; overflow-wrap: anywhere; }
+figcaption span { display: inline-block; font-weight: 400; margin-inline-start: .6rem; }
+figcaption svg { display: inline; width: 22px; height: 8px; }
 svg { display: block; width: 100%; }
 svg text { fill: var(--quiet); font: 11px system-ui, sans-serif; }
 svg .grid { stroke: var(--grid); }
+svg .null { stroke: var(--quiet); }
 svg .diagonal { stroke: var(--quiet); stroke-dasharray: 4 4; }
-svg.square { max-width: 25rem; }
-svg .line { fill: none; stroke-width: 1.8; stroke-linejoin: round; }
+svg.square { max-width: 19rem; }
+svg .line { fill: none; stroke: currentColor; stroke-width: 1.8; stroke-linejoin: round; }
+svg circle, svg g text, svg polygon { fill: currentColor; stroke-dasharray: none; }
+svg polygon { opacity: .12; }
+.line-0 { color: var(--first); } .line-1 { color: var(--second); }
+.line-2 { color: var(--third); } .line-3 { color: var(--fourth); }
+.dash-1 { stroke-dasharray: 7 2; } .dash-2 { stroke-dasharray: 2 2; }
+@page { size: A4; margin: 16mm; @bottom-center { content: counter(page); font: 8pt system-ui; } }
 @media print {
-  body { max-width: none; padding: 0; font-size: 10pt; }
-  h2 { break-after: avoid; }
-  figure, tr { break-inside: avoid; }
+  html { font-size: 9pt; }
+  body { max-width: none; padding: 0; }
+  h2, summary { break-after: avoid; }
+  figure, tr, .answer { break-inside: avoid; }
+  .note, .below { break-before: avoid; }
+  .scrolls { overflow: visible; }
+  td, th { padding-inline-end: .6rem; }
+  td:first-child, .wide td, .wide th { overflow-wrap: anywhere; }
+  td:first-child { min-width: 7rem; }
+  .forest { width: 12rem; }
+  .wide td span { white-space: normal; }
   .charts { grid-template-columns: 1fr 1fr; }
-  pre { border: 1px solid var(--grid); }
+  pre, .answer { border: 1px solid var(--grid); }
+  a[download], details:not([open]) { display: none; }
 }
 """
-LINES = "".join(
-    f"svg .line-{number} {{ stroke: var(--{COLOURS[number]}); }}\n"
-    f"figcaption .line-{number} {{ color: var(--{COLOURS[number]}); }}\n"
-    for number in range(STYLES)
-)
-INTERVAL = re.compile(r" (\([-\d.,e+]+ to [-\d.,e+]+\))$")  # gets a line of its own
+# A line breaks neither in a number nor in an interval.
+UNBROKEN = re.compile(r"(\([-\d.,e+ %]+ to [-\d.,e+ %]+\)$|^(?:< )?[-+\d.,]+(?: %)?)")
+MOST_COLUMNS = 6  # that fit on paper without breaks in their intervals
 # Nothing can be loaded or run, whatever a name contains.
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 
@@ -86,7 +137,7 @@ def write(document: Document) -> str:
 <meta http-equiv="Content-Security-Policy" content="{POLICY}">
 <meta name="viewport" content="width=device-width">
 <title>{escape(document.title)}</title>
-<style>{STYLE}{LINES}</style>
+<style>{STYLE}</style>
 </head>
 <body>
 <main>
@@ -100,48 +151,80 @@ def write(document: Document) -> str:
 
 
 def _section(section: Section) -> str:
-    charts = [block for block in section.blocks if isinstance(block, Chart | Plot)]
-    others = [_block(block) for block in section.blocks if not isinstance(block, Chart | Plot)]
-    if charts:
-        others.append(f'<div class="charts">{"".join(map(_figure, charts))}</div>')
-    return "\n".join([f"<section><h2>{escape(section.title)}</h2>", *others, "</section>"])
+    inner = _blocks(section.blocks, section.title)
+    return f"<section><h2>{escape(section.title)}</h2>\n{inner}</section>"
 
 
-def _block(block: Block) -> str:
+def _blocks(blocks: Sequence[Block], heading: str) -> str:
+    """Charts that follow each other stand side by side."""
+    parts = []
+    for are_charts, group in groupby(blocks, lambda block: isinstance(block, Chart | Plot)):
+        inner = "\n".join(_block(block, heading) for block in group)
+        parts.append(f'<div class="charts">{inner}</div>' if are_charts else inner)
+    return "\n".join(parts)
+
+
+def _block(block: Block, heading: str) -> str:
     match block:
         case Paragraph(text, is_warning):
             kind = ' class="warning"' if is_warning else ""
             return f"<p{kind}>{escape(text)}</p>"
+        case Answer(text, figures):
+            form = '<div><dt>{}</dt><dd><b>{}</b></dd><dd class="note">{}</dd></div>'
+            inner = "".join(form.format(*map(escape, figure)) for figure in figures)
+            return f'<div class="answer"><p>{escape(text)}</p><dl>{inner}</dl></div>'
+        case Items(texts):
+            return f"<ul>{''.join(f'<li>{escape(text)}</li>' for text in texts)}</ul>"
+        case Details(title, blocks):
+            return f"<details><summary>{escape(title)}</summary>{_blocks(blocks, title)}</details>"
         case Table():
-            return _table(block)
+            link = _download(block, heading)
+            return f'{_scrolling(_table(block))}<p class="note">{escape(block.note)} {link}</p>'
         case Code(text):
             return f"<pre>{escape(text)}</pre>"
-        case Chart() | Plot():
+        case Chart() | Plot() | Survival():
             return _figure(block)
 
 
+def _scrolling(inner: str) -> str:
+    return f'<div class="scrolls" tabindex="0">{inner}</div>'
+
+
 def _table(table: Table) -> str:
-    columns = [[row[place] for row in table.rows] for place in range(len(table.head))]
-    kinds = [' class="number"' if all(map(is_numeric, cells)) else "" for cells in columns]
-
-    def line(cells: Sequence[str | None], name: str) -> str:
-        shown = [DASH if cell is None else escape(cell) for cell in cells]
-        shown = [INTERVAL.sub(r' <span class="interval">\1</span>', cell) for cell in shown]
-        made = [f"<{name}{kind}>{cell}</{name}>" for cell, kind in zip(shown, kinds, strict=True)]
-        return f"<tr>{''.join(made)}</tr>"
-
-    head, body = line(table.head, "th"), "".join(line(row, "td") for row in table.rows)
-    inner = f"<table><thead>{head}</thead><tbody>{body}</tbody></table>"
-    return f'<div class="scrolls">{inner}</div>'
+    head = "".join(f"<th>{escape(cell)}</th>" for cell in table.head)
+    rows = ["".join(map(_cell, row)) for row in table.rows]
+    if table.forest:
+        axis, spans = forest_cells(table.forest)
+        head += f'<th class="forest">forest plot{axis}</th>'
+        rows = [f'{row}<td class="forest">{one}</td>' for row, one in zip(rows, spans, strict=True)]
+    kinds = [' class="below"' * (row[0] or "").startswith(INDENT) for row in table.rows]
+    body = "".join(f"<tr{kind}>{row}</tr>" for kind, row in zip(kinds, rows, strict=True))
+    wide = ' class="wide"' * (len(table.head) > MOST_COLUMNS)
+    return f"<table{wide}><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
 
 
-def _figure(chart: Chart | Plot) -> str:
-    names = "".join(
-        f' <span class="line-{number % STYLES}">— {escape(name)}</span>'
-        for number, name in enumerate(chart.lines)
-        if len(chart.lines) > 1 or isinstance(chart, Plot)
-    )
+def _cell(text: str | None) -> str:
+    parts = [*map(escape, UNBROKEN.split(DASH if text is None else text))]
+    parts[1::2] = [f"<span>{part}</span>" for part in parts[1::2]]
+    return f"<td>{''.join(parts)}</td>"
+
+
+def _download(table: Table, heading: str) -> str:
+    """The link holds the file, so it needs neither a script nor a server."""
+    name = "-".join(re.findall(r"\w+", f"{heading} {table.head[0]}".lower()))[:80]
+    data = b64encode(as_csv(table)).decode()
+    return f'<a download="{name}.csv" href="data:text/csv;base64,{data}">Save as CSV</a>'
+
+
+def _figure(chart: Chart | Plot | Survival) -> str:
+    keys = [(f"line {line_style(number)}", name) for number, name in enumerate(chart.lines)]
+    keys = keys if len(keys) > 1 else []
     if isinstance(chart, Plot):
-        names += f" <span>- - {escape(chart.diagonal)}</span>"
-    picture = square_svg(chart) if isinstance(chart, Plot) else svg(chart)
-    return f"<figure><figcaption>{escape(chart.title)}{names}</figcaption>{picture}</figure>"
+        picture, keys = square_svg(chart), [*keys, ("diagonal", chart.diagonal)]
+    elif isinstance(chart, Survival):
+        picture = f'{_scrolling(survival_svg(chart))}<p class="note">{escape(chart.note)}</p>'
+    else:
+        picture = svg(chart)
+    form = ' <span><svg aria-hidden="true"><path class="{}" d="M0 4H22"/></svg> {}</span>'
+    legend = "".join(form.format(style, escape(name)) for style, name in keys)
+    return f"<figure><figcaption>{escape(chart.title)}{legend}</figcaption>{picture}</figure>"

@@ -64,9 +64,9 @@ def privacy(facts: Facts) -> list[Block]:
         if causes := not_counted(facts.record):
             rows.append(("not counted", causes))
         blocks.append(Table(("differential privacy", "value"), rows))
-    if meter:
+    if meter and abs(meter["right"] - 0.5) > 2 * meter["error"]:  # otherwise it may be chance
         right = f"{100 * meter['right']:.0f} (± {200 * meter['error']:.0f})"
-        seen = "own messages measured what neighbours can recognise"
+        seen = "own messages measured what other sites can recognise"
         if sums:
             seen = "unmasked updates measured what colluding sites could recognise"
         text = (

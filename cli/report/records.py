@@ -42,6 +42,7 @@ def records(facts: Facts) -> list[Block]:
             shares = map(_share, (known.get(name) for known in of_sides), sides)
             rows.append([f"class {name}", *shares])
     missing = sorted((found.get("missing") or {}).items(), key=lambda item: -sum(item[1]))
+    missing = [(name, counts) for name, counts in missing if any(counts)]
     for name, counts in missing[:MOST_ROWS]:
         rows.append([f"missing: {name}", *map(_share, counts, sides)])
     blocks: list[Block] = [Table(("this site", *head), rows)]
@@ -49,7 +50,7 @@ def records(facts: Facts) -> list[Block]:
         blocks.append(
             Paragraph(f"{len(missing) - MOST_ROWS} more columns miss no more than these.")
         )
-    if any(sum(counts) for _, counts in missing):
+    if missing:
         blocks.append(Paragraph(MISSING))
     if left_out := found.get("rows_without_target"):
         blocks.append(Paragraph(f"Left out, because the outcome is missing: {left_out} rows."))
@@ -78,7 +79,7 @@ def evaluation(facts: Facts) -> list[Block]:
     intervals = (
         "Intervals come from a jackknife over groups of records, and differences are paired. They"
         " show the uncertainty that is due to the held-out records, not that of another training"
-        " run. This is an internal validation: it says nothing about other sites."
+        " run."
     )
     sentences = [_split(facts), _choice(facts), *picked, intervals]
     return [Paragraph(" ".join(filter(None, sentences)))]
@@ -117,7 +118,7 @@ def _split(facts: Facts) -> str:
 def _choice(facts: Facts) -> str:
     found, training = facts.comparison, facts.job["job"]["training"]
     by = title_of(training.get("best_by") or "loss")
-    text = "The last model was not chosen, and is reported on all held-out records."
+    text = "The model of the last round is reported on all held-out records."
     if found.get("chosen_on"):
         text = (
             f"The {by} on about half of the held-out records decided when training ended, so all"
@@ -128,5 +129,4 @@ def _choice(facts: Facts) -> str:
             f"{text} The best model was chosen by its {by} on about half of the held-out records,"
             " and is reported on the other half."
         )
-    why = facts.status.get("not_chosen") or facts.record.get("not_chosen")
-    return f"{text} No best model was chosen: {why}." if why else text
+    return text

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from cli.report.comparison import models, title
+from cli.report.comparison import JOINT, models, named, title
 from cli.report.document import Block, Chart, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import number
@@ -32,7 +32,7 @@ def results(facts: Facts) -> list[Block]:
     known = {name for model in facts.comparison["models"].values() for name in model["figures"]}
     own = [(name, number(value)) for name, value in _reported(facts).items() if name not in known]
     if facts.is_script and own:
-        blocks.append(Table(("the script's own figure", "last"), own))
+        blocks.append(Table(("the script's own figure", JOINT), own))
     return blocks
 
 
@@ -49,9 +49,9 @@ def _without_comparison(facts: Facts) -> list[Block]:
             records = int(last.pop("records"))
         elif not scores:
             caveat = " These records also decided when training ended, so the figures are too good."
-    if table := _figures(facts, "last", last, constant):
+    if table := _figures(facts, JOINT, last, constant):
         on = f", on {records} held-out records" if records else ""
-        text = f"Last: the joint model after round {found.get('round', facts.last_round)}{on}."
+        text = f"The joint model after round {found.get('round', facts.last_round)}{on}."
         blocks += [Paragraph(text + caveat), table]
     blocks += _best(facts)
     if facts.not_evaluated:
@@ -125,7 +125,8 @@ def sites(facts: Facts) -> list[Block]:
     if not known or (is_above and all(site["self"] for site in known)):
         return []
     worded = in_words(facts.sites, own="this site")
-    return [Table(worded.head, worded.rows), *map(Paragraph, worded.notes)]
+    notes = [note.replace("Last: the last joint", "Joint: the joint") for note in worded.notes]
+    return [Table([*map(named, worded.head)], worded.rows), *map(Paragraph, notes)]
 
 
 def charts(facts: Facts) -> list[Block]:

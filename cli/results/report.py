@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def add_commands(commands: Commands) -> None:
     """Declare the commands of this module."""
     command = commands.add(
-        "report", "write a page on a run: who trained what, how, with which result", _report,
+        "report", "write a page on a run: its answer, tables, figures and methods", _report,
         "gossipctl report", "gossipctl report 3-0123456789abcdef --markdown",
         "gossipctl report --markdown --output - | less",
     )  # fmt: skip
@@ -40,11 +40,10 @@ def _report(target: Target, arguments: Arguments) -> None:
     from cli.report import markdown, page
     from cli.report.content import report
     from cli.report.facts import gather
-    from cli.results.study import sections
 
     def write() -> dict[str, Any]:
         facts = _compared(target, gather(target, **chosen_run(arguments)))
-        document = report(facts, time.time(), sections(facts.answer) if facts.answer else ())
+        document = report(facts, time.time())
         text = (markdown if arguments.markdown else page).write(document)
         if arguments.output == "-":
             return {"text": text}

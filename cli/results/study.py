@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import textwrap
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from cli.control.command import Commands, shows, takes_run, watchable
-from cli.report.document import Block, Paragraph, Section, Table
+from cli.report.document import Block, Details, Items, Paragraph, Section, Table
 from cli.tables import table
 from cli.without_daemon import also_without_daemon
 
@@ -26,34 +27,33 @@ def add_commands(commands: Commands) -> None:
     watchable(command)
 
 
-def sections(answer: dict[str, Any]) -> list[Section]:
-    """An answer of job.results, for the terminal and the report."""
-    if answer["records"] is None:
-        yet = "" if answer["state"] in ("none", "failed", "done") else " yet"
-        said = f"There are no results{yet}: {answer['reason'].rstrip('.')}."
-        return [Section("The study", [Paragraph(said, is_warning=True)])]
-    from cli.results import statistics, study_evaluation  # imported here: few commands need them
-
-    sites, masked = ", ".join(answer["sites"]), "masked" if answer["masked"] else "not masked"
-    said = (
-        f"{answer['records']:,} records at {sites}. The sites' parts of each total were {masked}."
-    )
-    about: list[Block] = [Paragraph(said)]
-    about += [Paragraph(note, is_warning=True) for note in answer.get("notes", ())]
-    found = [Section("The study", about)]
-    if evaluation := answer.get("evaluation"):
-        found.append(Section("The joint model", study_evaluation.blocks(evaluation)))
-    return found + statistics.sections(answer)
-
-
 def shown(answer: dict[str, Any]) -> str:
     """`gossipctl results`. Plots are only in the report."""
+    # Imported here: few commands need it.
+    from cli.report.study import findings, methods, no_results, whose_records
+
+    texts = [" ".join(answer.get("in_short", {}).get("sentences", ()))]
+    texts.append(no_results(answer) if answer["records"] is None else whose_records(answer))
+    about = [Paragraph(text) for text in (*texts, *answer.get("notes", ())) if text]
     parts = []
-    for section in sections(answer):
-        parts.append(f"{section.title}\n{'-' * len(section.title)}")
-        for block in section.blocks:
-            if isinstance(block, Paragraph):
-                parts.append(textwrap.fill(block.text, WIDTH, break_on_hyphens=False))
-            elif isinstance(block, Table):
-                parts.append(table(block.head, block.rows))
-    return "\n\n".join(parts)
+    for one in (
+        Section("The study", about),
+        *findings(answer),
+        Section("Methods", methods(answer)),
+    ):
+        if one.blocks:
+            parts += [f"{one.title}\n{'-' * len(one.title)}", *_texts(one.blocks)]
+    return "\n\n".join(filter(None, parts))
+
+
+def _texts(blocks: Sequence[Block]) -> Iterator[str]:
+    for block in blocks:
+        if isinstance(block, Paragraph):
+            yield textwrap.fill(block.text, WIDTH, break_on_hyphens=False)
+        elif isinstance(block, Items):
+            yield from _texts([Paragraph(" ".join(block.texts))])
+        elif isinstance(block, Table):
+            yield table(block.head, block.rows)
+            yield textwrap.fill(block.note, WIDTH, break_on_hyphens=False)
+        elif isinstance(block, Details):
+            yield from _texts(block.blocks)

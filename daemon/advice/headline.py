@@ -6,7 +6,6 @@ import shlex
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Literal
 
 from daemon.advice import secure_sums
 from daemon.advice.doctor import (
@@ -27,8 +26,7 @@ from daemon.job.monitors.evaluator import harmful
 from daemon.job.state.progress import Progress
 from daemon.node import Node
 from learner.job.reasons import NO_BASE
-
-Tone = Literal["good", "quiet", "attention"]
+from learner.metadata.in_short import Tone, of_one_site, of_study
 
 # Findings of the doctor that concern the owner also while training goes on.
 SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
@@ -164,7 +162,7 @@ def _training(job: LocalJob) -> Headline:
                 "quiet", "Training is stopped at this peer.", "To go on: gossipctl train start."
             )
         case "finished":
-            return _finished(progress)
+            return _with_own_figure(job, _finished(progress))
         case "finished alone":
             return Headline("attention", "Training is finished, without the other peers.", reason)
         case "off":
@@ -190,15 +188,23 @@ def _of_study(job: LocalJob) -> Headline | None:
         found, _, advice = stage.reason.partition("; ")
         tone: Tone = "attention" if stage.state in ("waiting", "failed") else "quiet"
         return Headline(tone, before + _sentence(found), _sentence(advice))
-    advice, summary = "The study's answer: gossipctl results.", study.answer.get("summary", "")
+    advice, short = "All figures: gossipctl results.", of_study(study.answer)
     # Cross-validation judges other models, so it must not hide what is known of this one.
     is_usual_end = not (progress.worse or progress.last_round)
-    if trains and not (summary and study.answer.get("evaluation") and is_usual_end):
-        usual = _finished(progress)
+    if trains and not (short.figures and study.answer.get("evaluation") and is_usual_end):
+        usual = _with_own_figure(job, _finished(progress))
         return Headline(usual.tone, usual.sentence, f"{usual.advice} {advice}".strip())
     advice += " To save the model: gossipctl model export FILE." * trains
-    tones: dict[str, Tone] = {"unclear": "quiet", "behind": "attention"}
-    return Headline(tones.get(study.answer.get("standing", ""), "good"), before + summary, advice)
+    return Headline(short.tone, " ".join(short.sentences), advice)
+
+
+def _with_own_figure(job: LocalJob, usual: Headline) -> Headline:
+    """The answer of a study that has no evaluation over all sites."""
+    progress = job.local.progress
+    if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
+        return usual
+    own = of_one_site(progress.last or {}, progress.standing).sentences
+    return Headline(usual.tone, " ".join([usual.sentence, *own[:2]]), usual.advice)
 
 
 def _finished(progress: Progress) -> Headline:

@@ -1,7 +1,7 @@
 """Which jobs have totals over their sites, and what these reveal. No numpy.
 
 A study's answer is one JSON object: `records`, the fields of `statistics.StudyStatistics`,
-`evaluation` (`study_evaluation`), a `summary`, and the `standing` against the constant answer.
+`evaluation` (`study_evaluation`), and the `standing` against the constant answer.
 """
 
 from __future__ import annotations

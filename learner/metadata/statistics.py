@@ -5,11 +5,20 @@ All sites have the same. None stands for a figure that is withheld or does not e
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from learner.job.settings import Job
+
+# The title of a regression, and that of its main figure.
+KINDS = {
+    "logistic": ("Logistic", "odds ratio"),
+    "linear": ("Linear", "coefficient"),
+    "poisson": ("Poisson", "rate ratio"),
+    "cox": ("Cox", "hazard ratio"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +121,7 @@ class Curve:
     is_median_withheld: bool = False  # else a median of None is not reached
     median_low: float | None = None  # of its 95 % interval; None as for the median
     median_high: float | None = None
+    between: list[Point] = field(default_factory=list)  # further points, for drawing
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +158,12 @@ class StudyStatistics:
     regression_fit: RegressionFit | None = None
     curves: Curves | None = None
     notes: list[str] = field(default_factory=list)
+
+
+def is_of_column(term: str, fit: Mapping[str, Any], sites: Sequence[str]) -> bool:
+    """Whether a term is neither the intercept nor a site's effect. `fit` is given as JSON."""
+    is_site = fit["site_effects"] and term in (f"site={site}" for site in sites)
+    return term != "intercept" and not is_site
 
 
 IN_GENERAL = (

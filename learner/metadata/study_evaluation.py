@@ -95,23 +95,15 @@ class StudyEvaluation:
 
 
 def sentences(found: StudyEvaluation) -> list[str]:
-    """The answer for people, with the notes."""
+    """What the figures say, with the notes."""
     if (figure := found.figures.get(main := found.main)) is None:
         return [*found.notes]
     is_held_out, title = found.method == HELD_OUT, title_of(main)
     records = f"{found.records:,} {'held-out ' * is_held_out}records"
     records += f" ({found.groups:,} different ids or inputs)" * (found.groups != found.records)
-    lines = [
-        f"On the {records} of all sites, the joint model's {title} is {figure.text(main)}.",
-        "They are too few for an interval."
-        if figure.low is None
-        else "Brackets give 95 % intervals.",
-    ]
-    if not is_held_out:
-        lines.append(
-            "This is five-fold cross-validation: the job's model was trained anew five times, and"
-            " each record was predicted by the one that had not seen it."
-        )
+    lines = [f"On the {records} of all sites, the joint model's {title} is {figure.text(main)}."]
+    if figure.low is None:
+        lines.append("They are too few for an interval.")
     within = found.within_sites.get(JOINT, {})
     if main in ("auroc", "r2"):
         rest = f"; within sites it is {within[main].text(main)}" if main in within else ""
@@ -123,6 +115,19 @@ def sentences(found: StudyEvaluation) -> list[str]:
     if NEW_SITE in found.joint_minus:
         lines.append(_at_new_site(found, name))
     return [*lines, *found.notes]
+
+
+def method(found: StudyEvaluation) -> str:
+    """For a section on methods."""
+    text = (
+        "The model was evaluated by five-fold cross-validation: it was trained anew five times, and"
+        " each record was predicted by the model that had not seen it."
+    )
+    if found.method == HELD_OUT:
+        text = "The model was evaluated on the records that each site had held out of training."
+    if "sensitivity" in found.figures:
+        text += " An event is predicted where its probability is above 0.5."
+    return f"{text} The constant answer is the same for all records of a site."
 
 
 def _compared(found: StudyEvaluation, other: str, name: str) -> str:

@@ -22,6 +22,7 @@ from learner.statistics.rows import Rows
 
 MOST_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
 MOST_POINTS = 12  # of a curve in the results
+FINER = 10  # times as many points may be drawn
 ROUNDING = 1e-12  # 1.1 / 0.1 is a little more than 11
 
 
@@ -61,7 +62,9 @@ def curves(
         happened = None if hides_events[at] else int(counts[at, 1])
         is_withheld = bool(is_small(ended.sum(), fewest))
         median, low, high = (None if is_withheld else _halved(moments, one) for one in shares)
-        found.append(Curve(levels[at], records, happened, median, points, is_withheld, low, high))
+        between = [] if hides_rows[at] else _between(grid, step, risk, ended, marks, fewest)
+        medians = is_withheld, low, high
+        found.append(Curve(levels[at], records, happened, median, points, *medians, between))
     tests: tuple[LogRank | None, ...] = ()
     if len(drawn) > 1 and is_grouped:
         notes.append("There is no log-rank test, because rows of one id are dependent.")
@@ -133,6 +136,22 @@ def _points(
             figures = [rounded(share, 2 if hides else 8) for share in shares[:, at]]
         risk = int(at_risk[at]) if has_risk and not hides else None
         points.append(Point(rounded(times[at]), risk, *figures))
+    return points
+
+
+def _between(
+    grid: Integers, step: float, at_risk: Integers, events: Integers, marks: Integers, least: int
+) -> list[Point]:
+    """The curve at finer round times, each `least` events or more from all other points."""
+    shares, so_far, least = _shares(at_risk, events), np.cumsum(events), max(1, least)
+    shown = [0, so_far[-1], *so_far[marks][_far_apart(so_far[marks], int(so_far[-1]), least)]]
+    gap = max(1, int(grid[marks[:2]][-1]) // FINER)
+    points = []
+    for moment in range(gap, grid[-1], gap):
+        at = np.searchsorted(grid, moment, "right") - 1
+        if abs(np.array(shown) - so_far[at]).min() >= least and at_risk[at + 1] >= least:
+            shown.append(so_far[at])
+            points.append(Point(rounded(moment * step), None, *map(rounded, shares[:, at])))
     return points
 
 

@@ -14,17 +14,12 @@ from learner.job import reasons
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
-from learner.metadata.study_evaluation import CONSTANT, StudyEvaluation, sentences
+from learner.metadata.in_short import standing
+from learner.metadata.study_evaluation import StudyEvaluation
 from learner.protocol.channel import Received
 from learner.protocol.messages import Compute, Computed, Message, ReadRows, RowsRead
 from learner.statistics.computation import Computation, Group
 from learner.statistics.rows import Rows, read_rows
-
-STANDINGS = {
-    1: ("ahead", "better"),
-    0: ("unclear", "not shown to be better"),
-    -1: ("behind", "worse"),
-}
 
 Evaluate = Callable[[Group], Computation[StudyEvaluation]]
 
@@ -66,24 +61,12 @@ class StudyCommands:
 
             rows = _rows_of(self._table) if self._rows is None else self._rows
             answer = asdict((yield from statistics(job, rows, group)))
-            answer["summary"] = f"The statistics of {answer['records']:,} records are ready."
         if self._evaluate is not None and job.study.evaluation != "none":
             found = yield from self._evaluate(group)
             answer = {"records": found.records, **answer, "evaluation": found.to_json()}
             if found.main in found.figures:
-                answer |= _in_short(found)
+                answer["standing"] = standing(found)
         return answer
-
-
-def _in_short(found: StudyEvaluation) -> dict[str, str]:
-    """For the status, which must not praise a model that has learnt nothing."""
-    summary, gains = sentences(found)[0], found.joint_minus.get(CONSTANT)
-    if not gains:
-        return {"summary": summary}
-    name = found.main if found.main in gains else "loss"
-    standing, words = STANDINGS[gains[name].side(name)]
-    summary += f" Within sites, it is {words} than the constant answer."
-    return {"summary": summary, "standing": standing}
 
 
 def _job_of(table: ReadRows) -> Job:

@@ -54,11 +54,15 @@ def test_the_report_is_a_page_that_works_from_a_file(network, tmp_path):
             assert (window.complaints, window.requests) == ([], [file.as_uri()])
             assert_accessible(window)
         assert window.count("figure svg polyline") >= 4
-        rows = window.page.locator("section", has_text="All sites").locator("tbody tr")
+        rows = window.page.locator("section:has(h2:text-is('All sites'))").locator("tbody tr")
         assert [row.split("\t")[0] for row in rows.all_inner_texts()] == [
             "lake", "north (this site)", "south", "total of 3 sites",
         ]  # fmt: skip
-        assert "3 sites trained the model mlp" in window.text("section:first-of-type")
+        assert "3 sites trained the model mlp" in window.text("section:last-of-type")
+        assert "held-out records of this site" in window.text(".answer")
+        with window.page.expect_download() as saved:
+            window.page.get_by_text("Save as CSV").first.click()
+        assert saved.value.path().read_text("utf-8-sig").startswith("site,training records")
 
     # Another job is trained, and the first run is still there.
     job.write_text(JOB.replace("40", "100000"))

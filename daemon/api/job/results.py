@@ -14,8 +14,11 @@ from daemon.job.local_job import LocalJob
 from daemon.job.totals.integers import WORD, TotalFailed
 from daemon.job.totals.study import OUTSIDE, Stage, StudyRun, stored_answer
 from daemon.results.stored_runs import StoredRuns
+from learner.metadata.in_short import InShort, of_one_site, of_study, question
+from learner.schema import as_table
 
 WAIT_S = 2.0  # well below a client's timeout
+NO_FIGURE = "Training is finished, but this site has no figure on held-out records."
 NO_SCRIPT = "gossipd.total needs a job with study.sites and statistics.script (docs/scripts.md)"
 
 
@@ -27,7 +30,9 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     - `waits_for`: the sites that the next total needs; when done, those that have not ended yet
     - `sites`, the number of their `totals`, and whether these were `masked`
     - `records`, `evaluation` (docs/metrics.md), `regression` and the other statistics
-      (docs/statistics.md); null or empty until it is done"""
+      (docs/statistics.md); null or empty until it is done
+    - `in_short`: the `question`, and the answer in up to three `sentences`, with `figures` and a
+      `tone`. Without an evaluation over all sites, a model's figures are this site's"""
     study, store = job.study, job.local.store
     if study is None:
         raise RpcError(Code.UNKNOWN_RUN, "there is no job yet, so there are no results")
@@ -39,7 +44,26 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         await StoredRuns(job).check(run)
         stage = Stage("none", "this run has ended without an answer at this site")
     empty: dict[str, Any] = {"records": None, "sites": [], "evaluation": None, "regression": []}
-    return empty | answer | asdict(stage) | {"run": run, "waits_for": list(stage.waits_for)}
+    about = {"run": run, "waits_for": list(stage.waits_for)}
+    short = await _in_short(job, study, run, answer)
+    return empty | answer | asdict(stage) | about | {"in_short": short}
+
+
+async def _in_short(
+    job: LocalJob, study: StudyRun, run: str, answer: dict[str, Any]
+) -> dict[str, Any]:
+    found, progress = of_study(answer), job.local.progress
+    is_finished = run == progress.run and progress.state == "finished" and study.job.trains
+    if is_finished and not found.sentences and study.stage().state == "none":
+        found = of_one_site(progress.last or {}, progress.standing)
+        found = found if found.sentences else InShort([NO_FIGURE])
+    try:
+        asked = question(
+            as_table(study.job if run == study.run else await StoredRuns(job).job(run))
+        )
+    except RpcError:  # the answer outlives the checkpoints, which have the job
+        asked = ""
+    return {"question": asked, **asdict(found)}
 
 
 @method("job.total")

@@ -9,11 +9,13 @@ import pytest
 
 from gossipd.client import REFUSED, ControlError
 from learner.job.settings import Job, Privacy, Training
+from learner.metadata.study_evaluation import Figure, StudyEvaluation
 from learner.schema import as_table
 from tests import tiny_bases
 from tests.learner.statistics import site_tables
 
 RUN, PEER, OTHER = "3-0123456789abcdef", "a" * 52, "b" * 52
+FIRST = "Question and answer"
 EVIL = "<script>alert(1)</script>"
 
 
@@ -93,7 +95,7 @@ def report(ctl, data_dir):
 
 def sections(text):
     """The text below each heading."""
-    found = re.split(r"^## (.*)$", text, flags=re.MULTILINE)
+    found = re.split(r"^###? (.*)$", text, flags=re.MULTILINE)
     return dict(zip(found[1::2], found[2::2], strict=True))
 
 
@@ -141,17 +143,18 @@ def test_a_report_has_each_model_with_plots_and_the_records(answers, report, ctl
     answers.results["job.record"]["comparison"] = compared()
     answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
     found = sections(report())
-    assert "Joining has paid" in found["Results"]
-    assert "On 100 held-out records in 50 groups, with 20 events" in found["Results"]
-    assert "| 0.900 (0.800 to 0.950) | \\+0.200 (0.100 to 0.250) |" in found["Results"]
-    assert "after round 30, on the 60 held-out records" in found["Results"]
-    assert "| AUROC | 0.500 | 0.880 (0.780 to 0.930) |" in found["Results"]
-    plots = found["Discrimination and calibration"]
-    assert "| last | 0.200 | 0.900 |" in plots
-    assert "| last | 0.120 | 0.100 |\n| last | 0.802 | 0.511 |" in plots  # small bins are joined
-    assert "| groups (patient) | 200 | 50 |" in found["This site's records"]
-    assert "| 80 (20.0 %) | 20 (20.0 %) |" in found["This site's records"]
-    assert "| missing: weight | 40 (10.0 %) | 5 (5.0 %) |" in found["This site's records"]
+    assert "Joining has paid" in found[FIRST]
+    assert "is 0.900 (95 % interval 0.800 to 0.950) on 100 held-out records of this" in found[FIRST]
+    assert "On 100 held-out records in 50 groups, with 20 events" in found["The joint model"]
+    assert "| 0.900 (0.800 to 0.950) | \\+0.200 (0.100 to 0.250) |" in found["The joint model"]
+    assert "after round 30, on the 60 held-out records" in found["The joint model"]
+    assert "| AUROC | 0.500 | 0.880 (0.780 to 0.930) |" in found["The joint model"]
+    plots = found["The joint model"]
+    assert "| joint | 0.200 | 0.900 |" in plots
+    assert "| joint | 0.120 | 0.100 |\n| joint | 0.802 | 0.511 |" in plots  # small bins are joined
+    assert "| groups (patient) | 200 | 50 |" in found["Sites and records"]
+    assert "| 80 (20.0 %) | 20 (20.0 %) |" in found["Sites and records"]
+    assert "| missing: weight | 40 (10.0 %) | 5 (5.0 %) |" in found["Sites and records"]
     page = ctl("--data-dir", data_dir, "report", "--output", "-")[1]
     assert (page.count('<svg class="square"'), page.count("<script")) == (2, 0)
 
@@ -169,7 +172,7 @@ def test_a_report_has_each_model_with_plots_and_the_records(answers, report, ctl
 def test_the_methods_say_how_records_were_used(answers, report, more, said):
     answers.results["job.record"]["comparison"] = compared(**more)
     answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
-    assert said in sections(report())["How the models were evaluated"]
+    assert said in sections(report())["Methods"]
 
 
 @pytest.mark.parametrize("kept", [None, compared(round=39), compared(last_loss=0.31)])
@@ -181,15 +184,15 @@ def test_a_model_that_was_not_compared_is_measured_now(answers, report, monkeypa
     answers.results["job.record"]["comparison"] = kept
     answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
     found = sections(report())
-    assert "0.876" in found["Results"]
-    assert "Joining has paid" not in found["Results"]
-    assert "ROC curve" in found["Discrimination and calibration"]
+    assert "0.876" in found["The joint model"]
+    assert "Joining has paid" not in found[FIRST]
+    assert "ROC curve" in found["The joint model"]
 
 
 def test_curves_begin_where_the_data_changed(answers, report):
     answers.results["train.status"] |= {"data_since": 20, "data_changed": "25 rows were added"}
     found = sections(report())
-    assert "25 rows were added" in found["What was trained"]
+    assert "25 rows were added" in found[FIRST]
     assert "| 40 |" in found["Over the rounds"]
     assert "| 20 |" not in found["Over the rounds"]
 
@@ -197,7 +200,7 @@ def test_curves_begin_where_the_data_changed(answers, report):
 def test_a_report_says_what_follows_the_records_of_all_sites(answers, report):
     job = answers.results["job.show"]["job"]
     job["training"]["passes"], job["optimizer"]["penalty"] = 30, 40.0
-    summary = sections(report())["What was trained"]
+    summary = sections(report())["Methods"]
     assert "at least 7 optimizer steps with batches of at least 32 records" in summary
     assert "30 passes over all records. The L2 penalty was 40 divided by" in summary
 
@@ -206,19 +209,19 @@ def test_the_methods_name_the_pretrained_model(answers, report, tmp_path):
     base = tiny_bases.files_only(tmp_path / "base")
     answers.results["job.show"]["job"]["model"] |= tiny_bases.model_table(base)
     said = f"pretrained model {base.name} ({base.origin}), which was frozen and gave 16 features"
-    assert said in sections(report())["What was trained"].replace("\\", "")
+    assert said in sections(report())["Methods"].replace("\\", "")
 
 
 @pytest.mark.parametrize("overlap", [False, True])
 def test_the_methods_say_whether_parts_overlapped(answers, report, overlap):
     answers.results["job.show"]["job"]["partition"] |= {"kind": "ratios", "overlap": overlap}
     answers.results["job.record"]["part"] = 1
-    assert ("The parts overlapped" in sections(report())["What was trained"]) == overlap
+    assert ("The parts overlapped" in sections(report())["Methods"]) == overlap
 
 
 def test_a_report_has_what_a_section_on_methods_needs(answers, report):
     found = sections(report())
-    summary = found["What was trained"]
+    summary = found["Methods"]
     for words in (
         "The sites of a network trained the model mlp for classification (4 tensors, 9,610 values),"
         " with gossipd 0.1.0 and PyTorch 2.6.",
@@ -227,16 +230,16 @@ def test_a_report_has_what_a_section_on_methods_needs(answers, report):
         "At the end, all sites took the average of their models. The job's seed is 1.",
     ):
         assert words in summary
-    assert "after round 40, on 100 held-out records" in found["Results"]
-    assert "| accuracy | 90.0 % |" in found["Results"]
-    assert "after round 30. It was chosen on these same records" in found["Results"]
-    assert "92.0" not in found["Results"]
+    assert "after round 40, on 100 held-out records" in found["The joint model"]
+    assert "| accuracy | 90.0 % |" in found["The joint model"]
+    assert "after round 30. It was chosen on these same records" in found["The joint model"]
+    assert "92.0" not in found["The joint model"]
     assert (
         "| south \\* | 360 | 40 | accuracy | – | 80.0 ± 4.0 % | 90.0 ± 2.0 %" in found["All sites"]
     )
     assert "These figures are too good" in found["All sites"]
-    assert "Whether they took steps was not recorded" in found["Who took part"]
-    assert "| lake | – | its data cannot be read |" in found["Who took part"]
+    assert "Whether they took steps was not recorded" in found["Sites and records"]
+    assert "| lake | – | its data cannot be read |" in found["Sites and records"]
     assert "| training.local\\_steps | 7 | 10 |" in found["Settings that differ from the defaults"]
     assert "training.batch" not in found["Settings that differ from the defaults"]
     assert "62 (± 2) of 100 pairs" in found["Privacy"]
@@ -266,15 +269,15 @@ def contributions(answers):
 
 def test_who_trained_and_for_how_long_is_taken_from_the_record(contributions, report):
     found = sections(report())
-    assert "3 sites trained" in found["What was trained"]
-    assert "The rounds took 22 s" in found["What was trained"]
+    assert "3 sites trained" in found["Methods"]
+    assert "The rounds took 22 s" in found["Methods"]
     for words in (
         "| south | 147 | at least 8 |",
-        "The last statement is missing of south. Those of x differ",
+        "The last statement is missing of south. The final weights of x differ",
         "| lake | its data cannot be read |",
     ):
-        assert words in found["Who took part"]
-    assert "power of two" not in found["Who took part"]
+        assert words in found["Sites and records"]
+    assert "power of two" not in found["Sites and records"]
 
 
 def test_a_report_of_a_run_without_steps_says_whose_model_it_has(contributions, answers, report):
@@ -283,11 +286,11 @@ def test_a_report_of_a_run_without_steps_says_whose_model_it_has(contributions, 
     answers.results["job.record"]["comparison"] = compared()
     answers.results["train.status"] |= {"round": 40, "earlier_rounds": 0}
     found = sections(report())
-    summary = found["What was trained"]
+    summary = found["Methods"]
     assert "No site took a step in this run: its model is that of run 2-00" in summary
-    assert "This site's records are not in the model" in summary
+    assert "This site's records are not in the model" in found[FIRST]
     assert "474" not in summary
-    assert "| this site | today, not held out |" in found["This site's records"]
+    assert "| this site | today, not held out |" in found["Sites and records"]
 
 
 def test_the_page_needs_nothing_else_and_names_stay_text(answers, ctl, data_dir, tmp_path):
@@ -297,7 +300,7 @@ def test_the_page_needs_nothing_else_and_names_stay_text(answers, ctl, data_dir,
     page = file.read_text()
     assert "<script" not in page
     assert EVIL in unescape(page)
-    assert not re.search(r"""(src|href)=|url\(|@import""", page)
+    assert not re.search(r"""(src|href)=(?!"data:text/csv;)|url\(|@import""", page)
     assert page.count("<svg") == 4
     of_run = ("job.show", "job.record", "metrics.get", "model.evaluate")
     assert {given.get("run") for method, given in answers.calls if method in of_run} == {RUN}
@@ -309,11 +312,11 @@ def test_an_older_daemon_or_run_has_a_report_of_what_is_known(answers, report):
     answers.errors = {"job.record": missing, "model.sites": missing, "model.evaluate": refused}
     answers.results["metrics.get"]["history"] = []
     found = sections(report())
-    assert "The sites of a network trained the model mlp" in found["What was trained"]
-    assert "was trained with an earlier version of gossipd" in found["What was trained"]
-    assert "not evaluated for this report: off: no learner" in found["Results"]
+    assert "The sites of a network trained the model mlp" in found["Methods"]
+    assert "was trained with an earlier version of gossipd" in found[FIRST]
+    assert "not evaluated for this report: off: no learner" in found["The joint model"]
     assert found.keys() == {
-        "What was trained", "Results", "Privacy",
+        FIRST, "The joint model", "Limits", "Methods", "Privacy",
         "Settings that differ from the defaults", "The whole job",
     }  # fmt: skip
 
@@ -325,9 +328,7 @@ def test_a_private_run_says_what_its_limit_covers(answers, report, monkeypatch):
     steps = {"run": RUN, "noise": 1.5, "rate": 0.07, "steps": 280}
     answers.results["job.record"] |= {"taken": [steps], "declared": 0.5}
     found = sections(report())
-    assert (
-        "Its ε covers the models that were sent, but not this report" in found["What was trained"]
-    )
+    assert "Its ε covers the models that were sent, but not this report" in found[FIRST]
     assert "| limit for each record | ε = 2, δ = 1e-05 |" in found["Privacy"]
     assert "| spent on this site's records | ε = 1.73 |" in found["Privacy"]
 
@@ -339,11 +340,11 @@ def test_a_regression_has_its_error_in_the_units_of_the_data(answers, report):
     data |= {"target": "value", "columns": columns}
     answers.results["model.evaluate"] |= {"accuracy": None, "test_loss": 0.04}
     found = sections(report())
-    assert "| mean squared error (scaled) | 0.04 |" in found["Results"]
-    assert "| root mean squared error of days | 1 days |" in found["Results"]
+    assert "| mean squared error (scaled) | 0.04 |" in found["The joint model"]
+    assert "| root mean squared error of days | 1 days |" in found["The joint model"]
     assert "| days | number | days | 10 ± 5 | predicted |" in found["Data"]
     assert "| id | left out | – | – | – |" in found["Data"]
-    assert "for regression" in found["What was trained"]
+    assert "for regression" in found["Methods"]
 
 
 def test_a_training_script_has_its_own_figures(answers, report):
@@ -357,8 +358,8 @@ def test_a_training_script_has_its_own_figures(answers, report):
     answers.results["model.evaluate"] |= figures
     answers.results["model.sites"]["sites"] = []
     found = sections(report())
-    assert "trained a model with their own training scripts" in found["What was trained"]
-    assert "| dice | 0.81 |" in found["Results"]
+    assert "trained a model with their own training scripts" in found["Methods"]
+    assert "| dice | 0.81 |" in found["The joint model"]
     assert "**dice**\n\n| round | dice |" in found["Over the rounds"]
 
 
@@ -376,7 +377,7 @@ def test_what_cannot_be_written_is_said(answers, ctl, data_dir, arguments, probl
 
 def test_rounds_that_a_site_has_missed_count_if_it_has_their_model(answers, report):
     answers.results["metrics.get"]["history"] = [row(20), row(39)]
-    assert "Training had 40 rounds." in sections(report())["What was trained"]
+    assert "Training had 40 rounds." in sections(report())["Methods"]
 
 
 def test_a_run_with_secure_aggregation_is_not_described_as_gossip(answers, report):
@@ -384,10 +385,10 @@ def test_a_run_with_secure_aggregation_is_not_described_as_gossip(answers, repor
     answers.results["job.show"]["sums"] = {"smallest": 5, "sentences": [said], "whom": ""}
     answers.results["job.record"]["sent"][0]["what"] = "share"
     found = sections(report())
-    assert "secure aggregation (pairwise masks" in found["What was trained"].replace("\\", "")
+    assert "secure aggregation (pairwise masks" in found["Methods"].replace("\\", "")
     assert said in found["Privacy"]
     assert "a masked slice" in found["What left this machine"]
-    assert "neighbours" not in found["What was trained"] + found["Privacy"]
+    assert "neighbours" not in found["Methods"] + found["Privacy"]
 
 
 def test_results_and_report_have_the_same_statistics(answers, report, ctl, data_dir, tmp_path):
@@ -400,7 +401,38 @@ def test_results_and_report_have_the_same_statistics(answers, report, ctl, data_
             assert part in text
         assert f"{found.regression[0].ratio:.4f}" in text
         assert "\x1b" not in text
-        assert "What was trained" not in text
+        assert "joint model" not in text
+
+
+def test_a_study_is_reported_like_a_paper(answers, report, ctl, data_dir, tmp_path):
+    asked = {"table_one": True, "curves": True, "curves_by": "ward"}
+    found = asdict(site_tables.answer(tmp_path, site_tables.cohort(), "cox", **asked))
+    figures = {"c_index": Figure(0.7, 0.6, 0.8)}
+    found["evaluation"] = StudyEvaluation("held-out", 48, 48, "c_index", figures=figures).to_json()
+    job = answers.results["job.show"]["job"]
+    job |= {"statistics": asked, "study": {"title": EVIL, "purpose": EVIL}}
+    job["data"]["columns"] = {"ward": {"description": "unit", "labels": {"south": EVIL}}}
+    answers.results["job.results"] = found | {"sites": ["A", "B", "C"], "masked": True}
+    text = report()
+    assert re.findall(r"(?m)^## (.*)", text) == [
+        FIRST, "Sites and records", "Table 1", "The joint model", "Cox regression of ill",
+        "Kaplan-Meier curves by unit", "Limits", "Methods",
+    ]  # fmt: skip
+    assert "0.800) on 48 held-out records of 3 sites" in sections(text)[FIRST]
+    assert "alert" in sections(text)["Table 1"]
+    assert "tensors" not in text.partition("## Methods")[0]
+    page = ctl("--data-dir", data_dir, "report", "--output", "-")[1]
+    assert "<script" not in page
+    assert page.count("<table") == page.count("Save as CSV")
+    assert (page.count('<td class="forest"'), page.count("<polygon")) == (
+        len(found["regression"]),
+        3,
+    )
+
+
+def test_an_unfinished_run_says_so_beside_its_answer(answers, report):
+    answers.results["job.show"]["job"]["training"]["rounds"] = 900
+    assert "of the 900 planned rounds" in sections(report())[FIRST]
 
 
 def test_results_say_what_they_wait_for(answers, ctl, data_dir):

@@ -1,11 +1,12 @@
 """Table 1 and Kaplan-Meier curves from totals, and what they withhold."""
 
-from dataclasses import astuple
+from dataclasses import asdict, astuple
 
 import numpy as np
 import pytest
 from scipy import stats
 
+from cli.report.statistics import table_one
 from learner.statistics.computation import run_together
 from learner.statistics.figures import withheld_lines
 from learner.statistics.fixed_point import total_of_floats
@@ -73,6 +74,17 @@ def test_a_rare_value_is_neither_named_nor_counted(tmp_path):
     assert "attic" not in repr(ward)
 
 
+def test_a_rare_value_shares_a_line_with_the_one_that_hides_it(tmp_path):
+    data = cohort((90, 70, 150))
+    data["ward"][:3] = "attic"
+    (table,) = table_one(asdict(answer(tmp_path, data, regression="none", table_one=True)))
+    lines = {row[0].strip(): row[1] for row in table.rows}
+    frequent = min({*data["ward"]} - {"attic"}, key=[*data["ward"]].count)
+    both = (data["ward"] == frequent).sum() + 3
+    assert lines[f"{frequent} or (other)"] == f"{both} ({100 * both / 310:.1f})"
+    assert not {frequent, "(other)"} & {*lines}
+
+
 def test_the_mean_of_two_numbers_does_not_tell_a_small_count(tmp_path):
     data = cohort() | {"flag": (np.arange(240) % 100 == 0) * 1}
     flag = described(tmp_path, data, columns={"flag": {"levels": [0, 1]}})["flag"]
@@ -96,6 +108,9 @@ def test_curves_and_log_rank_agree_with_the_libraries(tmp_path):
         days, ill = (data[name][data["ward"] == curve.value] for name in ("days", "ill"))
         pooled = lifelines.KaplanMeierFitter().fit(days, ill)
         assert (curve.median or np.inf, curve.events) == (pooled.median_survival_time_, ill.sum())
+        assert curve.between
+        for one in curve.between:
+            assert one.survival == pytest.approx(pooled.predict(one.time))
         ends = lifelines.utils.median_survival_times(pooled.confidence_interval_).iloc[0].tolist()
         assert [curve.median_low or np.inf, curve.median_high or np.inf] == ends
         for time, at_risk, *figures in map(astuple, curve.points):
@@ -112,6 +127,7 @@ def test_a_curve_shows_no_step_of_a_few_patients(tmp_path):
     found = curves(tmp_path, data, time_step=1e-9)
     assert found.time_step == 0.001  # a shorter one would need too long a total
     points, ended = found.curves[0].points, data["days"][data["ill"] == 1]
+    points = sorted([*points, *found.curves[0].between], key=lambda one: one.time)
     events = [(ended <= one.time).sum() for one in points if one.survival is not None]
     at_risk = [one.at_risk for one in points if one.at_risk is not None]
     assert 2 < len(events) < len(points)

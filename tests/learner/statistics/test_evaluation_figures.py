@@ -8,7 +8,7 @@ import pytest
 import torch
 from sklearn import metrics
 
-from cli.results.study_evaluation import blocks
+from cli.report.study_evaluation import blocks
 from gossipd.tasks import TASKS
 from gossipd.tasks.hazards import concordance, concordant_pairs
 from gossipd.tasks.intervals import Z

@@ -51,6 +51,6 @@ async def test_a_new_metric_is_shown_and_chooses_the_best_model(
     assert f'gossipd_reported{{name="confidence"}} {last}' in exposition
     facts = Facts(job["run"], "", job, {}, rounds, evaluation=evaluation)
     (table,) = [block for block in results(facts) if isinstance(block, Table)]
-    assert table.head == ("figure", "constant", "last")
+    assert table.head == ("figure", "constant", "joint")
     assert table.rows[-1][::2] == ["confidence", f"{last:.3f}"]
     assert charts(facts)[-1].title == "confidence"

@@ -5,25 +5,31 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from cli.report.document import Block, Paragraph, Plot, Table
+from cli.report.document import Block, Details, Items, Paragraph, Plot, Table
 from gossipd.tasks.metrics import title_of
 from learner.metadata.study_evaluation import JOINT, TITLES, Figure, StudyEvaluation, sentences
+
+INTERVALS = "Brackets give 95 % intervals."
 
 
 def blocks(evaluation: Mapping[str, Any]) -> list[Block]:
     """Sentences, tables and plots for `StudyEvaluation.to_json`."""
     found = StudyEvaluation.from_json(evaluation)
-    shown: list[Block] = [Paragraph(" ".join(sentences(found)))]
+    said = sentences(found)
+    shown: list[Block] = [*map(Paragraph, said[:1]), *[Items(said[1:])] * (len(said) > 1)]
     if not found.figures:
         return shown
     shown.append(_table(found, "all records", {JOINT: found.figures}))
-    if found.within_sites:
-        shown.append(_table(found, "within sites", found.within_sites))
-        shown.append(_table(found, "the joint model minus", found.joint_minus))
     if found.roc:
         axes = "1 − specificity", "sensitivity"
         shown.append(Plot("ROC curve of all sites", axes, {TITLES[JOINT]: found.roc}, "chance"))
-    return [*shown, _calibration(found)] if found.calibration else shown
+    if found.calibration:
+        shown.append(_calibration(found))
+    if found.within_sites:
+        compared = {"within sites": found.within_sites, "the joint model minus": found.joint_minus}
+        tables = [_table(found, head, models) for head, models in compared.items() if models]
+        shown.append(Details("All comparisons within sites", tables))
+    return shown
 
 
 def _table(found: StudyEvaluation, head: str, models: Mapping[str, Mapping[str, Figure]]) -> Table:
@@ -34,7 +40,7 @@ def _table(found: StudyEvaluation, head: str, models: Mapping[str, Mapping[str, 
         for name in names
         if name != "loss" or "log_loss" not in names  # they are the same
     ]
-    return Table((head, *(TITLES[model] for model in order)), rows)
+    return Table((head, *(TITLES[model] for model in order)), rows, INTERVALS)
 
 
 def _calibration(found: StudyEvaluation) -> Block:

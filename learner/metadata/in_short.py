@@ -1,0 +1,189 @@
+"""A run's question, and its answer in at most three sentences and four figures.
+
+The status, the page and the report all begin with these words. They have no commands, and claim a
+difference only where its interval shows one. No numpy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal
+
+from gossipd.tasks.metrics import shown, title_of
+from learner.metadata.model_figures import SAME
+from learner.metadata.statistics import KINDS, is_of_column
+from learner.metadata.study_evaluation import (
+    ALONE,
+    CONSTANT,
+    HELD_OUT,
+    NEW_SITE,
+    Figure,
+    StudyEvaluation,
+)
+
+Json = Mapping[str, Any]
+Tone = Literal["good", "quiet", "attention"]
+
+NAMED = 3  # terms of a regression in a sentence
+TONES: dict[str, Tone] = {"ahead": "good", "behind": "attention"}
+STANDINGS = {1: "ahead", 0: "unclear", -1: "behind"}
+AGAINST_CONSTANT = {
+    "ahead": "It is better than giving all records of a site the same answer.",
+    "unclear": "It is not shown to be better than giving all records of a site the same answer.",
+    "behind": "It is worse than giving all records of a site the same answer.",
+}
+DOUBTS = {
+    "unclear": "These records do not settle whether the model is useful.",
+    "behind": "These records do not show that the model is useful.",
+}
+AGAINST_ALONE = {
+    1: "On average, it beats each site's own model.",
+    0: "It does not differ clearly from the sites' own models.",
+    -1: "On average, each site's own model is better.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class KeyFigure:
+    """A figure that is shown in large type."""
+
+    title: str
+    value: str
+    note: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class InShort:
+    """Without `sentences`, there is no answer."""
+
+    sentences: list[str] = field(default_factory=list)
+    figures: list[KeyFigure] = field(default_factory=list)
+    tone: Tone = "quiet"
+
+
+def question(job: Json) -> str:
+    """What a job asks. It is given as a table, perhaps by an earlier release."""
+    data, statistics = job.get("data", {}), job.get("statistics", {})
+    predicted = {name: one for name, one in data.get("columns", {}).items() if one.get("predict")}
+    events = {name: one for name, one in predicted.items() if one.get("events")}
+    names = [f"“{one.get('description') or name}”" for name, one in (events or predicted).items()]
+    outcome = "the time to " * bool(events) + (_listed(names) if names else "the outcome")
+    if statistics.get("script"):
+        return "What does the sites' script find in all their records?"
+    if not statistics.get("only"):
+        return f"How well does a joint model predict {outcome}?"
+    if statistics.get("regression", "none") != "none":
+        return f"What is associated with {outcome}?"
+    return f"What do the records of all sites show about {outcome}?"
+
+
+def standing(found: StudyEvaluation) -> str:
+    """Of the joint model against the constant answer; '' if they were not compared."""
+    side = _side(found, CONSTANT)
+    return "" if side is None else STANDINGS[side]
+
+
+def of_study(answer: Json) -> InShort:
+    """From a study's answer (`learner.metadata.answer`): its evaluation, or else its statistics."""
+    if answer.get("records") is None:
+        return InShort()
+    sites = len(answer["sites"])
+    if not answer.get("evaluation"):
+        return _of_statistics(answer, sites)
+    found = StudyEvaluation.from_json(answer["evaluation"])
+    if (figure := found.figures.get(main := found.main)) is None:
+        return InShort(["The study has no figure for its model; its report says why."])
+    records, title = "held-out " * (found.method == HELD_OUT) + "records", title_of(main)
+    sentences = [_first(main, figure, found.unit, f"{found.records:,} {records} of {sites} sites")]
+    if stands := standing(found):
+        sentences.append(AGAINST_CONSTANT[stands])
+    if (side := _side(found, ALONE)) is not None:
+        sentences.append(AGAINST_ALONE[side])
+    figures = [_key_figure(title, main, figure, found.unit)]
+    if gain := found.joint_minus.get(ALONE, {}).get(main):
+        figures.append(_key_figure("Joint minus own model", main, gain, found.unit))
+    if new := found.within_sites.get(NEW_SITE, {}).get(main):
+        figures.append(_key_figure(f"{title} at a new site", main, new, found.unit))
+    figures.append(KeyFigure(records.capitalize(), f"{found.records:,}", f"at {sites} sites"))
+    return InShort(sentences, figures, TONES.get(stands, "quiet"))
+
+
+def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShort:
+    """From `last` and `standing` of train.status, for a run without a study's evaluation."""
+    main, unit, ends = last.get("main", ""), last.get("unit") or "", interval or {}
+    if (value := last.get("figures", {}).get(main)) is None:
+        return InShort()
+    figure = Figure(value, ends.get("low"), ends.get("high"))
+    count = f"{last['records']:,}" if last.get("records") else "the"
+    sentences = [_first(main, figure, unit, f"{count} held-out records of this site")]
+    figures = [_key_figure(f"{title_of(main)} at this site", main, figure, unit)]
+    if (constant := (last.get("constant") or {}).get(main)) is not None:
+        text = shown(main, constant, unit)
+        sentences.append(f"Giving all records the same answer scores {text}.")
+        figures.append(KeyFigure("Constant answer", text, "the same for all records"))
+    if last.get("chosen_on") == SAME:
+        sentences[1:] = ["These records also chose the model, so the figure is too good."]
+    if stands in DOUBTS:
+        sentences.append(DOUBTS[stands])
+    if last.get("records"):
+        figures.append(KeyFigure("Held-out records", count, "at this site only"))
+    return InShort(sentences, figures, TONES.get(stands, "quiet"))
+
+
+def _of_statistics(answer: Json, sites: int) -> InShort:
+    if not any(answer.get(part) for part in ("table_one", "regression_fit", "curves")):
+        return InShort([*answer.get("notes", ())][:1], tone="attention")
+    records = f"{answer['records']:,}"
+    sentences = [f"The statistics of {records} records at {sites} sites are ready."]
+    figures = [KeyFigure("Records", records, f"at {sites} sites")]
+    found = InShort(sentences, figures, "good")
+    if (fit := answer.get("regression_fit")) and fit["failure"]:
+        sentences.append(f"There is no regression: {fit['failure']}.")
+        found = replace(found, tone="attention")
+    elif fit:
+        sentences.append(associations(answer))
+        events = "" if fit["events"] is None else f"with {fit['events']:,} events"
+        figures.append(KeyFigure("In the regression", f"{fit['records']:,}", events))
+    if (curves := answer.get("curves")) and (test := curves["log_rank_within_sites"]):
+        differ = "differ" if test["p"] < 0.05 else "do not differ clearly"
+        sentences.append(f"Within sites, the survival curves {differ} by {curves['by']}.")
+    return found
+
+
+def associations(answer: Json) -> str:
+    """The terms of a regression that differ from no effect, the clearest first."""
+    fit = answer["regression_fit"]
+    terms = [one for one in answer["regression"] if is_of_column(one["term"], fit, answer["sites"])]
+    clear = [one["term"] for one in sorted(terms, key=lambda one: one["p"]) if one["p"] < 0.05]
+    lacking = "; some terms have no estimate" * bool(fit["not_estimated"])
+    return (
+        f"{KINDS[fit['kind']][0]} regression finds an association (p < 0.05) for"
+        f" {_listed(clear) if clear else 'no term'}{lacking}."
+    )
+
+
+def _side(found: StudyEvaluation, other: str) -> int | None:
+    if not (gains := found.joint_minus.get(other)):
+        return None
+    name = found.main if found.main in gains else "loss"
+    return gains[name].side(name)
+
+
+def _first(name: str, figure: Figure, unit: str, records: str) -> str:
+    key = _key_figure("", name, figure, unit)
+    interval = f" ({key.note})" * bool(key.note)
+    return f"The joint model's {title_of(name)} is {key.value}{interval} on {records}."
+
+
+def _key_figure(title: str, name: str, figure: Figure, unit: str) -> KeyFigure:
+    note = ""
+    if figure.low is not None and figure.high is not None:
+        note = f"95 % interval {shown(name, figure.low)} to {shown(name, figure.high)}"
+    return KeyFigure(title[:1].upper() + title[1:], shown(name, figure.value, unit), note)
+
+
+def _listed(names: list[str]) -> str:
+    if len(names) > NAMED + 1:
+        names = [*names[:NAMED], f"{len(names) - NAMED} more"]
+    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))

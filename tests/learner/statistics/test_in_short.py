@@ -1,0 +1,49 @@
+from dataclasses import asdict
+
+import pytest
+
+from learner.metadata.in_short import of_one_site, of_study
+from learner.metadata.study_evaluation import ALONE, CONSTANT, Figure, StudyEvaluation
+from tests.learner.statistics.site_tables import answer, cohort
+
+ABOUT = {"records": 240, "sites": ["A", "B", "C"]}
+
+
+@pytest.mark.parametrize(
+    ("main", "gain", "tone", "words"),
+    [
+        ("auroc", Figure(0.2, 0.1, 0.3), "good", "it beats each site's own"),
+        ("auroc", Figure(0.2, -0.1, 0.5), "quiet", "not shown to be better"),
+        ("auroc", Figure(0.2), "quiet", "does not differ clearly"),
+        ("loss", Figure(0.2, 0.1, 0.3), "attention", "own model is better"),
+    ],
+)
+def test_only_an_interval_shows_a_gain(main, gain, tone, words):
+    gains = {CONSTANT: {main: gain}, ALONE: {main: gain}}
+    found = StudyEvaluation(
+        "held-out", 48, 48, main, figures={main: Figure(0.7)}, joint_minus=gains
+    )
+    short = of_study(ABOUT | {"evaluation": found.to_json()})
+    assert (short.tone, len(short.sentences)) == (tone, 3)
+    assert words in " ".join(short.sentences)
+
+
+def test_a_withheld_evaluation_has_no_figure():
+    short = of_study(ABOUT | {"evaluation": StudyEvaluation("held-out", 4, 4).to_json()})
+    assert (short.figures, short.tone) == ([], "quiet")
+
+
+def test_the_intercept_is_no_finding(tmp_path):
+    found = asdict(answer(tmp_path, cohort(), site_effects=False))
+    for term in found["regression"]:
+        term["p"] = 0.01 if term["term"] in ("intercept", "age") else 0.5
+    assert of_study(found | ABOUT).sentences[1].endswith("(p < 0.05) for age.")
+
+
+def test_the_figure_of_one_site_says_whose_it_is():
+    last = {"main": "accuracy", "figures": {"accuracy": 0.9}, "constant": {"accuracy": 0.92}}
+    assert of_one_site(last | {"records": 50}, "behind").sentences == [
+        "The joint model's accuracy is 90.0 % on 50 held-out records of this site.",
+        "Giving all records the same answer scores 92.0 %.",
+        "These records do not show that the model is useful.",
+    ]
