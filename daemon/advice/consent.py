@@ -111,7 +111,8 @@ def terms(
     sends = f"the model after each round, to neighbours (now {neighbours})"
     if sums := answer.get("sums"):
         sends = "your update after each round, masked, in slices to all members"
-    trains = f"{job['model']['name']}, {training['rounds']} rounds of {work}"
+    model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
+    trains = f"{model}, {training['rounds']} rounds of {work}"
     if has_no_model := job.get("statistics", {}).get("only"):
         trains, sends = "no model", "your part of the totals, to the study's sites"
     unlimited = SUM_ONLY if sums or has_no_model else OPEN
@@ -132,7 +133,6 @@ def terms(
         ],
         "What leaves this machine": [
             ("sends", sends),
-            *(("" if number else "totals", line) for number, line in totals),
             ("tells", None if has_no_model else _told(job)),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
             ("never sends", "your records"),
@@ -140,6 +140,9 @@ def terms(
         "How your records are protected": [
             ("privacy", limit if privacy["mechanism"] != "none" else unlimited),
             ("budget", answer.get("budget")),
+        ],
+        "What the totals over all sites reveal": [
+            ("" if number else "totals", line) for number, line in totals
         ],
     }
 

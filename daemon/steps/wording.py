@@ -13,7 +13,7 @@ OPTIONS = {
     " learned. It needs 3 to 16 sites, and all must be there while the model trains.",
     "epsilon": "Noise limits what the model can reveal about one record. A smaller ε protects more"
     " and needs more records; 1 to 8 are usual. The study then has no joint evaluation and no"
-    " statistics.",
+    " statistics. ε does not cover the rounded figures of your columns, which all sites read.",
     "statistics": "Adds Table 1, a regression and, for a time to an event, survival curves. They"
     " are computed from totals, which all sites see.",
     "pretrained": "Pictures and free text are read by a pretrained model, which is downloaded once."
@@ -28,6 +28,7 @@ UNDER = r"(?:write |name it |say which )?under \[data"
 AS_MISSING = "enter that as a code for missing values"
 # A pattern, the page's words, and the input to which the message belongs. Earlier ones go first.
 REMEDIES = (
+    (r" \(in [^()]*; then restart gossipd\)", "", ""),
     (r"name one of them, as in .*#.*", "enter the name of one of them", "sheet"),
     (rf"{UNDER}\]: decimal = [^;]*|give --decimal ,", "choose the decimal mark", "decimal"),
     (rf"{UNDER}\]: dates = [^;]*", "choose whether the day or the month comes first", "dates"),
@@ -102,3 +103,9 @@ def field_of(text: str, otherwise: str) -> str:
     """The input of the page with which the owner can follow a message's remedy."""
     fields = (field for pattern, _, field in REMEDIES if field and re.search(pattern, text))
     return next(fields, otherwise)
+
+
+def as_loss(line: str) -> str:
+    """A line of the account of what is left out, for a reader who does not know its form."""
+    line = re.sub(r"^(rows not used: .*: )no (?!date in )(.*)", r"\1“\2” has no value", line)
+    return re.sub(r"^([^:]*: [^:]*): ", r"\1 – ", for_page(line))

@@ -27,7 +27,7 @@ from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
 from daemon.steps.state import Chosen, Form, Invited, View
-from daemon.steps.wording import field_of, for_page
+from daemon.steps.wording import as_loss, field_of, for_page
 from learner.job.data_sources import TABLES, path_of, upload_with
 from learner.job.proposal import PARTS, merged
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
@@ -194,7 +194,7 @@ def reworded(view: View) -> View:
     for key in view.keys() & {"summary", "why"}:
         found[key] = for_page(view[key])
     for key in view.keys() & {"problems", "notes", "account"}:
-        found[key] = [*map(for_page, view[key])]
+        found[key] = [*map(as_loss if key == "account" else for_page, view[key])]
     return found | ({"columns": [*map(reworded, view["columns"])]} if "columns" in view else {})
 
 

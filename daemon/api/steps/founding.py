@@ -5,6 +5,7 @@ The job is the one that `gossipd init` drafts, with the texts that a founder wou
 
 from __future__ import annotations
 
+import re
 import tomllib
 from dataclasses import asdict, replace
 from typing import Any
@@ -24,6 +25,8 @@ from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, sit
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
 from learner.questions import DraftJob, ShowDraft
+
+NAME_WORDS, LONGEST_NAME = 4, 48  # of a job's name, which also names its downloads
 
 
 @method("steps.save", on_page=True)
@@ -91,6 +94,10 @@ async def submit(node: Node, /, form: dict[str, Any] | None = None) -> dict[str,
         )
         text, view = await look(ShowDraft(question))
         table = await trio.to_thread.run_sync(tomllib.loads, text)
+        # Not the file's name, which the founder does not expect the other sites to read.
+        table["name"] = (
+            "-".join(re.findall(r"\w+", study.title.lower())[:NAME_WORDS])[:LONGEST_NAME] or "study"
+        )
         table["study"] |= {key: getattr(study, key) for key in MAX_TEXTS}
         for column in view["columns"]:
             table["data"]["columns"][column["name"]] |= _described(column, filled)

@@ -17,7 +17,7 @@ from daemon.api.job.posting import show
 from daemon.control.declaring import method
 from daemon.control.errors import refused
 from daemon.job.local_job import LocalJob
-from daemon.job.state.roster import Standing, missing
+from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
 from daemon.steps.state import Chosen, View
 from daemon.steps.wording import OPTIONS, for_page, without_paths
@@ -143,7 +143,8 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
         remedies = REMEDIES | (OF_ISSUER if node.registrar and node.credentials.may_enrol else {})
         sites = [site for site in missing(job.local.progress.roster) if site.state in remedies]
         advice = remedies[sites[0].state].format(site=sites[0].name) if sites else ""
-        return Headline("quiet", awaited[0], advice)
+        whom = in_words(missing(job.local.progress.roster), with_states=False)
+        return Headline("quiet", f"The study waits for {whom}.", advice)
     texts = for_page(found.sentence), for_page(found.advice, may_be_empty=True)
     return Headline(found.tone, *(re.sub(r"\bpeer(?=s?\b)", "site", text) for text in texts))
 
@@ -239,6 +240,7 @@ async def approval(node: Node, job: LocalJob, /) -> dict[str, Any] | None:
         "parts": [
             {"title": title, "lines": [_line(label, text) for label, text in lines if text]}
             for title, lines in parts.items()
+            if lines
         ],
         "code": code and printable_lines(consent.code_to_read(code)),
         "later": f"Also approve {consent.LATER_VERSIONS}" * is_whole,

@@ -50,8 +50,8 @@ def fewest_sites(job: Job) -> int:
     return max(2, replace(job, training=replace(job.training, min_peers=1)).peers_needed)
 
 
-def in_words(sites: list[Site]) -> str:
+def in_words(sites: list[Site], *, with_states: bool = True) -> str:
     """'Zurich (not invited) and Budapest (away)'"""
-    named = [f"{site.name} ({site.state})" for site in sites[:NAMED]]
+    named = [site.name + f" ({site.state})" * with_states for site in sites[:NAMED]]
     named += [f"{len(sites) - NAMED} more"] * (len(sites) > NAMED)
     return " and ".join(filter(None, (", ".join(named[:-1]), *named[-1:])))

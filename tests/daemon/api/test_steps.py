@@ -99,7 +99,7 @@ async def test_a_founder_corrects_and_describes_the_columns_of_a_study(peers):
         assert (await choose(a, ward()))["file"]["rows"][0] == ["63", "male", "232", "yes"]
         assert await field(a, "steps.draft") == await step(a) == "outcome"
         found = await a.call("steps.draft", form=STUDY | {"kinds": {"age": "left out"}})
-        assert found["draft"]["account"] == ["columns not used: age: as you have chosen"]
+        assert found["draft"]["account"] == ["columns not used: age – as you have chosen"]
         assert await step(a) == "columns"
         labels = {"sex": {"male": "men", "rare": "one patient"}}
         await a.call("steps.save", form={"descriptions": {"chol (mg/dl)": "fat"}, "labels": labels})
@@ -110,7 +110,7 @@ async def test_a_founder_corrects_and_describes_the_columns_of_a_study(peers):
         assert (job.study.title, job.peers_needed, job.has_statistics) == ("Hearts", 3, True)
         assert job.data.columns["chol"]["description"] == "fat"
         assert job.data.columns["sex"]["labels"] == {"male": "men"}
-        assert "uploads" not in job.to_json()
+        assert not re.search(r"uploads|\bward", job.to_json())
         assert a.job.board.only_masked
         await choose(a, ward())
         with pytest.raises(RpcError, match="in a study already"):
@@ -138,6 +138,16 @@ async def test_a_mistake_names_its_field(peers, form):
         await choose(a, ward())
         assert await field(a, "steps.submit", form=STUDY | form) == next(iter(form))
         assert a.job.posted is None
+
+
+async def test_a_file_that_does_not_tell_its_notation_asks_for_it(peers):
+    async with peers() as start:
+        a = await start("a")
+        found = (await choose(a, "dose\till\n7,499\tyes\n6,123\tno\n"))["file"]
+        assert found["field"] == "decimal"
+        assert found["problem"].endswith("thousand? choose the decimal mark")
+        found = (await a.call("steps.match", reading={"decimal": ","}))["file"]
+        assert found["rows"][0] == ["7.499", "yes"]
 
 
 async def test_a_study_of_pictures_reads_no_settings_in_their_folder(peers):
