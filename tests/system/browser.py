@@ -17,8 +17,11 @@ NAMES = ("chromium", "chromium-browser", "google-chrome")
 POLL_MS = 50
 PHONE = {"width": 390, "height": 844}
 WIDE = {"width": 1280, "height": 960}
+# Axe's whole result would take long to get out of the browser.
+VIOLATIONS = """axe.run({ resultTypes: ["violations"] }).then(({ violations }) => violations
+    .flatMap(({ id, nodes }) => nodes.map((one) => `${id}: ${one.html} ${one.failureSummary}`)))"""
 HEIGHT = """Math.max(document.body.offsetHeight,
-    200 + (document.querySelector("dialog .content")?.scrollHeight ?? 0))"""
+    80 + (document.querySelector("dialog")?.scrollHeight ?? 0))"""
 
 
 @dataclass(slots=True)
@@ -81,7 +84,8 @@ def browser() -> Iterator[Browser]:
         pytest.skip("needs a browser: apt-get install chromium")
     with playwright.sync_playwright() as driver:
         # Containers often lack what its sandbox needs; it sees pages of this machine only.
-        chromium = driver.chromium.launch(executable_path=program, args=["--no-sandbox"])
+        flags = ["--no-sandbox", "--disable-gpu"]  # an emulated GPU is slower than none
+        chromium = driver.chromium.launch(executable_path=program, args=flags)
         yield Browser(chromium)
         chromium.close()
 
@@ -102,5 +106,7 @@ def picture(window: Window, name: str) -> None:
 
 def assert_accessible(window: Window) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright")
-    found = axe.Axe().run(window.page)
-    assert not found.violations_count, found.generate_report()
+    if not window.page.evaluate("'axe' in window"):
+        window.page.evaluate(axe.Axe().axe_script)
+    found = window.page.evaluate(VIOLATIONS)
+    assert not found, "\n".join(found)

@@ -166,6 +166,10 @@ def join_with_a_german_workbook(partner, invitation, folder):
     partner.go_on("data")
     partner.choose(german_workbook(folder / "zürich.xlsx", patients(3)))
     partner.reach("match")
+    partner.see("#decimal[aria-invalid]")  # 6,207 could be thousands
+    check(partner, "partner-decimal-mark")
+    partner.page.select_option("#decimal", ",")
+    partner.see(".column")
     check(partner, "partner-proposals")
     assert partner.page.input_value("[id='columns.cholesterol']") == "Cholesterin (mmol/l)"
     for control, choice in {

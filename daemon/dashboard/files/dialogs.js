@@ -8,8 +8,8 @@ function open(title, content, activity, closing, main) {
   const dialog = h(
     "dialog",
     { id: "dialog", "aria-labelledby": "dialog-title", onclose: () => dialog.remove() },
-    h("h2", { id: "dialog-title" }, title),
-    h(".content.stack", { tabIndex: 0, role: "region", "aria-label": "Details" }, content),
+    h("h2", { id: "dialog-title", tabIndex: -1, autofocus: true }, title),
+    h(".stack", content),
     activity.footer(h("button", { onclick: () => dialog.close() }, closing), main),
   );
   document.body.appendChild(dialog).showModal();

@@ -6,13 +6,14 @@ import { Activity, field, fieldError } from "./forms.js";
 import { bound, study } from "./study.js";
 import { asSentence } from "./words.js";
 
-const addressField = (input) => field("This computer's address", input, study.state.options.address);
+const addressField = (input) => field("This computer's address", input, `${study.state.options.address} The others must be able to reach port ${study.state.port}.`);
 
 export const invitationOf = (site) => study.state?.invitations.find((invitation) => invitation.site === site);
 
 export function showInvitation(site) {
   const { text, warning } = invitationOf(site);
-  const hint = `Send this to your contact at ${site}, and to nobody else: its ticket lets one computer join as that site.`;
+  const hint = `Send this to your contact at ${site}, and to nobody else: its ticket lets one computer join as that site. ` +
+    "Attach the file from which you installed gossipd.";
   offerCopy({ title: `Invitation for ${site}`, hint, warning: warning && asSentence(warning), label: "Invitation", text });
 }
 

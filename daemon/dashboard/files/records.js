@@ -1,6 +1,6 @@
 // The owner's file: choosing it, its first rows, and how it is read.
 
-import { card, folded, h, list, live, notes, table } from "./elements.js";
+import { $, card, folded, h, list, live, notes, table } from "./elements.js";
 import { field, select } from "./forms.js";
 import { study } from "./study.js";
 import { chooser } from "./transfers.js";
@@ -36,7 +36,10 @@ export function fileCard(activity) {
     const { file, reading } = study.state;
     contents.show(file, read?.rows.length ? { headings: read.headings, rows: read.rows } : null);
     if (!settings.contains(document.activeElement)) settings.show(reading);
-    more.open ||= Boolean(file.problem) && file.field in reading;
+    if (file.problem && file.field in reading) {
+      more.open = true;
+      $(file.field)?.setAttribute("aria-invalid", "true");
+    }
     more.hidden = file.kind === "pictures" && !more.open;
   };
   return element;
@@ -59,7 +62,7 @@ function readingFields(reading, activity) {
   const change = (changes) => activity.run("Reading the file again …", () => study.act("steps.match", { reading: changes }));
   const of = (id) => ({ id, value: reading[id], onchange: ({ target }) => change({ [id]: target.value }) });
   return [
-    field("Sheet", h("input", of("sheet")), "Its name, if there are several"),
+    field("Sheet", h("input", { ...of("sheet"), placeholder: "Its name" })),
     field("Decimal mark", select(of("decimal"), [AUTOMATIC, [".", "Point: 1.5"], [",", "Comma: 1,5"]])),
     field("Dates", select(of("dates"), [AUTOMATIC, ["day first", "Day first"], ["month first", "Month first"]])),
     missingField("missing", "*", change),

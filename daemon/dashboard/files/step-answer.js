@@ -12,7 +12,7 @@ export function answerStep() {
   const activity = new Activity();
   const top = live(".stack.tight", (title, question) => [h("p.above", title), heading(question)]);
   const answer = live(".stack", drawAnswer);
-  const actions = live(".row", (may) => laterActions(activity, may));
+  const actions = live(".row.later", (may) => laterActions(activity, may));
   const { has_model: hasModel, needs } = study.status.study;
   const update = () => {
     const { sentence, advice, tone, study: asked } = study.status;

@@ -7,10 +7,11 @@ import { Activity } from "./forms.js";
 import { otherDataChooser } from "./records.js";
 import { studyCard } from "./step-data.js";
 import { study } from "./study.js";
+import { asTitle } from "./words.js";
 
 export function approveStep() {
   const activity = new Activity();
-  const about = live(".stack", ({ sentence, advice }, asked, data) => [heading(sentence, advice), studyCard(asked, ["Your data", data])]);
+  const about = live(".stack", ({ sentence, advice }, asked, data) => [heading(asTitle(sentence), advice || "First read what is done with your data, and what would leave this computer."), studyCard(asked, ["Your data", data])]);
   const review = activity.button("Review and approve", approve, { id: "approve", look: "main" });
   const update = () => {
     const { sentence, advice, study: asked, data } = study.status;

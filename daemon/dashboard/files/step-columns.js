@@ -17,13 +17,19 @@ export function columnsStep() {
     columns.length ? heading("Check and describe the columns", LEAD) : heading("Check what the study will use"),
     account(lines),
     notes(remarks),
-    columns.length ? card("Columns", h("div", columns.map((column) => drawColumn(column, activity)))) : card("Classes", h("p", listed(classes))),
+    columns.length ? card("Columns", h("div", inOrder(columns).map((column) => drawColumn(column, activity)))) : card("Classes", h("p", listed(classes))),
   ]);
   const footer = activity.footer(
     activity.button("Continue", () => study.act("steps.save", { step: "study" }), { id: "next", look: "main" }),
     activity.button("Back", () => study.act("steps.save", { step: "outcome" }), { id: "back" }),
   );
   return { content: [content, footer], update: () => content.show(study.state.draft) };
+}
+
+// As in the owner's file.
+function inOrder(columns) {
+  const places = new Map(study.state.file.headings.map((name, place) => [name, place]));
+  return columns.toSorted((one, other) => places.get(one.heading) - places.get(other.heading));
 }
 
 function drawColumn(column, activity) {
@@ -42,7 +48,7 @@ function drawColumn(column, activity) {
     h(
       ".stack.tight",
       h(".row", h("h3", name), column.is_outcome && badge("Outcome", "proposed"), !isUsed && badge("Left out")),
-      h("p.quiet", column.meaning),
+      isUsed && h("p.quiet", column.meaning),
       why && h(column.is_warning ? "p.note.attention" : "p.quiet", asSentence(why)),
     ),
     h(

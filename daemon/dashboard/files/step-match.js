@@ -13,7 +13,7 @@ const differs = (column) => column.is_changed || column.unmeasured || column.pro
 
 export function matchStep() {
   const activity = new Activity();
-  const [verdict, leftOut, file] = [live(".stack", drawVerdict), live(".stack", account), fileCard(activity)];
+  const [verdict, leftOut, file] = [live(".stack", (match) => drawVerdict(match, activity)), live(".stack", account), fileCard(activity)];
   const codebook = new Codebook(activity);
   const use = () => {
     const { match } = study.state;
@@ -38,14 +38,20 @@ export function matchStep() {
   return { content: [verdict, file, codebook.element, leftOut, footer], update };
 }
 
-function drawVerdict(match) {
+function drawVerdict(match, activity) {
   if (!match) return heading("Check your data");
   const count = (key) => match.columns.filter((column) => column[key].length).length;
   const [wrong, guessed] = [count("problems"), count("guesses")];
   const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
     guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
   const lead = [match.summary, guessed > 0 && " A proposal is a guess: two measurements can have similar names or numbers."];
-  return [heading(title, lead), notes(match.problems, "attention"), notes(match.notes)];
+  const accept = () => study.act("steps.match", { reading: { brightness: true } });
+  return [
+    heading(title, lead),
+    notes(match.problems, "attention"),
+    match.field === "brightness" && h(".row", activity.button("Our pictures are meant to look like this", accept, { doing: CHECKING })),
+    notes(match.notes),
+  ];
 }
 
 // The study's columns beside the owner's. A row keeps its place while the owner corrects it.

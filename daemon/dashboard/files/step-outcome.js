@@ -29,7 +29,7 @@ export function outcomeStep() {
     file.update();
     choices.show(study.state.file);
   };
-  return { content: [heading(isTable() ? "What should the study predict?" : "The study will tell these classes apart"), file, choices, footer], update };
+  return { content: [heading(isTable() ? "What should the study predict?" : "The study will tell these classes apart"), isTable() ? [choices, file] : [file, choices], footer], update };
 }
 
 function tableChoices(headings) {

@@ -7,7 +7,7 @@ import { Activity, field, idOf } from "./forms.js";
 import { askToInvite, invitationOf, invitingCard, showInvitation } from "./invitations.js";
 import { otherDataChooser } from "./records.js";
 import { study } from "./study.js";
-import { capital, duration, listed } from "./words.js";
+import { asTitle, capital, duration, listed } from "./words.js";
 
 const ON_THE_WAY = ["not invited", "not joined", "has not approved", "not linked", "not ready"];
 const BACKGROUND = "You can close this page: gossipd works in the background. Leave this computer on until all sites have the answer.";
@@ -19,13 +19,13 @@ export function sitesStep() {
   const inviting = live(".stack", (isDue) => isDue && invitingCard());
   const sites = live(".stack", drawSites);
   const remarks = live(".stack", (lines) => lines.length > 0 && card("About your data and this plan", list(lines)));
-  const actions = live(".row", (can) => drawActions(activity, can));
+  const actions = live(".row.later", (can) => drawActions(activity, can));
   const update = ({ train, paused, entry, learner }) => {
     const { status, may } = study;
     const isDue = Boolean(may.invite) && status.sites.some((site) => site.expected && site.state === "not invited");
     const isTraining = status.step === "train";
     setText(above, status.study?.title ?? "");
-    setText(title, status.sentence);
+    setText(title, asTitle(status.sentence));
     setText(lead, status.advice);
     progress.show(...(isTraining ? howFar(status, train, paused) : []));
     inviting.show(isDue);
@@ -75,8 +75,8 @@ function drawActions(activity, can) {
 export function laterActions(activity, can) {
   return [
     can.repeat && h("button", { id: "repeat", onclick: askToRepeat }, "Repeat the study"),
-    otherDataChooser(activity, can.isMisfit ? "main" : ""),
-    can.invite && h("button", { id: "invite-again", onclick: askToInvite }, "New invitation"),
+    otherDataChooser(activity, can.isMisfit ? "main" : "plain"),
+    can.invite && h("button.plain", { id: "invite-again", onclick: askToInvite }, "New invitation"),
   ];
 }
 

@@ -7,6 +7,7 @@ export const plural = (count, thing) => `${count} ${thing}${count === 1 ? "" : "
 
 export const capital = (text) => text.replace(/^(?!gossipd)[a-z](?=[a-z]*( |$))/, (letter) => letter.toUpperCase());
 export const asSentence = (text) => capital(text.trim()).replace(/[^.?!…:]$/, "$&.");
+export const asTitle = (text) => (text.includes(". ") ? text : text.replace(/\.$/, ""));
 export const separated = (text) => text.split(";").map((part) => part.trim()).filter(Boolean);
 export const numberOf = (text) => Number(text.replace(",", "."));
 export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
