@@ -35,7 +35,7 @@ export function matchStep() {
     codebook.update(match?.columns ?? []);
     leftOut.show(match?.account ?? []);
   };
-  return { content: [verdict, file, codebook.element, leftOut, footer], update };
+  return { content: [verdict, codebook.element, file, leftOut, footer], update };
 }
 
 function drawVerdict(match, activity) {
@@ -44,7 +44,7 @@ function drawVerdict(match, activity) {
   const [wrong, guessed] = [count("problems"), count("guesses")];
   const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
     guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
-  const lead = [match.summary, guessed > 0 && " A proposal is a guess: two measurements can have similar names or numbers."];
+  const lead = [match.summary, guessed > 0 && " A proposal is a guess: correct it, or accept it by going on."];
   const accept = () => study.act("steps.match", { reading: { brightness: true } });
   return [
     heading(title, lead),
@@ -81,9 +81,10 @@ class Codebook {
   arrange(columns) {
     this.rows = new Map(columns.map(({ name }) => [name, live(".column", (column, own) => this.draw(column, own))]));
     const rows = (some) => some.length > 0 && h("div", some.map(({ name }) => this.rows.get(name)));
+    const urgentFirst = columns.filter(differs).sort((a, b) => b.problems.length - a.problems.length || b.guesses.length - a.guesses.length);
     const same = columns.filter((column) => !differs(column));
     const rest = same.length > 0 && folded(`${plural(same.length, "column")} found as the study expects`, rows(same));
-    fill(this.element, columns.length > 0 && card("The study's columns, and yours", rows(columns.filter(differs)), rest));
+    fill(this.element, columns.length > 0 && card("The study's columns, and yours", rows(urgentFirst), rest));
   }
 
   correct(name, changes) {
@@ -114,10 +115,10 @@ class Codebook {
     const properties = { id, "aria-describedby": `${id}-error`, value: column.unmeasured ? UNMEASURED : yours, onchange };
     const state = problems.length ? ["To do", "attention"] : guesses.length ? ["Proposed", "proposed"] : column.unmeasured ? ["Left empty"] : ["Fits", "good"];
     return [
-      h(".stack.tight", h(".row", h("h3", name), column.is_outcome && badge("Outcome"), badge(...state)), h("p.quiet", column.meaning)),
+      h(".stack.tight", h(".row", h("h3", name), column.is_outcome && badge("Outcome"), badge(...state)), h("p.quiet", column.meaning && `In the study: ${column.meaning}`)),
       h(
         ".stack.close",
-        h(".stack.tight", h("label", { htmlFor: id }, "Your column", h("span.unseen", ` for ${name}`)), select(properties, choices.filter(Boolean)), h("p.quiet", column.own_meaning)),
+        h(".stack.tight", h("label", { htmlFor: id }, "Your column", h("span.unseen", ` for ${name}`)), select(properties, choices.filter(Boolean)), h("p.quiet", column.own_meaning && `In your file: ${column.own_meaning}`)),
         yours && (column.kind === "number" ? this.numberFields(column) : this.valueFields(column, own)),
         guesses.length > 0 && h("p.quiet", asSentence(`Why this is proposed: ${guesses.join("; ")}`)),
         notes(problems, "attention"),
