@@ -45,7 +45,9 @@ class Owner:
         self._pid = self.call("node.info")["pid"]
         rights = ["clipboard-read", "clipboard-write"]
         link = self.printed.split()[-1]
-        self.window = self._chromium.open(link, viewport=LAPTOP, permissions=rights)
+        self.window = self._chromium.open(
+            link, viewport=LAPTOP, permissions=rights, reduced_motion="reduce"
+        )
         self.page = self.window.page
         self.page.set_default_timeout(1000 * LIMIT_S)
         self.page.wait_for_selector("[data-step]")

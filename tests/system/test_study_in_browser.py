@@ -196,6 +196,7 @@ def join_with_a_german_workbook(partner, invitation, folder):
 
 def train(founder):
     founder.see("#begin:text-is('Begin without Long Beach')")
+    assert founder.window.count("[id^='invitation.']") == 1
     check(founder, "founder-waits")
     founder.click("#begin")
     check(founder, "founder-begins")

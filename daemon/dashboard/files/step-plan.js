@@ -25,7 +25,7 @@ export function planStep() {
     return study.act("steps.submit");
   };
   const content = [
-    heading("Plan the study", "The other sites read all of this before they approve."),
+    heading("Plan the study", "The other sites read all of this before they approve. Once the study is created, this page cannot change its plan or its columns."),
     card(
       "Who asks, and why",
       field("Title", bound(h("input", { id: "title" }))),

@@ -34,7 +34,9 @@ export function sitesStep() {
     if (daemon.isReadOnly) return;
     const join = entry && !entry.joined && (entry.job || (learner && entry.run));
     const isMisfit = status.sites.some((site) => site.is_own && site.state === "data do not fit");
-    actions.show({ ...may, invite: may.invite && !isDue, join, isMisfit, resume: paused, pause: train.state === "training" && !paused });
+    // While training goes well, nothing invites the owner to disturb it.
+    const offered = isTraining && status.tone !== "attention" && !paused ? {} : { ...may, invite: may.invite && !isDue };
+    actions.show({ ...offered, join, isMisfit, resume: paused, pause: train.state === "training" && !paused });
   };
   const top = h(".stack.tight", above, title, lead);
   return { content: [top, progress, inviting, sites, remarks, activity.element, actions, h("p.quiet", BACKGROUND)], update };

@@ -26,7 +26,9 @@ class Study {
   async refresh() {
     const status = await daemon.call("steps.status");
     let isEditedElsewhere = false;
-    if (!daemon.isReadOnly && status.revision !== this.state?.revision) {
+    // A site that joins uses up its invitation.
+    const isStale = status.revision !== this.state?.revision || JSON.stringify(status.sites) !== JSON.stringify(this.status?.sites);
+    if (isStale && !daemon.isReadOnly) {
       const state = await daemon.call("steps.state");
       isEditedElsewhere = JSON.stringify(state.form) !== JSON.stringify(this.state?.form);
       this.state = state;
