@@ -16,9 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from cli.control.approval import YES, code_to_read
+from cli.control.approval import YES
 from cli.control.command import Arguments
 from cli.printable import printable_lines
+from daemon.advice.consent import code_to_read
 from daemon.config.loading import load_config
 from gossipd.client import REFUSED, USAGE, ControlError
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES

@@ -58,8 +58,10 @@ def gathered(target: Target) -> Iterator[Path]:
         if "partners" not in about:  # an older daemon
             about["partners"] = had_partners(history_of(target))
             (folder / "about.json").write_text(json.dumps(about))
-        keeps_buffers = json.loads(about["job"])["model"]["buffers"] == "keep"
-        export_joint(patient, folder, ("last", "best") if keeps_buffers else ("best",))
+        model = json.loads(about["job"])["model"]
+        # Only an exported file has the buffers that a peer keeps, and names this peer's site.
+        needs_file = model["buffers"] == "keep" or model.get("site_intercepts")
+        export_joint(patient, folder, ("last", "best") if needs_file else ("best",))
         yield folder
 
 

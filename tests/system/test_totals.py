@@ -70,6 +70,9 @@ def test_a_drafted_study_has_one_answer_although_a_site_is_killed(year):
     wait_until(lambda: "gossipctl results" in year.ctl("Lake", "status"), LIMIT_S, "the answer")
     year.ctl("North", "model", "export", file := year.folder / "model.safetensors")
     assert tuple(gossipd.load(file).sites) == SITES
+    compared = json.loads(year.ctl("North", "--json", "compare", "--limit", "1"))["models"]["last"]
+    with_own_intercept = year.status("North")["last"]["figures"]["loss"]
+    assert compared["figures"]["loss"]["value"] == pytest.approx(with_own_intercept, rel=1e-4)
 
     # Without a model and without a crash, the statistics are the same.
     text = re.sub(r"(?m)^(evaluation|only) = .*", "", job.read_text())
