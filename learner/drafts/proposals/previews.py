@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import datetime
 import math
+import re
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -43,6 +44,8 @@ from learner.job.settings import Job
 from learner.questions import ShowData, ShowDraft, Shown
 
 SHOWN_ROWS, LONGEST_CELL = 5, 200  # characters
+# The lines of a check that describe the samples, and ask nothing of the owner.
+ROUTINE = re.compile(r"each has |classes: |fits the job|.* features of each$")
 
 View = dict[str, Any]
 
@@ -62,7 +65,9 @@ def of_data(question: ShowData) -> Shown:
         if job is not None and job.data.columns:
             match, matching = _matched(question.source, table, job, own)
             return Shown(file, match, given, matching)
-    return Shown(file, _checked(question.source, job, own) if job else None, given, merged(given))
+    summary = f"{file['count']:,} {'pictures' if kind == 'folder' else 'rows'} can be used."
+    checked = _checked(question.source, job, own, summary) if job else None
+    return Shown(file, checked, given, merged(given))
 
 
 def _folder(path: Path) -> View:
@@ -103,18 +108,18 @@ def _still_valid(own: OwnTable, table: Table) -> View:
     }
 
 
-def _checked(source: str, job: Job, own: OwnTable) -> View:
-    """The check of data as a whole."""
+def _checked(source: str, job: Job, own: OwnTable, summary: str) -> View:
+    """The check of data as a whole, with this `summary` if they fit."""
     try:
-        fits, (head, *lines) = check(source, job, own)
+        fits, (_, *lines) = check(source, job, own)
     except LearnerError as error:
-        fits, head, lines = False, "", [error.message]
+        fits, lines = False, [error.message]
     said, account = _apart(lines)
     return {
         "fits": fits,
-        "summary": head if fits else "These data do not fit the study yet.",
+        "summary": summary if fits else "These data do not fit the study yet.",
         "problems": [] if fits else said,
-        "notes": said if fits else [],
+        "notes": [line for line in said if fits and not ROUTINE.match(line)],
         "account": account,
         **{key: [] for key in ("headings", "rows", "columns")},
     }
@@ -144,7 +149,7 @@ def _matched(source: str, table: Table, job: Job, own: OwnTable) -> tuple[View, 
     outcomes = [values for name, values in found.values.items() if columns[name].predict]
     usable = 0 if found.problems else int((~numpy.isnan(outcomes).any(0)).sum())
     wrong = ", ".join(dict.fromkeys(problem.column for problem in found.problems))
-    view = {
+    view: View = {
         "fits": usable > 0,
         "summary": f"These columns do not fit yet: {wrong}."
         if wrong
@@ -154,7 +159,7 @@ def _matched(source: str, table: Table, job: Job, own: OwnTable) -> tuple[View, 
         "account": _apart(found.account.lines())[1],
     }
     if usable and job.base is not None:  # its pictures or texts have checks of their own
-        view = _checked(source, job, own)
+        view = _checked(source, job, own, view["summary"])
     rows = range(min(SHOWN_ROWS, len(table)))
     view["headings"] = [*found.values]
     view["rows"] = [[_shown(found, name, row) for name in found.values] for row in rows]

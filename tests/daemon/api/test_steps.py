@@ -162,7 +162,8 @@ async def test_a_study_of_pictures_reads_no_settings_in_their_folder(peers):
         assert found["file"]["classes"] == {"cat": 20, "dog": 20}
         await a.call("steps.submit", form=STUDY | {"outcome": "", "pretrained": False})
         assert a.node.config.data.source == f"folder:{file.parents[1]}"
-        assert (await a.call("steps.choose", upload=upload))["match"]["fits"]
+        found = (await a.call("steps.choose", upload=upload))["match"]
+        assert (found["summary"], found["notes"]) == ("40 pictures can be used.", [])
         assert await field(a, "steps.match", reading={"sheet": "../../other.csv"}) == "sheet"
         assert not (await choose(a, ward()))["match"]["fits"]
 
