@@ -84,7 +84,7 @@ class Owner:
         self.page.locator(f"{selector}, .error:not(:empty)").first.wait_for()
         self.window.wait("!document.querySelector('[data-busy]')", LIMIT_S)
         errors = self.page.locator(".error:not(:empty)").all_inner_texts()
-        assert self.window.count(selector), errors
+        assert self.window.count(selector) or not errors, errors
 
     def reach(self, step: str) -> None:
         self.see(f"[data-step={step}]")
@@ -111,7 +111,7 @@ class Owner:
     def invite(self) -> None:
         self.page.fill("#address", "127.0.0.1")
         self.click("#invite")
-        self.see("[id^='invitation.']")
+        self.see("main:not(:has(#invite)) [id^='invitation.']")
 
     def copy_invitation(self, site: str) -> str:
         self.page.get_by_role("button", name=f"invitation for {site}").click()

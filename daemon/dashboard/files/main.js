@@ -25,10 +25,11 @@ const STAGES = {
   partner: { Invitation: ["data"], "Your data": ["match"], Approval: ["approve"], Sites: ["wait", "train"], Answer: ["answer"] },
 };
 
-const stages = live(".stack", (role, step) => {
+const stages = live(".stack", (role, step, hasPictures) => {
   const all = Object.entries(STAGES[role] ?? {});
   const now = all.findIndex(([, steps]) => steps.includes(step));
-  const item = ([name], place) => h(place < now ? "li.done" : "li", { "aria-current": place === now ? "step" : null }, h("span", name));
+  const label = (name) => h("span", hasPictures && name === "Columns" ? "Classes" : name);
+  const item = ([name], place) => h(place < now ? "li.done" : "li", { "aria-current": place === now ? "step" : null }, label(name));
   return now >= 0 && h("ol.stages", { "aria-label": "Steps" }, all.map(item));
 });
 // Work that began before the page was loaded.
@@ -49,7 +50,7 @@ function show(isEditedElsewhere) {
     fill($("step"), shown.content);
   }
   shown.update?.(node);
-  stages.show(role, step);
+  stages.show(node.entry?.joined === false ? "" : role, step, study.state?.file?.kind === "pictures" || study.status.study?.needs === "pictures");
   busy.show(study.status.busy);
   $("step").dataset.step = step;
   const title = $("step").querySelector("h1");

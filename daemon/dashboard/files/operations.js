@@ -107,6 +107,7 @@ async function showStatus(status) {
   show("shared", shared(train, sums));
   show("sums", sums ? [...sums.sentences, sums.whom].join(" ") : "");
   show("pause", status.paused ? "Resume" : "Pause");
+  $("pause").hidden = !status.paused && train.state.startsWith("finished");
   $("approve").hidden = !status.unapproved && !sums?.question;
   const run = job ? `${job.version} ${job.digest}` : "";
   if (state.run && run !== state.run) await loadRounds();
@@ -120,7 +121,7 @@ function progress(train) {
   return [
     `Round ${train.round} of ${train.rounds}${left}.`,
     model("last", train.last),
-    model("best", train.best) ?? (train.not_chosen && `No best model is chosen: ${train.not_chosen}.`),
+    model("best", train.best),
     train.patience_off && `Patience is ${train.patience_off}.`,
   ].filter(Boolean).join(" ");
 }
@@ -187,9 +188,9 @@ async function showJob() {
 
 function showEvents() {
   const items = state.events.toReversed().map((event) => {
-    const item = document.createElement("li");
-    item.textContent = `${clock(event.at)} ${sentence(event)}`;
-    return item;
+    // The list of members has the sites' names.
+    const name = state.members?.find((member) => member.peer === event.data.peer)?.name ?? event.data.name;
+    return h("li", `${clock(event.at)} ${sentence({ ...event, data: { ...event.data, name } })}`);
   });
   $("events").replaceChildren(...items);
 }

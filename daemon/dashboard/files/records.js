@@ -20,7 +20,8 @@ export function dataChooser(activity, kind, label, look) {
 }
 
 export function otherDataChooser(activity, look = "plain") {
-  return study.may.choose_data && study.status.study && dataChooser(activity, study.status.study.needs, "Choose other data", look);
+  const label = study.status.step === "answer" ? "Choose data for a repeat" : "Choose other data";
+  return study.may.choose_data && study.status.study && dataChooser(activity, study.status.study.needs, label, look);
 }
 
 // What is left out of the data, and why.

@@ -11,7 +11,7 @@ const SOON_MS = 200;
 const LONGEST_PAUSE_MS = 5000;
 const LATE_MS = 10_000;
 const LATE = "gossipd has not answered for a while, so this page is out of date. If that lasts, tell your IT department.";
-const STOPPED = "gossipd has stopped, and you can close this page. Your study is kept until you open gossipd again.";
+const STOPPED = "gossipd has stopped, and you can close this page. When you open gossipd again, your study goes on where it was.";
 const VIEWS = { Study: "./", Operations: "operations.html" };
 
 let isStopped = false;
@@ -103,7 +103,9 @@ function askToStop() {
   const text = "Nothing is lost, but the other sites may have to wait until you open gossipd again. " +
     "You need not stop it to close this page: it works in the background.";
   const act = async () => {
-    await daemon.call("node.stop");
+    await daemon.call("node.stop").catch((error) => {
+      if (daemon.isConnected) throw error; // else it has stopped before its answer
+    });
     isStopped = true;
   };
   return ask({ title: "Stop gossipd on this computer?", content: h("p", text), confirm: "Stop gossipd", act });

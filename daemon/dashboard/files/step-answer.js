@@ -1,7 +1,7 @@
 // The study's answer, its report and model, and predictions for new records.
 
 import { daemon } from "./daemon.js";
-import { card, fill, h, heading, live, notes } from "./elements.js";
+import { card, fill, h, heading, list, live, notes } from "./elements.js";
 import { Activity, field } from "./forms.js";
 import { laterActions } from "./step-sites.js";
 import { study } from "./study.js";
@@ -39,7 +39,7 @@ function drawAnswer([first, ...rest], figures, warning) {
 async function save(told, what, params) {
   fill(told);
   const { name, notes: text } = await download(what, params);
-  fill(told, notes([`Saved as ${name} among your downloads`], "good"), h("p.quiet.lines", withoutCommands(text)));
+  fill(told, notes([`Saved as ${name} among your downloads`], "good"), list(text.split("\n").map(withoutCommands).filter(Boolean)));
 }
 
 function downloads(hasModel) {

@@ -15,7 +15,7 @@ export function columnsStep() {
   const activity = new Activity();
   const content = live(".stack", ({ columns, classes, notes: remarks, account: lines }) => [
     columns.length ? heading("Check and describe the columns", LEAD) : heading("Check what the study will use"),
-    account(lines),
+    account(lines) || h("p.note.good", "Nothing is left out."),
     notes(remarks),
     columns.length ? card("Columns", h("div", inOrder(columns).map((column) => drawColumn(column, activity)))) : card("Classes", h("p", listed(classes))),
   ]);

@@ -1,6 +1,6 @@
 // A site matches its columns, values and units to the study's codebook. The daemon's proposals are filled in.
 
-import { $, badge, card, fill, folded, h, heading, live, notes } from "./elements.js";
+import { $, badge, card, fill, folded, h, heading, list, live, notes } from "./elements.js";
 import { Activity, errorOf, field, fieldError, idOf, select } from "./forms.js";
 import { account, entry, fileCard, missingField, otherDataChooser } from "./records.js";
 import { study } from "./study.js";
@@ -50,7 +50,7 @@ function drawVerdict(match, activity) {
     heading(title, lead),
     notes(match.problems, "attention"),
     match.field === "brightness" && h(".row", activity.button("Our pictures are meant to look like this", accept, { doing: CHECKING })),
-    notes(match.notes),
+    h(".note.stack", list(match.notes)),
   ];
 }
 

@@ -24,15 +24,15 @@ export function sitesStep() {
     const { status, may } = study;
     const isDue = Boolean(may.invite) && status.sites.some((site) => site.expected && site.state === "not invited");
     const isTraining = status.step === "train";
+    const join = entry && !entry.joined && (entry.job || (learner && entry.run));
     setText(above, status.study?.title ?? "");
-    setText(title, asTitle(status.sentence));
-    setText(lead, status.advice);
+    setText(title, join ? "Your site does not take part in this study" : asTitle(status.sentence));
+    setText(lead, join ? status.study.purpose : status.advice);
     progress.show(...(isTraining ? howFar(status, train, paused) : []));
     inviting.show(isDue);
     sites.show(status.sites.map((site) => ({ ...site, isInvited: Boolean(invitationOf(site.name)) })));
     remarks.show((!isTraining && study.state?.form.epsilon && study.state.draft?.notes) || []);
     if (daemon.isReadOnly) return;
-    const join = entry && !entry.joined && (entry.job || (learner && entry.run));
     const isMisfit = status.sites.some((site) => site.is_own && site.state === "data do not fit");
     // While training goes well, nothing invites the owner to disturb it.
     const offered = isTraining && status.tone !== "attention" && !paused ? {} : { ...may, invite: may.invite && !isDue };
@@ -77,7 +77,7 @@ function drawActions(activity, can) {
 export function laterActions(activity, can) {
   return [
     can.repeat && h("button", { id: "repeat", onclick: askToRepeat }, "Repeat the study"),
-    otherDataChooser(activity, can.isMisfit ? "main" : "plain"),
+    can.choose_data && otherDataChooser(activity, can.isMisfit ? "main" : "plain"),
     can.invite && h("button.plain", { id: "invite-again", onclick: askToInvite }, "New invitation"),
   ];
 }

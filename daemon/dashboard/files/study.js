@@ -23,17 +23,18 @@ class Study {
     return daemon.isReadOnly ? {} : this.status.may;
   }
 
-  async refresh() {
+  async refresh(isEditedElsewhere = false) {
     const status = await daemon.call("steps.status");
-    let isEditedElsewhere = false;
     // A site that joins uses up its invitation.
     const isStale = status.revision !== this.state?.revision || JSON.stringify(status.sites) !== JSON.stringify(this.status?.sites);
     if (isStale && !daemon.isReadOnly) {
       const state = await daemon.call("steps.state");
-      isEditedElsewhere = JSON.stringify(state.form) !== JSON.stringify(this.state?.form);
+      isEditedElsewhere ||= JSON.stringify(state.form) !== JSON.stringify(this.state?.form);
       this.state = state;
     }
     if (status.step === "answer") this.answer = (await daemon.call("job.results")).in_short;
+    // An action may have ended between the calls.
+    if (this.state && this.state.revision !== status.revision) return this.refresh(isEditedElsewhere);
     this.status = status;
     this.onChange(isEditedElsewhere);
   }
