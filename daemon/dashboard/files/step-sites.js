@@ -9,18 +9,21 @@ import { otherDataChooser } from "./records.js";
 import { study } from "./study.js";
 import { asTitle, capital, duration, listed } from "./words.js";
 
-const ON_THE_WAY = ["not invited", "not joined", "has not approved", "not linked", "not ready"];
+const NOT_HERE_YET = ["not invited", "not joined"];
+const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not ready"];
+const ONCE_MORE = "Come back when all sites have joined: with secure aggregation, you then approve who takes part.";
 const BACKGROUND = "You can close this page: gossipd works in the background. Leave this computer on until all sites have the answer.";
 
 export function sitesStep() {
   const activity = new Activity();
   const [above, title, lead] = [h("p.above"), h("h1", { tabIndex: -1, "aria-live": "polite" }), h("p.lead")];
   const progress = live(".stack", (text, share) => text && card("", progressBar(text, share)));
+  const reminder = h("p.note");
   const inviting = live(".stack", (isDue) => isDue && invitingCard());
   const sites = live(".stack", drawSites);
   const remarks = live(".stack", (lines) => lines.length > 0 && card("About your data and this plan", list(lines)));
   const actions = live(".row.later", (can) => drawActions(activity, can));
-  const update = ({ train, paused, entry, learner }) => {
+  const update = ({ train, paused, entry, learner, sums }) => {
     const { status, may } = study;
     const isDue = Boolean(may.invite) && status.sites.some((site) => site.expected && site.state === "not invited");
     const isTraining = status.step === "train";
@@ -29,6 +32,8 @@ export function sitesStep() {
     setText(title, join ? "Your site does not take part in this study" : asTitle(status.sentence));
     setText(lead, join ? status.study.purpose : status.advice);
     progress.show(...(isTraining ? howFar(status, train, paused) : []));
+    const isEarly = status.sites.some((site) => site.expected && NOT_HERE_YET.includes(site.state));
+    setText(reminder, sums && isEarly ? ONCE_MORE : "");
     inviting.show(isDue);
     sites.show(status.sites.map((site) => ({ ...site, isInvited: Boolean(invitationOf(site.name)) })));
     remarks.show((!isTraining && study.state?.form.epsilon && study.state.draft?.notes) || []);
@@ -39,7 +44,7 @@ export function sitesStep() {
     actions.show({ ...offered, join, isMisfit, resume: paused, pause: train.state === "training" && !paused });
   };
   const top = h(".stack.tight", above, title, lead);
-  return { content: [top, progress, inviting, sites, remarks, activity.element, actions, h("p.quiet", BACKGROUND)], update };
+  return { content: [top, progress, inviting, sites, reminder, remarks, activity.element, actions, h("p.quiet", BACKGROUND)], update };
 }
 
 // The text and the share of the progress bar.
