@@ -214,13 +214,13 @@ def _why_not(target: Target) -> str:
     if job is None:
         return (
             'the network has no job yet; submit one with [model] name = "script":'
-            " gossipctl job submit FILE (docs/scripts.md)"
+            " gossipctl job submit FILE (gossipd manual scripts)"
         )
     if (name := job["model"]["name"]) != SCRIPT:
         raise Refused(
             f"the network trains the built-in model {name!r}, not a script; its daemons do that by"
             ' themselves. To train this script, submit a job with [model] name = "script"'
-            " (docs/scripts.md)"
+            " (gossipd manual scripts)"
         )
     reason = status["reason"]
     return f"the daemon is {status['state']}" + (f" ({reason})" if reason else "")

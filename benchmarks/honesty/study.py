@@ -60,7 +60,7 @@ def trial(scenario: Scenario, seed: int) -> Trial:
     scoring = scoring_of(job, data[0])
     found, *_ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
     x, y = as_arrays(scenario.table(FRESH * sum(sizes), random, rows=1), job)
-    parts = zip(final, x.split([FRESH * size for size in sizes]), strict=True)
+    parts = zip(final, torch.split(x, [FRESH * size for size in sizes]), strict=True)
     with torch.no_grad():
         last = truth(torch.cat([model(part) for model, part in parts]), y, job)
     each = [(truth(model(x), y, job), len(one.y)) for one in answers for model in one.models[ALONE]]

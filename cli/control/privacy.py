@@ -22,7 +22,9 @@ NOT_YET_SUMMED = (
     "What your update alone would tell about single records was not measured yet. This happens\n"
     "every tenth round, if there are held-out records, but not for those of a training script."
 )
-LIMITS = "It is one attack, on single records; a better one may find more. See docs/privacy.md."
+LIMITS = (
+    "It is one attack, on single records; a better one may find more. See gossipd manual privacy."
+)
 HOUR_S = 3600
 # What the ε of a private job does not include, by the causes in `uncounted`.
 UNCOUNTED = {
@@ -31,7 +33,7 @@ UNCOUNTED = {
 }
 WHAT = (
     "A model is the weights at the moment of a member's request: they may have the steps of a round"
-    "\nthat is not mixed yet. docs/privacy.md explains the other kinds."
+    "\nthat is not mixed yet. gossipd manual privacy explains the other kinds."
 )
 WHAT_IS_SUMMED = (
     "A share is a masked slice of your update, a slice the sum of all members' shares, and\n"

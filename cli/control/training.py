@@ -58,7 +58,7 @@ def add_commands(commands: Commands) -> None:
         shows("train.prepare", plain, "version"),
         "gossipctl train prepare 1",
     )
-    command.add_argument("version", type=int, help="of the preparation (docs/data.md)")
+    command.add_argument("version", type=int, help="of the preparation (gossipd manual data)")
     takes_run(command)
 
 

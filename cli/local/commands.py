@@ -33,9 +33,9 @@ def add_commands(commands: Any) -> None:
         "--data-dir", default="", help="folder with torchvision data sets; default: the current one"
     )
     add("--train", default="", metavar="COMMAND", help="training script that each peer runs, for"
-        " jobs with [model] name = \"script\" (docs/scripts.md)")  # fmt: skip
+        " jobs with [model] name = \"script\" (gossipd manual scripts)")  # fmt: skip
     add("--lie", default="", metavar="ATTACK", help="for tests: the last peers are malicious, for"
-        " example SignFlipping:scale=3 (docs/robustness.md)")  # fmt: skip
+        " example SignFlipping:scale=3 (gossipd manual robustness)")  # fmt: skip
     add("--liars", type=_count, default=1, help="number of malicious peers, with --lie (default 1)")
 
     demo = commands.add_parser("demo", **described(

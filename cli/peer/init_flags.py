@@ -59,7 +59,7 @@ def _add_data(init: argparse.ArgumentParser) -> None:
         type=_base,
         metavar="NAME|FOLDER|none",
         help="the pretrained model for pictures or free text: its name on the Hugging Face Hub, or"
-        " its folder. By default, init chooses one and downloads it (docs/pretrained.md)",
+        " its folder. By default, init chooses one and downloads it (gossipd manual pretrained)",
     )
     init.add_argument(
         "--column",
@@ -123,13 +123,13 @@ def _add_study(init: argparse.ArgumentParser) -> None:
         type=lambda text: text.split(","),
         metavar="NAMES",
         help="the institutions of a study, yours first, with commas between them: the first round"
-        " waits for all of them (docs/studies.md)",
+        " waits for all of them (gossipd manual studies)",
     )
     init.add_argument(
         "--statistics",
         action="store_true",
         help="with --sites: also draft Table 1, a regression and, with --time, survival curves over"
-        " all sites (docs/statistics.md)",
+        " all sites (gossipd manual statistics)",
     )
     init.add_argument("--no-model", action="store_true", help="with --statistics: train no model")
 
@@ -139,7 +139,7 @@ def _add_privacy(init: argparse.ArgumentParser) -> None:
         "--secure-aggregation",
         action="store_true",
         help="owners get only the sum of all updates, and this peer trains no other job; for 3 to"
-        " 16 owners (docs/privacy.md)",
+        " 16 owners (gossipd manual privacy)",
     )
     init.add_argument(
         "--epsilon",
@@ -147,7 +147,7 @@ def _add_privacy(init: argparse.ArgumentParser) -> None:
         default=0.0,
         metavar="E",
         help="draft a job with differential privacy at this ε, such as 3. A smaller one protects"
-        " more, and needs more records (docs/privacy.md)",
+        " more, and needs more records (gossipd manual privacy)",
     )
     init.add_argument(
         "--rows",

@@ -17,7 +17,8 @@ def add_command(commands: Any) -> None:
         "gossipd run torchrun --nproc-per-node 2 train.py",
     ))  # fmt: skip
     run.description = (
-        "Run a training script that calls gossipd.attach (docs/scripts.md). A daemon is started for"
+        "Run a training script that calls gossipd.attach"
+        " (gossipd manual scripts). A daemon is started for"
         " it, unless one runs already."
     )
     run.set_defaults(run=_run)

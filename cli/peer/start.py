@@ -90,7 +90,7 @@ def add_flags(parser: Any) -> None:
         help="do not train; only help others to find each other",
     )
     add("--train", metavar="COMMAND", help="start your own training script with the daemon, for"
-        " example 'python train.py' (docs/scripts.md)")  # fmt: skip
+        " example 'python train.py' (gossipd manual scripts)")  # fmt: skip
     add("--threads", type=int, help="number of PyTorch threads")
     add(
         "--device", help="auto, cpu, cuda, cuda:1, xpu or mps; default: an accelerator if any works"
@@ -105,7 +105,7 @@ def add_flags(parser: Any) -> None:
     add("--datasets", metavar="DIR", help="folder with torchvision data sets")
     add("--part", metavar="K/N", help="this peer's part of a shared data set; default: a free one")
     add("--lie", metavar="ATTACK", help="for tests on loopback: send wrong models, for example"
-        " SignFlipping:scale=3 (docs/robustness.md)")  # fmt: skip
+        " SignFlipping:scale=3 (gossipd manual robustness)")  # fmt: skip
     add(
         "--lie-with",
         action="append",

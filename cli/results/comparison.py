@@ -30,7 +30,7 @@ from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 
 NO_FIGURES = (
     "the script's `evaluate` has returned neither an accuracy nor a loss, {}; give it to attach"
-    " (docs/scripts.md)"
+    " (gossipd manual scripts)"
 )
 NOT_LOADED = (
     "There are no intervals and no verdict, because the joint model could not be put into the"

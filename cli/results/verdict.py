@@ -70,7 +70,7 @@ def verdict(answer: Answer) -> str:
     if "models" not in answer:
         return (
             "How sure this is, these numbers cannot say. For intervals and a verdict, let the"
-            " script's `evaluate` return its outputs and targets (docs/scripts.md)."
+            " script's `evaluate` return its outputs and targets (gossipd manual scripts)."
         )
     word, main = answer["verdict"], answer["main"]
     if word == "no_partner":

@@ -43,7 +43,7 @@ BASE_RATE = (
     "your site's base rate (how frequent or high the outcome is) to the other members and to all"
     " who get the model, because each site has its own intercept"
 )
-OPEN = "none: neighbours can learn about single records from the models (docs/privacy.md)"
+OPEN = "none: neighbours can learn about single records from the models (gossipd manual privacy)"
 SUM_ONLY = "no differential privacy: nothing limits what the sums tell about single records"
 
 

@@ -42,8 +42,8 @@ WRONG_COPY = (
     " gossipctl block {}"
 )
 UPGRADE = "ask its owner to upgrade gossipd at {}"
-SEE_REACH = "see docs/operations.md"
-SEE_OPERATIONS = "see docs/operations.md"
+SEE_REACH = "see gossipd manual operations"
+SEE_OPERATIONS = "see gossipd manual operations"
 
 
 @dataclass(frozen=True, slots=True)

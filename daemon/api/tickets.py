@@ -20,7 +20,8 @@ LOCAL_TICKET = (
 HOME_TICKET = (
     "only peers in your local network can use this ticket, because no router forwards a port to"
     " this daemon: forward TCP port {port} to this machine, and start it with --advertise"
-    " wss://YOUR-ADDRESS:{port}; or invite from a peer that others can reach (docs/operations.md)"
+    " wss://YOUR-ADDRESS:{port}; or invite from a peer that others can reach"
+    " (gossipd manual operations)"
 )
 HERE_ONLY = (
     "this daemon was told to listen on {listen} (--listen, or overlay.listen in {file}),"

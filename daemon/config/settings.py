@@ -30,7 +30,7 @@ class NodeSettings:
     )
     notify: str = setting(
         "", "a command of yours that runs when something needs you, with a JSON object on its"
-        " standard input (docs/operations.md)",
+        " standard input (gossipd manual operations)",
     )  # fmt: skip
     notify_about: tuple[str, ...] = setting(
         OCCASIONS, "when it runs: a job waits for your approval, this peer does not take part, has"
@@ -130,7 +130,7 @@ class LearnerSettings:
     enabled: bool = setting(True, "false: a tracker or observer that trains nothing")
     script: str = setting(
         "", "the command of your training script, such as 'python train.py', for jobs that train"
-        " scripts; the daemon starts and supervises it (docs/scripts.md)"
+        " scripts; the daemon starts and supervises it (gossipd manual scripts)"
     )  # fmt: skip
     threads: int = setting(
         0,
@@ -243,7 +243,7 @@ class DataSettings:
 
 @dataclass(frozen=True, slots=True)
 class BasesSettings:
-    """The pretrained models of jobs (docs/pretrained.md)."""
+    """The pretrained models of jobs (gossipd manual pretrained)."""
 
     max_gb: float = setting(
         2.0,
@@ -268,7 +268,8 @@ class ShareSettings:
     metrics: bool = setting(False, "this peer's accuracy and loss, for their dashboards")
     least_records: int = setting(
         LEAST_RECORDS,
-        "no figure that others get rests on fewer records or groups (docs/privacy.md); 0: no limit",
+        "no figure that others get rests on fewer records or groups"
+        " (gossipd manual privacy); 0: no limit",
         minimum=0,
         maximum=1_000_000_000,
     )
@@ -276,7 +277,7 @@ class ShareSettings:
 
 @dataclass(frozen=True, slots=True)
 class PrivacySettings:
-    """What models may tell about this peer's records, over all jobs (docs/privacy.md)."""
+    """What models may tell about this peer's records, over all jobs (gossipd manual privacy)."""
 
     require: bool = setting(False, "train only jobs with privacy.mechanism")
     epsilon: float = setting(
@@ -294,7 +295,7 @@ class LieSettings:
     """Attacks by this peer on its neighbours, for experiments on one machine."""
 
     attack: str = setting(
-        "", "NAME or NAME:key=value,… (docs/robustness.md); only while listening on loopback"
+        "", "NAME or NAME:key=value,… (gossipd manual robustness); only while listening on loopback"
     )
     accomplices: tuple[str, ...] = setting(
         (), "names or ids of the other attackers, which this peer does not treat as honest"

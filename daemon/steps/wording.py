@@ -77,7 +77,7 @@ REMEDIES = (
     (r": gossipctl job repeat[^;.]*", ", repeat the study", ""),
     (r": gossipctl (?:job resume|train start)", ", resume it", ""),
 )
-COMMAND = r"gossipctl\b|gossipd (?:init|start|data|manual)\b|(?<![\w-])--[a-z]{3}|\bdocs/\w+\.md"
+COMMAND = r"gossipctl\b|gossipd (?:init|start|data|manual)\b|(?<![\w-])--[a-z]{3}"
 
 
 def without_paths(text: str) -> str:

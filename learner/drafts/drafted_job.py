@@ -46,7 +46,9 @@ TRAINING = """\
 {why}min_peers = {owners}  # training waits until so many owners are there
 """
 INTERCEPTS = "site_intercepts = {sites}  # each has its own base rate, which the others see\n"
-SECURE = "secure_aggregation = true  # owners get only the sum of the updates (docs/privacy.md)\n"
+SECURE = (
+    "secure_aggregation = true  # owners get only the sum of the updates (gossipd manual privacy)\n"
+)
 ALL_OWNERS = """\
 # The smallest group. Name all owners if a round covers all rows of one: else the sums with and
 # without that owner would reveal its update.
@@ -207,7 +209,7 @@ def _check_flags(source: str, for_tables: Sequence[str], epsilon: float) -> None
         raise LearnerError(
             "data",
             f"{source}: a job can be drafted from a table or a folder of images; check the path."
-            " Volumes, sound and other files need a training script (docs/scripts.md)",
+            " Volumes, sound and other files need a training script (gossipd manual scripts)",
         )
     if form == "folder" and for_tables:
         raise LearnerError("data", f"{source}: {for_tables[0]} is for tables; leave it out")
@@ -238,7 +240,7 @@ def _private(rest: Sections, path: str, epsilon: float, owners: int, rows: int) 
         raise LearnerError(
             "job",
             "--epsilon needs a pretrained base for pictures, because the noise grows with the"
-            " number of trained weights; name one with --base (docs/pretrained.md)",
+            " number of trained weights; name one with --base (gossipd manual pretrained)",
         )
     counts = rest.counts or [
         len(files) for *_, files in folders.contents(Path(path).expanduser()) if files

@@ -67,7 +67,7 @@ class PrivateDraft:
         notes = [self._uncovered(), *self._groups()]
         comments = "".join(f"# {line}\n" for note in notes for line in textwrap.wrap(note, 98))
         return (
-            f'{comments}mechanism = "records"  # differential privacy (docs/privacy.md)\n'
+            f'{comments}mechanism = "records"  # differential privacy (gossipd manual privacy)\n'
             f"epsilon = {self.epsilon!r}  # for another ε, other rows or owners, draft again\n"
             f"delta = {self._delta:g}\n"
             f"clip = {self._clip:.3g}  # of a record's gradient; it follows from the inputs\n"

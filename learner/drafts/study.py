@@ -51,7 +51,7 @@ def study_section(sites: Sequence[str], evaluation: str, *, is_private: bool) ->
 def statistics_section(table: Table, drafted: Mapping[str, Draft], *, trains: bool) -> str:
     """Table 1, and the regression and curves that suit the outcome."""
     analysis = Analysis(Statistics(), {name: one.column for name, one in drafted.items()})
-    lines = ["[statistics]  # from totals over all rows of all sites (docs/statistics.md)"]
+    lines = ["[statistics]  # from totals over all rows of all sites (gossipd manual statistics)"]
     if not trains:
         lines.append("only = true  # no model is trained")
     if len(analysis.predicted) > 1 and not analysis.time:

@@ -300,7 +300,7 @@ def weakness(job: Job) -> str:
         return ""
     return (
         f"{form} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the owners'"
-        ' data are very different; gossip.wire = "int8" costs nothing (docs/measurements.md)'
+        ' data are very different; gossip.wire = "int8" costs nothing (gossipd manual measurements)'
     )
 
 

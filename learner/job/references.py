@@ -98,7 +98,9 @@ def call(reference: str, options: Mapping[str, Any], *given: Any) -> Any:
         raise
     except (Exception, SystemExit) as error:
         advice = (
-            "; docs/algorithms.md shows how it is called" if isinstance(error, TypeError) else ""
+            "; gossipd manual algorithms shows how it is called"
+            if isinstance(error, TypeError)
+            else ""
         )
         raise LearnerError(
             "job", f"{reference} failed: {type(error).__name__}: {error}{advice}"

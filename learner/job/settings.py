@@ -78,7 +78,7 @@ def _named(default: str, help: str, known: tuple[str, ...], **more: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Algorithm:
-    """The decentralised optimisation algorithm (docs/algorithms.md)."""
+    """The decentralised optimisation algorithm (gossipd manual algorithms)."""
 
     name: str = _named(
         "qg-dsgdm",
@@ -118,7 +118,7 @@ class Algorithm:
     traits: dict[str, Any] = setting(
         {},
         "of package.module:name, what peers must know of it without running it, such as"
-        " {own_steps = true} (docs/algorithms.md)",
+        " {own_steps = true} (gossipd manual algorithms)",
         since=12,
     )
     options: dict[str, Any] = setting({}, "keyword arguments for package.module:name", since=12)
@@ -194,7 +194,8 @@ class Gossip:
 
     topology: str = _named(
         "expander",
-        "the mixing graph (docs/algorithms.md); exponential, one-peer-exponential, base-k and"
+        "the mixing graph"
+        " (gossipd manual algorithms); exponential, one-peer-exponential, base-k and"
         " random-matching bring their own weights",
         TOPOLOGIES,
     )
@@ -266,7 +267,7 @@ class Gossip:
 
 @dataclass(frozen=True, slots=True)
 class Robust:
-    """Mixing that tolerates Byzantine neighbours ("liars", docs/robustness.md)."""
+    """Mixing that tolerates Byzantine neighbours ("liars", gossipd manual robustness)."""
 
     liars: int = setting(
         0, "maximum number of Byzantine neighbours of a peer; 0: plain averaging by W",
@@ -276,7 +277,8 @@ class Robust:
         "nna",
         "with liars, which should be fewer than a third of the neighbours: nna (leave out the"
         " `liars` models farthest from the own one) or another robust rule"
-        " (docs/robustness.md); mean: W averages all the same; balance and byzfl take the keys"
+        " (gossipd manual robustness); mean: W averages all the same;"
+        " balance and byzfl take the keys"
         " below; package.module:name is taken without liars too",
         RULES,
     )

@@ -32,7 +32,7 @@ HONEST = "none"
 class Liars:
     """The Byzantine peers and their attack."""
 
-    attack: str = setting(HONEST, "NAME or NAME:key=value,… (docs/robustness.md), or none")
+    attack: str = setting(HONEST, "NAME or NAME:key=value,… (gossipd manual robustness), or none")
     parameters: dict[str, Any] = setting({}, "more parameters of the attack, such as tables")
     each: int = setting(
         0, "Byzantine neighbours added to each honest peer, outside the graph", minimum=0,

@@ -16,7 +16,7 @@ from learner.training.evaluation import Evaluation
 NO_NOISE = (
     "the job is private, but gossipd adds no noise to this script's steps and does not count them:"
     " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
-    " end it and use gossipd.private.attach (docs/privacy.md)"
+    " end it and use gossipd.private.attach (gossipd manual privacy)"
 )
 OLD_COUNT = (
     "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"

@@ -29,7 +29,7 @@ logger = logging.getLogger("learner")
 AWAITS_FINISH = "awaits_finish"  # a tensor that a checkpoint has while `LocalModel` says so
 NOT_PRIVATE = (
     "a job without privacy has trained this model, and this private job would send it. If it has"
-    " seen public data only, import a file with its weights alone (docs/privacy.md)"
+    " seen public data only, import a file with its weights alone (gossipd manual privacy)"
 )
 
 

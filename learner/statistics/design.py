@@ -88,7 +88,7 @@ def regressors(
         notes.append(
             f"Under {least} records have {', '.join(rare)}. Such estimates are unreliable and can"
             " tell of single patients: before you publish, their sites should match them to"
-            " other values or declare them missing (docs/matching.md)."
+            " other values or declare them missing (gossipd manual matching)."
         )
     return found
 

@@ -77,7 +77,7 @@ def parser() -> argparse.ArgumentParser:
 
 def _add_run(add: Any) -> None:
     run = add(
-        "run", "run experiment files, or go on with them (docs/laboratory.md)", "queued:run",
+        "run", "run experiment files, or go on with them (gossipd manual laboratory)", "queued:run",
         "run experiment.toml", "run first.toml second.toml", "run experiment.toml --engine ray",
     )  # fmt: skip
     run.add_argument(

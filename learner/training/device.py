@@ -25,7 +25,7 @@ ACCELERATORS = ("cuda", "xpu", "mps")
 NVIDIA = Path("/proc/driver/nvidia/gpus")  # has an entry for each GPU that the driver knows
 CHECK = (
     "check that nvidia-smi shows the GPU, that this PyTorch is built for it, and that the service"
-    " or container lets gossipd use it (docs/operations.md)"
+    " or container lets gossipd use it (gossipd manual operations)"
 )
 
 

@@ -19,7 +19,9 @@ from learner.schema import as_table
 
 WAIT_S = 2.0  # well below a client's timeout
 NO_FIGURE = "Training is finished, but this site has no figure on held-out records."
-NO_SCRIPT = "gossipd.total needs a job with study.sites and statistics.script (docs/scripts.md)"
+NO_SCRIPT = (
+    "gossipd.total needs a job with study.sites and statistics.script (gossipd manual scripts)"
+)
 
 
 @method("job.results", read_only=True)

@@ -52,7 +52,7 @@ class ScriptProcess:
             self._local.enter(NO_SCRIPT, self._crash or "the training script is starting")
         else:
             hint = f"GOSSIPD_DATA_DIR={self._config.data_dir} python YOUR_SCRIPT.py"
-            advice = f"unless one is still loading, start yours: {hint} (docs/scripts.md)"
+            advice = f"unless one is still loading, start yours: {hint} (gossipd manual scripts)"
             self._local.enter(NO_SCRIPT, f"{reason}; {advice}")
 
     def retry(self) -> None:

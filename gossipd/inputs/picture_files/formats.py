@@ -26,7 +26,7 @@ MOST_COPIES = 64  # of a page in smaller sizes
 
 SEVERAL = (
     "several pages or frames in one file; save each picture as a file of its own, or read volumes"
-    " with a training script (docs/scripts.md)"
+    " with a training script (gossipd manual scripts)"
 )
 DEEP_COLOUR = "16-bit colour can be read only with 65535 as white; save it with 8 bits"
 NEEDS = {

@@ -30,7 +30,7 @@ FORBIDDEN = (
 )
 NO_FILE = "a device or a pipe; remove it"
 UNKNOWN = "not known as a picture; if it is one, give it its ending, or save it as PNG or JPEG"
-SCRIPT = "a training script (docs/scripts.md)"
+SCRIPT = "a training script (gossipd manual scripts)"
 FOR_SCRIPTS = {
     f"volumes or whole slides; save slices or tiles as PNG, or read them with {SCRIPT}": (
         ".nii .nii.gz .nrrd .mha .mhd .mgz .mnc .svs .ndpi .mrxs .czi .nd2 .lif"

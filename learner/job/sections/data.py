@@ -59,7 +59,8 @@ class Data:
     )
     columns: dict[str, Any] = setting(
         {},
-        "what the columns of all owners' tables mean (docs/data.md); gossipd init --data FILE"
+        "what the columns of all owners' tables mean"
+        " (gossipd manual data); gossipd init --data FILE"
         " --predict COLUMN writes it",
         since=13,
     )
@@ -116,7 +117,8 @@ class Data:
     )
     preparation: int = setting(
         0,
-        "the version of the rules by which files become inputs (docs/data.md); 0: that of the"
+        "the version of the rules by which files become inputs"
+        " (gossipd manual data); 0: that of the"
         " model which the job goes on with, or else 2",
         minimum=0,
         maximum=preparations.NEWEST,
@@ -136,7 +138,8 @@ class Partition:
 
     kind: str = setting(
         "iid",
-        "how (docs/laboratory.md): iid (equal random parts), dirichlet or quantity (skewed labels"
+        "how (gossipd manual laboratory):"
+        " iid (equal random parts), dirichlet or quantity (skewed labels"
         " or sizes), contiguous, extreme, gamma-similarity or shards (blocks, in the data's order"
         " or sorted by label), label-separated, classes or ratios (the classes of each part), none"
         " (each peer uses all of its local data)",

@@ -20,8 +20,9 @@ class Model:
 
     name: str = setting(
         "mlp",
-        "script (each peer's own training script, docs/scripts.md), linear, mlp, table (a"
-        " linear path beside a hidden layer, on numbers with bends; docs/data.md), cnn, convnet,"
+        "script (each peer's own training script, gossipd manual scripts), linear, mlp, table (a"
+        " linear path beside a hidden layer, on numbers with bends;"
+        " gossipd manual data), cnn, convnet,"
         " torchvision:NAME (a torchvision classifier), values (for algorithm consensus: a vector"
         " per part, in options.start), package.module:factory, or FILE.py:factory, whose text the"
         " job brings along;"
@@ -62,13 +63,13 @@ class Model:
     site_intercepts: tuple[str, ...] = setting(
         (),
         "the sites of a study that have an intercept of their own, in a built-in network. It shows"
-        " the others a site's base rate (docs/studies.md)",
+        " the others a site's base rate (gossipd manual studies)",
         since=19,
     )
     code: str = setting(
         "",
         "the text of FILE.py; gossipctl job submit reads it in the folder of the job file, and"
-        " each owner before it runs (docs/training.md)",
+        " each owner before it runs (gossipd manual training)",
         since=17,
     )
     attached: str = setting(
@@ -80,7 +81,8 @@ class Model:
         "",
         "a pretrained encoder of pictures or texts, on whose features `name` is the head: a model"
         " of timm or transformers on the Hugging Face Hub, such as timm/resnet18.a1_in1k, or its"
-        " folder (docs/pretrained.md). With it, name is linear and trained is head by default",
+        " folder"
+        " (gossipd manual pretrained). With it, name is linear and trained is head by default",
         since=18,
     )
     pinned: dict[str, Any] = setting(

@@ -14,7 +14,7 @@ _setting = partial(setting, since=STUDIES_SINCE)
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """What the sites of a study compute from totals over all their rows (docs/statistics.md)."""
+    """What the sites compute from totals over all their rows (gossipd manual statistics)."""
 
     only: bool = _setting(False, "train no model")
     outcome: str = _setting("", "which of several predicted columns; default: the first by name")
@@ -50,5 +50,6 @@ class Statistics:
         maximum=1e15,
     )
     script: bool = _setting(
-        False, "the owners' script computes totals of its own with gossipd.total (docs/scripts.md)"
+        False,
+        "the owners' script computes totals of its own with gossipd.total (gossipd manual scripts)",
     )

@@ -16,7 +16,7 @@ MAX_TEXTS = {"title": 200, "purpose": 2000, "contact": 200}  # characters
 
 @dataclass(frozen=True, slots=True)
 class Study:
-    """What the owners read before they approve, and the sites that train (docs/studies.md)."""
+    """What owners read before they approve, and the sites that train (gossipd manual studies)."""
 
     title: str = setting("", "what the study asks, in a line", since=STUDIES_SINCE, continues=True)
     purpose: str = setting(

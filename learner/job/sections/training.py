@@ -43,7 +43,7 @@ class Training:
     round_s: float = setting(
         0.0,
         "seconds of training per round: each site takes as many steps as it manages, and all scale"
-        " their changes to the same number of steps (docs/training.md). The learning rate's"
+        " their changes to the same number of steps (gossipd manual training). The learning rate's"
         " schedule still counts local_steps per round. Not in private jobs; 0 is off",
         minimum=0,
         maximum=86_400,
@@ -139,7 +139,7 @@ class Training:
     best_by: str = setting(
         "loss",
         "by which figure on held-out samples the best model is kept, and patience counts: loss,"
-        " accuracy, a metric such as auroc or r2 (docs/metrics.md), or one that the training"
+        " accuracy, a metric such as auroc or r2 (gossipd manual metrics), or one that the training"
         " scripts' evaluate returns, such as dice. Of these, larger is better; with a minus sign,"
         ' as in "-wer", smaller is',
         since=16,
@@ -150,7 +150,7 @@ class Training:
 @dataclass(frozen=True, slots=True)
 class Privacy:
     """What other members can learn: differential privacy for single records, and secure
-    aggregation. Each works without the other (docs/privacy.md)."""
+    aggregation. Each works without the other (gossipd manual privacy)."""
 
     mechanism: str = setting(
         "none",
