@@ -42,11 +42,14 @@ def _add_own_flags(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
 def _open(arguments: argparse.Namespace) -> int:
     from cli.control.pages import link, new_link, opens_browser
 
-    config = start.recalled(arguments).config
+    recalled = start.recalled(arguments)
+    config = recalled.config
     target = Target(config.control_socket)
     _, flags = _add_own_flags(argparse.ArgumentParser()).parse_known_args(arguments.words[1:])
     try:
         if not _answers(target):
+            for warning in recalled.warnings:
+                print(f"gossipd: {printable_lines(warning)}", file=sys.stderr)
             _start_daemon(config, flags)
         elif unused := _unused(flags):
             print(f"gossipd runs already. To use {unused}, stop it first.", file=sys.stderr)

@@ -11,15 +11,17 @@ from daemon.version import VERSION
 MOST_NAMES = 12
 AS_SITE = " The others see you as {}."
 MAIL = """\
-Please train with us. Your data stay on your machine: gossipd sends models and totals only.
+Please join our study. Your data stay on your machine: gossipd sends models and totals only.
 These can reveal something about your records; you read what this job does about it in step 3.
 {study}
-1. Install gossipd from the file that came with this mail (Linux, Python 3.11 or newer):
+1. Install gossipd from the file that came with this mail (Linux, Python 3.11 or newer).
+   Type this into a terminal, in that file's folder, or ask your IT department:
        python3 -m venv ~/gossipd-env
        . ~/gossipd-env/bin/activate
        pip install gossipd-{version}-py3-none-any.whl
 2. Open its page in your browser, and paste this whole mail there:
        gossipd open
+   To return later, also after a restart of the computer: ~/gossipd-env/bin/gossipd open
 3. Choose your data, read what is asked, and approve it.{name}
    You need {data}.
 

@@ -212,7 +212,7 @@ async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -
     raise RpcError(Code.BAD_GRAPH, message)
 
 
-@method("overlay.join", on_page=True)
+@method("overlay.join")
 async def join(node: Node, /, address: str) -> dict[str, Any]:
     """Join a network with a ticket, or connect to the member at `address` (wss://host:port).
 

@@ -108,7 +108,7 @@ async def tickets(node: Node, /) -> list[dict[str, Any]]:
     ]
 
 
-@method("network.cancel", on_page=True)
+@method("network.cancel")
 async def cancel(node: Node, /, ticket: str) -> dict[str, Any]:
     """Nobody can use a ticket any more. `ticket`: its text, or the beginning of its id."""
     try:

@@ -13,10 +13,13 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl, quote
 
+import trio
+
 from daemon.control.access import NotAdmitted, Right
 from daemon.control.responses import Receive, Send, reply
 from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors, send_parts
 from daemon.dashboard.downloads import Downloads
+from daemon.steps.state import Steps
 from daemon.storage.uploads import NoUpload, Uploads
 
 PATHS = ("uploads", "downloads")
@@ -71,7 +74,12 @@ class PageTransfers:
         query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         async with self.transfers.temporary() as temporary:
             folder = temporary.parent.absolute()
-            file, notes = await self.downloads.make(kind, query, folder)
+            try:
+                file, notes = await self.downloads.make(kind, query, folder)
+            finally:  # new records are not kept
+                upload = query.get("upload")
+                if upload and upload not in Steps(self.downloads.data_dir).state.uploads:
+                    await trio.to_thread.run_sync(self.uploads.remove, upload)
             headers = (
                 (b"content-disposition", f'attachment; filename="{file.name}"'.encode()),
                 (b"cache-control", b"no-store"),

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Collection
 from pathlib import Path
 
 FOLDER = "uploads"
@@ -50,12 +49,6 @@ class Uploads:
     def remove(self, upload: str) -> None:
         """Delete an upload, if it exists. Raises NoUpload for a text that is no id."""
         shutil.rmtree(self._folder_of(upload), ignore_errors=True)
-
-    def keep_only(self, uploads: Collection[str]) -> None:
-        """Delete all other uploads."""
-        for folder in self.folder.glob("*"):
-            if ID.fullmatch(folder.name) and folder.name not in uploads:
-                self.remove(folder.name)
 
     def _folder_of(self, upload: str) -> Path:
         if not ID.fullmatch(upload):

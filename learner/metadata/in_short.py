@@ -97,9 +97,9 @@ def of_study(answer: Json) -> InShort:
     records, title = "held-out " * (found.method == HELD_OUT) + "records", title_of(main)
     sentences = [_first(main, figure, found.unit, f"{found.records:,} {records} of {sites} sites")]
     if stands := standing(found):
-        sentences.append(AGAINST_CONSTANT[stands])
+        sentences.append(_judged(AGAINST_CONSTANT[stands], found, CONSTANT))
     if (side := _side(found, ALONE)) is not None:
-        sentences.append(AGAINST_ALONE[side])
+        sentences.append(_judged(AGAINST_ALONE[side], found, ALONE))
     figures = [_key_figure(title, main, figure, found.unit)]
     if gain := found.joint_minus.get(ALONE, {}).get(main):
         figures.append(_key_figure("Joint minus own model", main, gain, found.unit))
@@ -123,7 +123,7 @@ def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShor
         sentences.append(f"Giving all records the same answer scores {text}.")
         figures.append(KeyFigure("Constant answer", text, "the same for all records"))
     if last.get("chosen_on") == SAME:
-        sentences[1:] = ["These records also chose the model, so the figure is too good."]
+        sentences[1:] = ["These records also chose the model, so the figure is probably too good."]
     if stands in DOUBTS:
         sentences.append(DOUBTS[stands])
     if last.get("records"):
@@ -168,6 +168,11 @@ def _side(found: StudyEvaluation, other: str) -> int | None:
         return None
     name = found.main if found.main in gains else "loss"
     return gains[name].side(name)
+
+
+def _judged(sentence: str, found: StudyEvaluation, other: str) -> str:
+    """Says so if the comparison is not by the main metric."""
+    return sentence if found.main in found.joint_minus[other] else f"{sentence[:-1]}, by the loss."
 
 
 def _first(name: str, figure: Figure, unit: str, records: str) -> str:

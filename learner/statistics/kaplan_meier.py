@@ -62,6 +62,9 @@ def curves(
         happened = None if hides_events[at] else int(counts[at, 1])
         is_withheld = bool(is_small(ended.sum(), fewest))
         median, low, high = (None if is_withheld else _halved(moments, one) for one in shares)
+        if low is not None and not _is_among_many(risk, ended, shares[1:], fewest):
+            low = high = None
+            notes.append(f"The median of {levels[at]} has no interval: too few records bound it.")
         between = [] if hides_rows[at] else _between(grid, step, risk, ended, marks, fewest)
         medians = is_withheld, low, high
         found.append(Curve(levels[at], records, happened, median, points, *medians, between))
@@ -119,6 +122,12 @@ def _halved(times: Floats, shares: Floats) -> float | None:
     (Brookmeyer and Crowley, 1982)."""
     halved = times[shares <= 0.5 + ROUNDING]
     return rounded(halved[0]) if len(halved) else None
+
+
+def _is_among_many(at_risk: Integers, events: Integers, shares: Floats, least: int) -> bool:
+    """Whether the times at which these curves halve are none of the first or last patients'."""
+    places = [at for one in shares for at in np.flatnonzero(one <= 0.5 + ROUNDING)[:1]]
+    return all(min(events[: at + 1].sum(), at_risk[at]) >= least for at in places)
 
 
 def _points(

@@ -118,6 +118,7 @@ class Owner:
         self.click("#copy")
         self.see("#copy:has-text('Copied')")
         self.page.keyboard.press("Escape")
+        self.see("body:not(:has(#copy))")
         return str(self.page.evaluate("navigator.clipboard.readText()"))
 
     def paste(self, invitation: str) -> None:

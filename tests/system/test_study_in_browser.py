@@ -31,8 +31,13 @@ COMMAND = re.compile(r"gossipctl|gossipd (start|init|data)|\s--[a-z]")
 FIELDS = """[...document.querySelectorAll("main :is(input, select, textarea)")]
     .map((one) => `${one.id} ${one.type === "checkbox" ? one.checked : one.value}`).sort()"""
 SAVED = "import('./study.js').then(({ study }) => !Object.keys(study.unsaved).length)"
-# A hidden page does not poll, so it does not change under the checks.
-HOLD_STILL = "void Object.defineProperty(document, 'hidden', { value: true, configurable: true })"
+# The page must not change under the checks. A hidden one does not poll, but a poll may be open.
+HOLD_STILL = """import('./study.js').then(({ study }) => {
+    Object.defineProperty(document, 'hidden', { value: true, configurable: true });
+    const redraw = study.onChange;
+    study.onChange = () => {};
+    window.goOn = () => { delete document.hidden; study.onChange = redraw; redraw(); };
+})"""
 NUMBERS = itertools.count(1)
 
 
@@ -74,7 +79,7 @@ def check(site, name):
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         if number % 2 == turn:
             assert_accessible(window)
-    page.evaluate("delete document.hidden")
+    page.evaluate("goOn()")
     assert window.complaints == []
     assert {urlsplit(request).netloc for request in window.requests} == {urlsplit(page.url).netloc}
     assert not any("bokeh" in request for request in window.requests)

@@ -89,7 +89,7 @@ async def sent(node: Node, /, days: float = 30.0, limit: int = 1000) -> dict[str
     return {"sent": rows}
 
 
-@method("privacy.confirm", on_page=True)
+@method("privacy.confirm")
 async def confirm(node: Node, job: LocalJob, /, epsilon: float) -> dict[str, Any]:
     """Say what was spent besides the counted steps, as ε, after a restore from a backup."""
     if not 0 <= epsilon < math.inf:

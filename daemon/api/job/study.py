@@ -36,7 +36,7 @@ NO_MODEL = (
 HAS_BEGUN = "the study has begun; to train it anew: gossipctl job repeat --without NAME"
 
 
-@method("job.begin", on_page=True)
+@method("job.begin")
 async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
     """Let a study begin `without` some sites of its roster; by default those that are missing now.
 
@@ -62,7 +62,7 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
     return await _post(job, changed) | {"without": list(left_out), "asks_again": asks_again}
 
 
-@method("job.repeat", on_page=True)
+@method("job.repeat")
 async def repeat(
     job: LocalJob, /, continues: bool = False, without: list[str] | None = None
 ) -> dict[str, Any]:

@@ -90,7 +90,7 @@ def influence(judged: Judged | None) -> dict[str, Any] | None:
     }
 
 
-@method("train.start", on_page=True)
+@method("train.start")
 async def start(node: Node, job: LocalJob, /) -> dict[str, Any]:
     """Start the learner again after train.stop, or after job.leave for the first job."""
     _needs_learner(job)

@@ -127,9 +127,9 @@ async def choose(node: Node, job: LocalJob, /, upload: str) -> dict[str, Any]:
         given, sheet = {}, ""
         if study is not None:
             given = merged(data.own, data.matchings.get(study.name, {}))
-            given |= {"missing": data.missing, "date_numbers": data.date_numbers}
             if study.data.columns and len(tables := _tables_in(path)) == 1:
                 (sheet,) = tables
+        given |= {"missing": data.missing, "date_numbers": data.date_numbers}
         chosen = await _read(node, Chosen(upload, sheet, given), study)
         form = _for_headings(node.steps.state.form, chosen.file["headings"])
         await settle(node, chosen=chosen, draft=None, step="outcome", form=form)
@@ -256,6 +256,9 @@ async def use(node: Node, /) -> dict[str, Any]:
             raise wrong("upload", "These data do not fit the study yet. Correct what is marked.")
         if is_summing(node.catalogue.first):
             raise wrong("upload", "The answer is being computed from your data. Wait for it.")
+        for job in node.catalogue.jobs():
+            if job.id and job.config.learner.enabled and job.config.data == node.config.data:
+                raise wrong("upload", f"“{job.name}” would get these data too. Leave it first.")
         before = node.config
         node.config = replace(before, data=settings_of(node, chosen, study.name))
         if invited is not None and node.catalogue.may_change_network():

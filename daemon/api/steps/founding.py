@@ -122,7 +122,7 @@ def _study(form: Form) -> Study:
         field = problem.key.removeprefix("study.")
         raise wrong(field, f"The {field} " * (field != "sites") + f"{problem.message}.")
     if len(sites) < 2 or not site_name(form.sites[0]):
-        raise wrong("sites", "Name at least two sites, yours first.")
+        raise wrong("sites", "Name your site and at least one other.")
     return study
 
 

@@ -44,7 +44,8 @@ function drawVerdict(match, activity) {
   const [wrong, guessed] = [count("problems"), count("guesses")];
   const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
     guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
-  const lead = [match.summary, guessed > 0 && " A proposal is a guess: correct it, or accept it by going on."];
+  const lead = [match.summary, guessed > 0 && " A proposal is a guess: correct it, or accept it by going on.",
+    Boolean(study.status.data) && " These data replace your earlier ones, and an approval that you gave holds for them too."];
   const accept = () => study.act("steps.match", { reading: { brightness: true } });
   return [
     heading(title, lead),

@@ -19,6 +19,7 @@ import numpy
 
 from gossipd.inputs.columns import ORIGIN, matched
 from gossipd.inputs.proposal import Match
+from gossipd.inputs.units import unit_in
 from gossipd.inputs.value_labels import with_label
 from learner.data.account import HEADING, NOTHING
 from learner.data.disk import folders
@@ -60,7 +61,7 @@ def of_data(question: ShowData) -> Shown:
         file, given = _folder(Path(path)), question.own
     else:
         table = opened(path, own, preparation=job.data.preparation) if job else opened(path, own)
-        file, given = _table(table), question.own | _still_valid(own, table)
+        file, given = _table(table), question.own | _still_valid(own, table, job)
         own = OwnTable(**given)
         if job is not None and job.data.columns:
             match, matching = _matched(question.source, table, job, own)
@@ -94,18 +95,28 @@ def _table(table: Table) -> View:
     }
 
 
-def _still_valid(own: OwnTable, table: Table) -> View:
-    """The settings without those for columns that only an earlier table had."""
+def _still_valid(own: OwnTable, table: Table, job: Job | None) -> View:
+    """The settings without those for columns that only an earlier table had, and without factors
+    for columns whose headings name the job's unit."""
 
     def is_here(name: str) -> bool:
         if name in own.names:
             return own.names[name] in table.columns
         return name in (ALL_COLUMNS, CONFIRMED) or bool(matched([name], table.columns))
 
-    return {
+    valid = {
         part: {name: value for name, value in getattr(own, part).items() if is_here(name)}
         for part in ("names", "values", "factors", "missing", "date_numbers")
     }
+    for name, column in read(job.data.columns).items() if job else ():
+        heading = (
+            own.names.get(name)
+            if name in valid["names"]
+            else matched([name], table.columns).get(name)
+        )
+        if heading and column.unit and unit_in(heading).lower() == column.unit.lower():
+            valid["factors"].pop(name, None)
+    return valid
 
 
 def _checked(source: str, job: Job, own: OwnTable, summary: str) -> View:

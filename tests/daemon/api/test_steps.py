@@ -201,6 +201,17 @@ async def test_a_pasted_mail_shows_the_study_and_keeps_its_ticket(peers, monkeyp
         assert not [*b.node.steps.uploads.folder.glob("*/*")]
 
 
+async def test_a_file_in_the_studys_unit_gets_no_factor_of_an_earlier_file(peers):
+    async with peers(certified=True) as start:
+        await founder(start)
+        b = await start("b", site="South")
+        await b.until(lambda: b.job.posted)
+        await choose(b, ward(german=True).replace("Cholesterin", "chol"))
+        assert (await b.call("steps.match", columns=ILL))["match"]["rows"][0][1] == "231.99"
+        await b.call("steps.use")
+        assert (await choose(b, ward()))["match"]["rows"][0][1] == "232"
+
+
 async def test_a_partner_matches_names_values_and_units_once(peers):
     async with peers(certified=True) as start:
         await founder(start)

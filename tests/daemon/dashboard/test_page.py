@@ -202,9 +202,8 @@ async def test_an_uploaded_folder_is_kept_under_its_id_and_never_changed(page, t
     uploads = Uploads(tmp_path)
     assert (uploads.path(UPLOAD) / "grün/1.png").read_bytes() == b"a,b"
     assert uploads.folder.stat().st_mode & 0o077 == 0
-    uploads.keep_only([UPLOAD])
     assert len(files_in(tmp_path)) == 2
-    uploads.keep_only([])
+    uploads.remove(UPLOAD)
     assert not files_in(tmp_path)
 
 

@@ -7,6 +7,7 @@ import pytest
 from scipy import stats
 
 from cli.report.statistics import table_one
+from learner.statistics import kaplan_meier
 from learner.statistics.computation import run_together
 from learner.statistics.figures import withheld_lines
 from learner.statistics.fixed_point import total_of_floats
@@ -132,3 +133,9 @@ def test_a_curve_shows_no_step_of_a_few_patients(tmp_path):
     at_risk = [one.at_risk for one in points if one.at_risk is not None]
     assert 2 < len(events) < len(points)
     assert not {*np.diff([*events, len(ended)]), *-np.diff([*at_risk, 0])} & {*range(1, 10)}
+
+
+@pytest.mark.parametrize(("patients", "is_shown"), [(10, False), (100, True)])
+def test_a_medians_interval_is_not_the_first_patients_time(patients, is_shown):
+    table = np.arange(patients, 0, -1), np.ones(patients, np.int64)
+    assert kaplan_meier._is_among_many(*table, kaplan_meier._shares(*table)[1:], 10) == is_shown
