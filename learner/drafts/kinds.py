@@ -233,7 +233,8 @@ def _number(name: str, known: Numbers, unit: str) -> Draft:
     if is_whole and len(known) > MOST_VALUES and len(numpy.unique(known)) == len(known):
         if numpy.ptp(known) == len(known) - 1:
             return Draft(Column("left out"), "numbers the rows")
-        if RECORD.search(UNIT.sub("", name).strip()) or RECORD.search(name.lower()):
+        is_id = RECORD.search(UNIT.sub("", name).strip()) or RECORD.search(name.lower())
+        if is_id or WHO.fullmatch(plain(name)):
             return Draft(Column("left out"), "has another number in each row, like a record's")
     some = known[:: len(known) // SAMPLE + 1]
     levels = numpy.unique(some)

@@ -17,6 +17,7 @@ from learner.data.tables.matching import fit, inputs, samples
 from learner.data.tables.source import by_columns
 from learner.drafts.columns import drafted_columns
 from learner.drafts.drafting import as_toml
+from learner.drafts.kinds import _number
 from learner.job import columns
 from learner.job.choices import Choices
 from learner.job.columns import Column, OwnTable
@@ -408,3 +409,9 @@ def test_an_ambiguous_date_is_quoted_to_the_owner_and_not_in_the_job(site):
     site.write(died=cycle("03/04/1951", "05/06/1951")).draft()
     assert "1951" in site.said
     assert "1951" not in as_toml(site.drafts)
+
+
+@pytest.mark.parametrize("name", ["MRN", "Fallnummer", "Patient", "costs"])
+def test_the_numbers_of_patients_are_no_input(name):
+    drafted = _number(name, 1e6 + numpy.arange(200.0) ** 2, "")
+    assert drafted.column.kind == ("number" if name == "costs" else "left out")
