@@ -15,6 +15,7 @@ from tests.releases.programs import ROOT, TODAY, source_of
 SOURCES = (
     "cli",
     "daemon",
+    "docs",
     "gossipd",
     "learner",
     "overlay",
