@@ -167,7 +167,7 @@ async def _rejoin(tickets: list[Ticket], store: Store, credentials: Credentials,
 
 
 async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tcp) -> None:
-    ends = trio.current_time() + ISSUER_TIMEOUT_S
+    ends, said = trio.current_time() + ISSUER_TIMEOUT_S, ""
     while True:
         try:
             return await take_ticket(ticket, store, credentials, tcp)
@@ -176,5 +176,6 @@ async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tc
         except Unreachable as error:
             if trio.current_time() > ends:
                 raise CannotJoin(str(error)) from None
-            log.warning("%s; trying again", error)
+            if str(error) != said:
+                log.warning("%s; trying again", said := str(error))
             await trio.sleep(RETRY_S)

@@ -60,6 +60,7 @@ async def with_member(
     Unreachable."""
     reasons: list[str] = []
     denied: Denied | None = None
+    has_connected = False
     send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
     async with open_unwrapping_nursery() as nursery:
         for address in ticket.addresses:
@@ -82,11 +83,12 @@ async def with_member(
                     answer = denied = error  # another member may have been upgraded
             elif isinstance(answer, Denied):  # a stranger may use the same address at home
                 denied = denied or answer
+            has_connected |= isinstance(answer, HandshakeFailed | ConnectionLost)
             reasons.append(f"{address}: {description(answer)}")
     if denied is not None:
         raise denied
     is_at_home = all(is_private(split_address(address)[0]) for address in ticket.addresses)
-    advice = ". " + HOME_ADVICE if is_at_home else ""
+    advice = ". " + HOME_ADVICE if is_at_home and not has_connected else ""
     raise Unreachable(f"no member that can enrol this peer answers: {'; '.join(reasons)}{advice}")
 
 

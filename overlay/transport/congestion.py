@@ -61,3 +61,11 @@ def _restarts_windows() -> bool:
         return RESTART_FILE.read_bytes().strip() != b"0"
     except OSError:  # hidden by a sandbox
         return True
+
+
+def limit_segments(unconnected: trio.socket.SocketType) -> None:
+    """Make both ends of the socket's connections send packets of at most 1,380 bytes. VPNs drop
+    larger ones, and where a firewall also drops the ICMP message that says so, a connection hangs
+    (RFC 2923). The further headers cost half a percent of the line."""
+    with suppress(OSError):  # macOS refuses it before a connection
+        unconnected.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1320)

@@ -15,6 +15,7 @@ import socket
 
 import trio
 
+from overlay.transport.congestion import limit_segments
 from overlay.transport.endpoints import Endpoint, socket_below
 
 # Both sides start within a round trip. After a second, the kernel repeats a lost packet.
@@ -32,6 +33,7 @@ async def punch(local: Endpoint, remote: Endpoint) -> trio.SocketStream:
             dialling = trio.socket.socket(family)
             try:
                 dialling.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                limit_segments(dialling)
                 await dialling.bind(local)
                 await dialling.connect(remote)
                 return trio.SocketStream(dialling)

@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 from overlay.identity.certificates import BadCertificate, read_chain
-from overlay.transport.tls_stream import TlsStream, alert_of
+from overlay.transport.tls_stream import OUTDATED, TlsStream, alert_of
 from overlay.transport.websocket import (
     HANDSHAKE_S,
     HandshakeFailed,
@@ -29,6 +29,11 @@ from overlay.transport.websocket import (
 
 # How long the server waits until a refused client has read the TLS alert.
 ALERT_S = 1.0
+# Likely causes, for the side that has dialled.
+SILENT = ", although the connection has opened: the line may drop large packets (lower its MTU)"
+OPENED = (
+    "; if a proxy or firewall opens TLS on the way, ask its administrator to exempt this address"
+)
 
 
 @dataclass(slots=True)
@@ -108,17 +113,27 @@ async def tls_handshake(
                 await _let_it_read_the_alert(stream)
         finally:
             await trio.aclose_forcefully(secure)
+        silent, opened = ("", "") if server_side else (SILENT, OPENED)
         match error:
+            case trio.BrokenResourceError() if _is_foreign(error.__cause__):
+                raise HandshakeFailed(alert_of(error) + opened) from None
             case trio.TooSlowError():
-                raise HandshakeFailed("no TLS handshake in time") from None
+                raise HandshakeFailed(f"no TLS handshake in time{silent}") from None
             case trio.BrokenResourceError() | trio.ClosedResourceError():
                 raise HandshakeFailed(
                     alert_of(error) or "the connection ended during the TLS handshake"
                 ) from None
             case BadCertificate():
-                raise HandshakeFailed(str(error)) from None
+                raise HandshakeFailed(f"{error}{opened}") from None
             case _:
                 raise
+
+
+def _is_foreign(cause: BaseException | None) -> bool:
+    """Whether the other end has another authority, or lacks TLS 1.3."""
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return cause.verify_code not in OUTDATED
+    return isinstance(cause, ssl.SSLError) and "PROTOCOL" in (cause.reason or "")
 
 
 async def _let_it_read_the_alert(stream: trio.abc.Stream) -> None:

@@ -21,7 +21,7 @@ RECORD_BYTES = 16 * 1024  # the longest TLS record (RFC 8446, section 5.1)
 BUFFER_BYTES = 64 * 1024  # received or encrypted at once
 
 # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
-_OUTDATED = {
+OUTDATED = {
     9: "that peer's certificate is not valid yet: is this machine's clock behind?",
     10: "that peer's certificate has expired (or this machine's clock is ahead)",
 }
@@ -40,11 +40,19 @@ class TlsStream(trio.abc.Stream):
     """One end of a TLS connection. Raises the same errors as `trio.SSLStream`."""
 
     def __init__(
-        self, inner: trio.abc.Stream, context: ssl.SSLContext, *, server_side: bool
+        self,
+        inner: trio.abc.Stream,
+        context: ssl.SSLContext,
+        *,
+        server_side: bool,
+        host: str | None = None,
     ) -> None:
+        """`host`: the name in the server's certificate, if `context` checks it."""
         self.inner = inner
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = context.wrap_bio(self.incoming, self.outgoing, server_side=server_side)
+        self.tls = context.wrap_bio(
+            self.incoming, self.outgoing, server_side=server_side, server_hostname=host
+        )
         self._sending = trio.Lock()
         self._error: ssl.SSLError | None = None  # to be raised by the next receive_some
         self._has_ended = False  # the other end has closed the connection
@@ -137,8 +145,8 @@ def alert_of(error: BaseException) -> str:
     """Why TLS failed, '' if the error has another cause (alerts: RFC 8446, section 6)."""
     cause = error.__cause__
     if isinstance(cause, ssl.SSLCertVerificationError):
-        if cause.verify_code in _OUTDATED:
-            return _OUTDATED[cause.verify_code]
+        if cause.verify_code in OUTDATED:
+            return OUTDATED[cause.verify_code]
         return f"that peer's certificate is not of this network ({cause.verify_message})"
     if not isinstance(cause, ssl.SSLError) or not cause.reason:
         return ""

@@ -22,10 +22,11 @@ import trio_websocket
 import wsproto.utilities
 
 from overlay.addresses import host_of, is_loopback, joined_address, split_address
-from overlay.transport.congestion import keep_window
+from overlay.transport.congestion import keep_window, limit_segments
+from overlay.transport.endpoints import socket_below
 from overlay.transport.frame_limit import FrameCount
 from overlay.transport.internals import attempts
-from overlay.transport.proxy import open_stream
+from overlay.transport.proxy import ProxyFailed, open_stream
 from overlay.transport.tls_stream import alert_of
 from overlay.wire.messages import SUBPROTOCOL
 
@@ -109,11 +110,14 @@ class Tcp:
         try:
             stream = await open_stream(host, port)
         except OSError as error:
-            causes = attempts(error)
+            direct = error.direct if isinstance(error, ProxyFailed) else error
+            causes = attempts(direct) if direct else [TimeoutError("no answer")]
+            by_proxy = "" if direct is error else f", and {error}"
             if all(isinstance(cause, ConnectionRefusedError) for cause in causes):
-                raise DialRefused(f"connection refused by {address}") from None
-            raise OSError(f"cannot reach {address}: {causes[0]}") from None
-        _keep_alive(stream)
+                raise DialRefused(f"connection refused by {address}{by_proxy}") from None
+            raise OSError(f"cannot reach {address}: {causes[0]}{by_proxy}") from None
+        if (below := socket_below(stream)) is not None:
+            _keep_alive(below)
         return await self.secure(stream)
 
     async def secure(self, stream: trio.abc.Stream) -> PeerStream:
@@ -140,6 +144,8 @@ class Tcp:
         if host == "*":
             with suppress(OSError):  # a machine without IPv6
                 listeners += await trio.open_tcp_listeners(actual_port, host="::")
+        for listener in () if is_loopback(host) else listeners:
+            limit_segments(listener.socket)
 
         async def handle(stream: trio.SocketStream) -> None:
             _keep_alive(stream)

@@ -99,7 +99,7 @@ def test_a_refusal_of_the_proxy_is_said(through, answer):
 
 def test_a_refused_connection_stays_refused_if_the_proxy_fails(through, direct):
     direct.error = ConnectionRefusedError()
-    with pytest.raises(DialRefused):
+    with pytest.raises(DialRefused, match="502"):
         through(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
 
 
@@ -109,8 +109,6 @@ def test_exceptions_and_this_machine_need_no_proxy(environment):
     assert proxy.proxy_for("far.example") == "http://proxy:3128"
     for near in ("127.0.0.1", "localhost", "a.hospital.example", "10.0.0.7"):
         assert proxy.proxy_for(near) == ""
-    environment(https_proxy="socks5://proxy:1080")
-    assert proxy.proxy_for("far.example") == ""
 
 
 @pytest.mark.parametrize("name", ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"])
@@ -129,3 +127,38 @@ def test_exceptions_may_stand_between_spaces(environment, name, value):
     assert proxy.proxy_for("far.example") == "http://proxy:3128"
     for near in ("a.example", "x.b.example"):
         assert proxy.proxy_for(near) == ""
+
+
+@pytest.mark.parametrize("url", ["socks5://bob:secret@proxy:1080", "bob:secret/@proxy", "http://["])
+def test_a_proxy_that_cannot_be_used_is_named(run, environment, direct, url):
+    environment(https_proxy=url)
+    direct.error = OSError("Network is unreachable")
+    with pytest.raises(OSError, match="unreachable, and the proxy is not used") as raised:
+        run(partial(Tcp().connect, f"wss://{FAR}:443"))
+    assert "secret" not in str(raised.value)
+
+
+def test_a_wrong_password_is_named_and_sent_once(run, environment, direct, monkeypatch):
+    monkeypatch.setattr(proxy, "FIRST_ANSWER_S", 60)
+    direct.error, asked = OSError("Network is unreachable"), []
+
+    async def refuse(stream):
+        asked.append(stream)
+        await a_proxy([], b"HTTP/1.1 407 Who are you\r\n\r\n", stream)
+
+    async def dial():
+        for _ in range(3):
+            with pytest.raises(OSError, match="407 Who are you; it wants another user or password"):
+                await Tcp().connect(f"wss://{FAR}:443")
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            (listener,) = await nursery.start(partial(trio.serve_tcp, refuse, 0, host="127.0.0.1"))
+            environment(https_proxy=f"bob:wrong@127.0.0.1:{listener.socket.getsockname()[1]}")
+            async with trio.open_nursery() as dials:
+                for _ in range(4):
+                    dials.start_soon(dial)
+            nursery.cancel_scope.cancel()
+
+    run(main, jump=False)
+    assert len(asked) == 1
