@@ -46,6 +46,7 @@ SUBJECTS = {
     "results.prediction": ("predict",),
     "results.report": ("report",),
     "control.privacy": ("privacy",),
+    "control.audit": ("audit", "token"),
     "control.scripting": ("rpc", "raw", "completion"),
 }
 

@@ -35,7 +35,7 @@ def also_without_daemon(run: Run) -> Run:
 
     @functools.wraps(run)
     def either(target: Target, arguments: argparse.Namespace) -> None:
-        if (data_dir := _data_dir(target, arguments)) is None:
+        if (data_dir := local_data_dir(target, arguments)) is None:
             return run(target, arguments)
         with ExitStack() as stack:
             if not _hold(data_dir, target, stack):
@@ -54,7 +54,7 @@ def also_without_daemon(run: Run) -> Run:
     return either
 
 
-def _data_dir(target: Target, arguments: argparse.Namespace) -> Path | None:
+def local_data_dir(target: Target, arguments: argparse.Namespace) -> Path | None:
     """The data directory of the daemon that is meant, None if it is not known to be here."""
     folder = data_dir_of(arguments.data_dir)
     is_named = arguments.data_dir or (os.environ.get("GOSSIPD_DATA_DIR") and not arguments.socket)

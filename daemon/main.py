@@ -42,15 +42,17 @@ from daemon.job.training.supervisor import StartLearner
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.service_manager import keep_notifying, notify
+from daemon.storage import audit
 from daemon.storage.lock import Unusable, locked
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
+from daemon.version import VERSION
 from learner.job.reading import default_script_job
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Pools
 from learner.sandbox.confinement import Reach
-from overlay.addresses import is_loopback, joined_address, split_address
+from overlay.addresses import NOWHERE, is_loopback, joined_address, split_address
 from overlay.identity.keys import KeyUnusable
 from overlay.machine.events import Join
 from overlay.runtime import Overlay, open_overlay
@@ -91,6 +93,10 @@ async def run_node(
     _allow_many_files()
     with _own(config.data_dir):
         store = _open_store(config.data_dir)
+        given = {"data": config.data.source, "submits": job.name if job else ""}
+        audit.note(
+            config.data_dir, "start", version=VERSION, joins=bool(config.overlay.join), **given
+        )
         try:
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
@@ -173,7 +179,7 @@ async def _open_node(
         if not config.node.name and not store.get("name"):
             # The port distinguishes several peers on one host.
             port = split_address(node.overlay.address)[1]
-            name = f"{config.display_name[:56]}:{port}"
+            name = f"{config.display_name[:56]}:{port or node.overlay.my_id[:4]}"
             node.overlay.describe_me(name=name)
             store.put({"name": name})  # also if the port changes
         await node.catalogue.restore()
@@ -255,7 +261,8 @@ async def _start(node: Node, job: Job | None) -> None:
     """Dial the configured peers, and post the job."""
     overlay, store = node.overlay, node.store
     host, port = split_address(overlay.address)
-    store.put({"port": str(port), "host": host})
+    if port:
+        store.put({"port": str(port), "host": host})
     if addresses := seeds(node.config.overlay.join, store):
         overlay.step(Join(addresses))
     posted = node.catalogue.first.posted
@@ -279,6 +286,7 @@ async def _handle_signals(
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         task_status.started()
         async for number in signals:
+            audit.note(node.config.data_dir, "signal", name=signal.Signals(number).name)
             if number == signal.SIGHUP:
                 node.reload()
                 continue
@@ -379,6 +387,8 @@ def _own_record(config: Config, store: Store, credentials: Credentials, network:
 def _listen_address(config: Config, store: Store) -> str:
     """The configured address; otherwise the last port, the default port, or a free one. A peer that
     joins others on other machines listens on all interfaces, so that they can reach it."""
+    if config.overlay.outbound_only:
+        return NOWHERE
     remembered = int(store.get("port", "0"))
     others = [split_address(address)[0] for address in given_addresses(config.overlay.join)]
     others.append(store.get("host", "127.0.0.1"))  # the last time, perhaps an address that is gone

@@ -12,7 +12,7 @@ Rules kept here:
   whether its certificate is valid;
 - it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
   are read where they are;
-- it offers only the methods that read, and the exports.
+- it offers only the methods that read, and the exports. It writes only the audit log.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ from daemon.config.remembered import recall
 from daemon.config.settings import Config
 from daemon.control.access import Access
 from daemon.control.app import ControlApp
+from daemon.control.auditing import Auditor
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.control.jsonrpc import Method
 from daemon.control.listener import serve
@@ -92,13 +93,14 @@ class NoNetwork:
 class Reader:
     """The methods of a node that only reads. Implements `control.app.Service`."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, data_dir: Path) -> None:
         self.node = node
+        self._auditor = Auditor(data_dir, is_strict=False)  # the disk may be read-only
 
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
         meant = self._meant(job)
-        table = methods.table(self.node, meant, Dashboard(Sessions(), _needs_daemon))
+        table = methods.table(self.node, meant, Dashboard(Sessions(), _needs_daemon), self._auditor)
         for name in ("model.evaluate", *EXPORTS):
             table[name] = _without_download(table[name], meant)
         return {
@@ -173,7 +175,7 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
             await found.catalogue.restore()
             for job in found.catalogue.jobs():
                 await _restore_progress(job)
-            yield Reader(found)
+            yield Reader(found, data_dir)
             nursery.cancel_scope.cancel()
 
 

@@ -20,6 +20,9 @@ MAX_OWN_ADDRESSES = 6  # the others are those of relays
 ALL_INTERFACES = ("*", "0.0.0.0", "::")
 # Addresses for documentation (RFC 5737, RFC 3849): the way to them is the default route.
 ANYWHERE = ("192.0.2.1", "2001:db8::1")
+# What a peer announces that does not listen. Earlier releases demand an address of every member;
+# a dial of this one fails at once, and sends no packet.
+NOWHERE = "wss://127.0.0.1:0"
 # Through another member, which passes on the connection or arranges a direct one.
 RELAYED, PUNCHED = "relay://", "punch://"
 Way = Literal["direct", "punched", "relayed"]

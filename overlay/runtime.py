@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 import trio
 
-from overlay.addresses import is_local
+from overlay.addresses import NOWHERE, is_local
 from overlay.enrolment.protocol import Registrar
 from overlay.identity.ids import new_id
 from overlay.links.acceptor import Acceptor
@@ -348,7 +348,11 @@ class Overlay:
             nursery.start_soon(self._live.watch_certificates)
             nursery.start_soon(self._run_timers)
             nursery.start_soon(self._live.relay.answer_calls, self._acceptor.accept)
-            await network.listen(listen, self._acceptor.accept, task_status)
+            if listen == NOWHERE:
+                self._live.network.punches = False
+                task_status.started(NOWHERE)
+            else:
+                await network.listen(listen, self._acceptor.accept, task_status)
 
     async def _run_timers(self) -> None:
         """Send `Wake` to the machine at its `wake_at()`."""

@@ -100,12 +100,15 @@ def _downgrade(_: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _go_back(data_dir: Path) -> str:
+    from daemon.storage import audit
     from daemon.storage.kept import go_back, kept_copies
     from daemon.storage.lock import locked
 
     if not (data_dir / "state.db").exists():
         raise NothingKept(f"{data_dir} is no data directory of gossipd; name it with --data-dir")
     with locked(data_dir):
+        if kept_copies(data_dir):
+            audit.note(data_dir, "downgrade")
         if not go_back(data_dir):
             raise NothingKept(
                 f"{data_dir} has no data of an earlier version: no update has converted it, or the"

@@ -27,6 +27,7 @@ FLAGS = {
     "log_level": "node.log_level",
     "log_format": "node.log_format",
     "listen": "overlay.listen",
+    "outbound_only": "overlay.outbound_only",
     "advertise": "overlay.advertise",
     "join": "overlay.join",
     "insecure": "overlay.insecure",
@@ -67,6 +68,11 @@ def add_flags(parser: Any) -> None:
     add("--forget", action="store_true", help="start without what the data directory remembers of"
         " earlier starts: data, column settings, privacy limits and --config")  # fmt: skip
     add("--listen", metavar="HOST:PORT", help="address for other peers; port 0: any free port")
+    add(
+        "--outbound-only",
+        action=argparse.BooleanOptionalAction,
+        help="open no port, and ask no router; default: as at the last start",
+    )
     add(
         "--advertise",
         action="append",

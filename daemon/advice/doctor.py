@@ -28,6 +28,7 @@ from daemon.storage.kept import kept_copies
 from daemon.storage.rescue import LOST, METRICS, damaged_files, missing
 from learner.job.reasons import NO_BASE, UNMASKED
 from overlay.addresses import is_loopback, split_address
+from overlay.transport import proxy
 from overlay.transport.congestion import RESTART_SETTING, cold_round_trip_s
 
 State = Literal["ok", "note", "problem"]
@@ -83,6 +84,9 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
         yield _router(node)
         yield certificate(node)
     yield _port(node)
+    if proxy.last_failure() and not node.overlay.links:
+        found, _, remedy = proxy.last_failure().partition("; ")
+        yield Finding("proxy", "problem", found, remedy or "check HTTPS_PROXY and NO_PROXY")
     yield from _slow_starts(node)
     yield _clock(node)
     yield _disk(node)
@@ -247,6 +251,8 @@ def reach(node: Node) -> Finding:
     """How others reach this peer."""
     overlay = node.overlay
     me = overlay.members.me
+    if node.config.overlay.outbound_only and not overlay.links:
+        return Finding("reach", "note", "this peer is outbound only, and has reached no member")
     if len(overlay.members.live()) == 1:
         return Finding(
             "reach", "note", f"nobody else is there to dial {', '.join(me.own_addresses)}"
@@ -292,6 +298,8 @@ def _members(node: Node) -> Finding:
 
 def _router(node: Node) -> Finding:
     router, port = node.router, split_address(node.overlay.address)[1]
+    if not port:
+        return Finding("router", "ok", "is not asked (overlay.outbound_only)")
     if router.addresses:
         assert router.mapping is not None
         found = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
@@ -309,6 +317,8 @@ def _router(node: Node) -> Finding:
 
 def _port(node: Node) -> Finding:
     host, port = split_address(node.overlay.address)
+    if not port:
+        return Finding("port", "ok", "none: this peer is outbound only")
     if is_loopback(host):
         remedy = "gossipctl invite --remote lets peers on other machines reach it"
         return Finding("port", "note", f"only this machine can reach TCP port {port}", remedy)

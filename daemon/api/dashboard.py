@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from daemon.control.access import Right
+from daemon.control.auditing import WHO
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.dashboard.sessions import LINK_S, Sessions
@@ -37,5 +38,5 @@ async def open_page(
     except OSError as error:
         message = f"port {port} cannot be used ({error.strerror or error}); name another one"
         raise RpcError(Code.BAD_ADDRESS, message) from None
-    code = dashboard.sessions.invite(Right.READ_ONLY if read_only else Right.ADMIN, user)
+    code = dashboard.sessions.invite(Right.READ_ONLY if read_only else Right.ADMIN, user, WHO.get())
     return {"url": f"{address}/#{code}", "valid_s": LINK_S}

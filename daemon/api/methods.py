@@ -10,6 +10,7 @@ from typing import Any
 
 from daemon import api
 from daemon.api.dashboard import Dashboard
+from daemon.control.auditing import Auditor
 from daemon.control.declaring import DECLARED, about, method
 from daemon.control.jsonrpc import Method, document
 from daemon.job.local_job import LocalJob
@@ -25,10 +26,16 @@ def declared() -> Mapping[str, Method]:
     return dict(sorted(DECLARED.items()))
 
 
-def table(node: Node, job: LocalJob, dashboard: Dashboard) -> dict[str, Method]:
-    """The methods for a client that means this job."""
+def table(
+    node: Node, job: LocalJob, dashboard: Dashboard, auditor: Auditor | None = None
+) -> dict[str, Method]:
+    """The methods for a client that means this job. The `auditor` records their calls."""
     subjects = {Node: node, LocalJob: job, Dashboard: dashboard}
-    return {name: about(one, subjects) for name, one in declared().items()}
+    found = {name: about(one, subjects) for name, one in declared().items()}
+    if auditor is None:
+        return found
+    meant = f"{job.name} {job.run}" if job.posted else ""
+    return {name: auditor.around(one, meant) for name, one in found.items()}
 
 
 @method("rpc.discover", read_only=True)

@@ -12,8 +12,10 @@ from daemon.api.dashboard import Dashboard
 from daemon.config.settings import Config
 from daemon.control.access import Access, access_over_tcp, read_tokens
 from daemon.control.app import ControlApp, Gate
+from daemon.control.auditing import Auditor
 from daemon.control.jsonrpc import Method
 from daemon.control.listener import Tls, serve
+from daemon.control.named_tokens import NamedTokens
 from daemon.control.transfers import Transfers
 from daemon.dashboard.app import DashboardApp, PageGate
 from daemon.dashboard.downloads import Downloads
@@ -38,8 +40,11 @@ class ControlApi:
         self._node: Node | None = None
         self._sessions = Sessions()
         self._transfers = Transfers(config.data_dir)
+        self._auditor = Auditor(config.data_dir)
         downloads = Downloads(config.data_dir, config.control_socket)
-        self._of_page = PageTransfers(self._transfers, Uploads(config.data_dir), downloads)
+        self._of_page = PageTransfers(
+            self._transfers, Uploads(config.data_dir), downloads, self._auditor
+        )
         self._dashboards: dict[int, str] = {}  # addresses by port
         self._open = trio.Lock()
         self._dashboard = Dashboard(self._sessions, self._serve_dashboard)
@@ -61,7 +66,9 @@ class ControlApi:
         if not config.control.tcp:
             return
         host, port = split_address(config.control.tcp)
-        tokens = read_tokens(config.token_file, config.read_token_file)
+        tokens = read_tokens(
+            config.token_file, config.read_token_file, NamedTokens(config.data_dir)
+        )
         access = access_over_tcp(host, names=config.control.hosts, tokens=tokens)
         tls = Tls(*config.control_tls) if config.control_tls else None
         bind = joined_address(host, port)
@@ -94,7 +101,7 @@ class ControlApi:
     async def methods(self, job: str) -> Mapping[str, Method]:
         """The methods that speak of a job, given by its name or id. Raises RpcError."""
         node = await self._current()
-        return methods.table(node, _meant(node, job), self._dashboard)
+        return methods.table(node, _meant(node, job), self._dashboard, self._auditor)
 
     async def events_of(self, job: str) -> EventLog:
         """The events of a job."""

@@ -9,7 +9,7 @@ from daemon.control.errors import refused
 from daemon.identity.invitations import InvitationRefused, Registrar
 from daemon.node import Node
 from learner.job.sections.study import site_name
-from overlay.addresses import MAX_ADDRESSES, is_loopback, is_private, split_address
+from overlay.addresses import MAX_ADDRESSES, NOWHERE, is_loopback, is_private, split_address
 from overlay.identity.certificates import Role
 
 PLAIN = "this network has plain links (--insecure), which anybody on this machine can join"
@@ -68,7 +68,11 @@ async def invite(
             notes.append(node.site_tickets.check(site))
         except InvitationRefused as error:
             raise refused(str(error)) from None
-    if remote and is_loopback(split_address(node.overlay.address)[0]):
+    if (
+        remote
+        and node.overlay.address != NOWHERE
+        and is_loopback(split_address(node.overlay.address)[0])
+    ):
         node = await _listen_for_others(node)
         registrar = _registrar(node)
     addresses, warning = await _addresses(node)
@@ -136,7 +140,13 @@ async def _listen_for_others(node: Node) -> Node:
 
 async def _addresses(node: Node) -> tuple[tuple[str, ...], str]:
     """Where strangers can reach this peer, the best first, and a warning if only some can."""
-    found = _found(node)
+    if not (found := _found(node)):
+        raise refused(
+            "this peer is outbound only, and has no link to a member that others can reach; one"
+            " member has to listen: start it with --no-outbound-only"
+        )
+    if node.overlay.address == NOWHERE:
+        return found, ""
     is_here_only, is_home_only = min(map(_public_first, found))
     if is_here_only:
         return found, LOCAL_TICKET
@@ -152,7 +162,7 @@ async def _addresses(node: Node) -> tuple[tuple[str, ...], str]:
 def _found(node: Node) -> tuple[str, ...]:
     """As many addresses as a ticket can have, this peer's first."""
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
-    return (*own, *_others(node))[:MAX_ADDRESSES]
+    return tuple(one for one in (*own, *_others(node)) if one != NOWHERE)[:MAX_ADDRESSES]
 
 
 def _others(node: Node) -> list[str]:

@@ -86,6 +86,10 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
 def check_merged(config: Config, source: str) -> list[Problem]:
     """The problems of the complete configuration."""
     problems = _check_control(config.control, source)
+    for key in ("listen", "advertise", "insecure") if config.overlay.outbound_only else ():
+        if getattr(config.overlay, key):
+            hint = "leave it out, or start with --no-outbound-only"
+            problems.append(Problem(source, f"overlay.{key}", "contradicts outbound_only", hint))
     if config.lie.accomplices and not config.lie.attack:
         problems.append(Problem(source, "lie.accomplices", "have no use without lie.attack"))
     addresses = (a for a in config.overlay.join if not is_ticket(a))

@@ -51,6 +51,7 @@ SITE = (
 OF_UPLOAD = ("source", "matchings", *DataSettings().own)  # keys of [data]
 # Further settings, which are remembered only where they are stricter than their default.
 LIMITS: dict[str, Callable[[Any], bool]] = {
+    "overlay.outbound_only": lambda value: value is True,
     "learner.approve": lambda value: value == "always",
     "learner.code": lambda value: value == "refuse",
     "learner.jobs_from": lambda value: value == "founder",

@@ -57,6 +57,11 @@ class OverlaySettings:
         " port 7400 or a free one, on all interfaces if the peer joins others on other machines,"
         " else on 127.0.0.1",
     )
+    outbound_only: bool = setting(
+        False,
+        "open no port for other peers, ask no router and punch no hole; others reach this peer"
+        " through a member that it has dialled",
+    )
     advertise: tuple[str, ...] = setting(
         (),
         "addresses (wss://host:port) told to others, if they differ from this machine's own",

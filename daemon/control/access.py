@@ -1,8 +1,8 @@
 """Access control for the control API: tokens, host names, and protection against web pages.
 
 Rules kept here:
-- the Unix socket belongs to the owner and needs no token. TCP needs one of two tokens; every
-  request is compared with both, in constant time;
+- the Unix socket belongs to the owner and needs no token. TCP needs a named token or one of two
+  shared ones; every request is compared with both of these, in constant time;
 - requests with a header that only browsers send are refused everywhere. Over TCP, unknown host
   names are refused too (DNS rebinding), and so are bodies that are not declared as JSON (which a
   web page can send without a CORS preflight);
@@ -11,6 +11,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import hmac
 import os
@@ -20,11 +21,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from daemon.control.named_tokens import NamedTokens
 from overlay.addresses import is_loopback
 
 # RFC 6454, and Fetch Metadata (https://www.w3.org/TR/fetch-metadata/). A web page can neither
 # remove nor change the second header.
 BROWSER_HEADERS = (b"origin", b"sec-fetch-site")
+NAMED = "token "  # begins the `who` of a named token
 
 
 class Right(enum.Enum):
@@ -32,6 +35,14 @@ class Right(enum.Enum):
 
     ADMIN = "admin"
     READ_ONLY = "read-only"
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """An admitted client, and what the audit log calls it."""
+
+    right: Right
+    who: str
 
 
 class NotAdmitted(Exception):
@@ -44,19 +55,26 @@ class NotAdmitted(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Tokens:
-    """The two bearer tokens of the TCP port."""
+    """The bearer tokens of the TCP port."""
 
     admin: str = field(repr=False)
     read_only: str = field(repr=False)
+    named: NamedTokens | None = None
 
-    def right(self, authorization: bytes) -> Right | None:
-        """The permissions for an Authorization header, None if it has no valid token."""
+    def caller(self, authorization: bytes) -> Caller | None:
+        """The sender of an Authorization header, None if it has no valid token."""
         scheme, _, sent = authorization.partition(b" ")
         is_admin = hmac.compare_digest(sent, self.admin.encode())
         is_reader = hmac.compare_digest(sent, self.read_only.encode())
         if scheme.lower() != b"bearer":
             return None
-        return Right.ADMIN if is_admin else Right.READ_ONLY if is_reader else None
+        if is_admin or is_reader:
+            return Caller(Right.ADMIN if is_admin else Right.READ_ONLY, "the shared token")
+        with contextlib.suppress(OSError):  # token.list tells the owner
+            if found := self.named and self.named.find(sent):
+                right = Right.READ_ONLY if found.read_only else Right.ADMIN
+                return Caller(right, NAMED + found.name)
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,24 +85,24 @@ class Access:
     hosts: frozenset[str] = frozenset()
     loopback_names: bool = False
 
-    def admit(self, scope: dict[str, Any]) -> Right:
-        """The caller's permissions. Raises NotAdmitted."""
+    def admit(self, scope: dict[str, Any]) -> Caller:
+        """Raises NotAdmitted."""
         headers = {name.lower(): value for name, value in scope["headers"]}
         if any(name in headers for name in BROWSER_HEADERS):
             raise NotAdmitted(403, "requests from web pages are refused\n")
         if self.tokens is None:
-            return Right.ADMIN
+            return Caller(Right.ADMIN, scope["state"].get("user", "unknown"))
         if not self._is_own_name(headers.get(b"host", b"")):
             raise NotAdmitted(403, "requests for a foreign host name are refused\n")
-        right = self.tokens.right(headers.get(b"authorization", b""))
-        if right is None:
+        caller = self.tokens.caller(headers.get(b"authorization", b""))
+        if caller is None:
             hint = "send the header 'Authorization: Bearer TOKEN' (see control.token)\n"
             raise NotAdmitted(401, hint)
         if scope["type"] == "http" and scope["method"] == "POST":
             media_type = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
             if media_type != b"application/json":
                 raise NotAdmitted(415, "send the header 'Content-Type: application/json'\n")
-        return right
+        return caller
 
     def _is_own_name(self, host_header: bytes) -> bool:
         name = host_name(host_header.decode("latin-1"))
@@ -105,9 +123,9 @@ def host_name(text: str) -> str:
     return name.strip("[]").lower()
 
 
-def read_tokens(admin: Path, read_only: Path) -> Tokens:
+def read_tokens(admin: Path, read_only: Path, named: NamedTokens | None = None) -> Tokens:
     """Read the tokens from the two files; missing files are created. Raises PermissionError."""
-    tokens = Tokens(read_token(admin), read_token(read_only))
+    tokens = Tokens(read_token(admin), read_token(read_only), named)
     if tokens.admin == tokens.read_only:
         message = f"{admin} and {read_only} hold the same token; delete one to create a new token"
         raise PermissionError(message)

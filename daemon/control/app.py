@@ -17,7 +17,8 @@ from typing import Any, Protocol
 
 import trio
 
-from daemon.control.access import NotAdmitted, Right
+from daemon.control.access import Caller, NotAdmitted, Right
+from daemon.control.auditing import WHO
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import Clock
@@ -48,8 +49,8 @@ class Service(Protocol):
 class Gate(Protocol):
     """Decides who may call."""
 
-    def admit(self, scope: dict[str, Any]) -> Right:
-        """The caller's permissions, by the request's headers. Raises NotAdmitted."""
+    def admit(self, scope: dict[str, Any]) -> Caller:
+        """The caller, by the request's headers. Raises NotAdmitted."""
 
 
 class ControlApp:
@@ -76,12 +77,13 @@ class ControlApp:
             clock.cut()  # HTTP/2 has several requests per connection, which would avoid the limits
             return
         try:
-            right = self._access.admit(scope)
+            caller = self._access.admit(scope)
+            WHO.set(caller.who)
             clock.stop()
             if scope["type"] == "http":
-                await self._http(scope, receive, send, right)
+                await self._http(scope, receive, send, caller.right)
             else:
-                await self._websocket(scope, receive, send, right)
+                await self._websocket(scope, receive, send, caller.right)
         except NotAdmitted as refusal:
             clock.start()  # Hypercorn waits for ever if a large body is left unread
             await refuse(scope, receive, send, refusal)
@@ -130,7 +132,7 @@ class ControlApp:
         try:
             chosen = SUBPROTOCOL if SUBPROTOCOL in scope.get("subprotocols", ()) else None
             await send({"type": "websocket.accept", "subprotocol": chosen})
-            await self._answer_messages(job, receive, send, right)
+            await self._answer_messages(job, scope, receive, send, right)
         finally:
             self._websockets -= 1
 
@@ -141,15 +143,26 @@ class ControlApp:
         except RpcError as error:
             raise NotAdmitted(404, f"{error}\n") from None
 
-    async def _answer_messages(self, job: str, receive: Receive, send: Send, right: Right) -> None:
+    async def _answer_messages(
+        self, job: str, scope: dict[str, Any], receive: Receive, send: Send, right: Right
+    ) -> None:
+        async def send_if_admitted(message: dict[str, Any]) -> None:
+            try:
+                self._access.admit(scope)
+            except NotAdmitted:
+                nursery.cancel_scope.cancel()
+            else:
+                await send(message)
+
         async with trio.open_nursery() as nursery:
             events = await self._service.events_of(job) if job else self._events
-            connection = Connection(events, nursery, send)
+            connection = Connection(events, nursery, send_if_admitted)
             while (message := await receive())["type"] == "websocket.receive":
                 body = message.get("text") or message.get("bytes") or ""
                 try:
+                    self._access.admit(scope)
                     methods = await self._methods(job)
-                except NotAdmitted:  # the job was removed meanwhile
+                except NotAdmitted:  # the token was revoked meanwhile, or the job removed
                     break
                 text = await answer(body, methods, connection, read_only=right is Right.READ_ONLY)
                 if text:

@@ -18,7 +18,9 @@ from __future__ import annotations
 
 import logging
 import math
+import socket
 import ssl
+import struct
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -29,6 +31,7 @@ import trio
 from daemon.control.access import NotAdmitted, check_private
 from daemon.control.hypercorn_connection import Connection, bound_socket
 from daemon.control.responses import MAX_BODY_BYTES, Receive, Send, refuse
+from daemon.storage import audit
 from overlay.addresses import joined_address
 
 log = logging.getLogger("gossipd.control")
@@ -160,7 +163,7 @@ class _Connections:
                     self._app if is_served else _too_many,
                     self._config,
                     self._secured(stream),
-                    state={"clock": clock},
+                    state={"clock": clock, "user": _user_at(socket_stream)},
                     too_big=clock.cut,
                 ).run()
         except* Exception as errors:
@@ -184,6 +187,15 @@ class _Connections:
         if self._context is None:
             return stream
         return trio.SSLStream(stream, self._context, server_side=True, https_compatible=True)
+
+
+def _user_at(stream: trio.SocketStream) -> str:
+    """The user at the other end of a Unix socket. Where the system does not say, it is the
+    socket's owner or root."""
+    if stream.socket.family != socket.AF_UNIX or not hasattr(socket, "SO_PEERCRED"):
+        return "the socket's owner"
+    _, uid, _ = struct.unpack("iII", stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    return audit.user(uid)
 
 
 class _BoundedStream(trio.abc.HalfCloseableStream):

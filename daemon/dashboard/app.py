@@ -21,7 +21,7 @@ from typing import Any
 
 import trio
 
-from daemon.control.access import NotAdmitted, Right, host_name
+from daemon.control.access import Caller, NotAdmitted, Right, host_name
 from daemon.control.app import ControlApp
 from daemon.control.listener import Clock
 from daemon.control.responses import Header, Receive, Send, read_body, refuse, reply
@@ -63,16 +63,16 @@ class PageGate:
 
     sessions: Sessions
 
-    def admit(self, scope: dict[str, Any]) -> Right:
-        """The browser's permissions. Raises NotAdmitted."""
+    def admit(self, scope: dict[str, Any]) -> Caller:
+        """Raises NotAdmitted."""
         check_origin(scope)
         tokens = [
             name[len(TOKEN) :] for name in scope.get("subprotocols", ()) if name.startswith(TOKEN)
         ]
-        right = self.sessions.right(tokens[0]) if tokens else None
-        if right is None:
+        caller = self.sessions.caller(tokens[0]) if tokens else None
+        if caller is None:
             raise NotAdmitted(401, USED)
-        return right
+        return caller
 
 
 def check_origin(scope: dict[str, Any]) -> None:
@@ -132,15 +132,15 @@ class DashboardApp:
             content = await trio.Path(file).read_bytes()
             await reply(send, 200, content, TYPES[file.suffix], SAFE)
 
-    def _bearer(self, scope: dict[str, Any]) -> Right:
-        """The permissions of the token in a request's header. Raises NotAdmitted."""
+    def _bearer(self, scope: dict[str, Any]) -> Caller:
+        """The holder of the token in a request's header. Raises NotAdmitted."""
         headers = _headers(scope)
         if "origin" in headers:  # a browser leaves it out of a GET for the page's own server
             check_origin(scope)
-        right = self._sessions.right(headers.get("authorization", "").removeprefix("Bearer "))
-        if right is None:
+        caller = self._sessions.caller(headers.get("authorization", "").removeprefix("Bearer "))
+        if caller is None:
             raise NotAdmitted(401, USED)
-        return right
+        return caller
 
     async def _begin(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         """Exchange the code of a link for a token."""

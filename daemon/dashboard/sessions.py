@@ -15,10 +15,11 @@ from dataclasses import dataclass, field
 
 import trio
 
-from daemon.control.access import Right
+from daemon.control.access import Caller, Right
 
 LINK_S = 120.0
 ROOT = 0
+PAGE = "page of "  # in the audit log
 # Overflow rule: beyond these numbers, the oldest one ends.
 MAX_LINKS, MAX_TOKENS = 16, 64
 
@@ -26,7 +27,7 @@ MAX_LINKS, MAX_TOKENS = 16, 64
 @dataclass(frozen=True, slots=True)
 class _Link:
     code: str = field(repr=False)
-    right: Right
+    caller: Caller
     user: int | None  # None: anybody
     ends_at: float
 
@@ -36,12 +37,14 @@ class Sessions:
 
     def __init__(self) -> None:
         self._links: list[_Link] = []
-        self._tokens: dict[str, Right] = {}
+        self._tokens: dict[str, Caller] = {}
 
-    def invite(self, right: Right, user: int | None) -> str:
-        """The code of a new link, for programs of the user with this number."""
+    def invite(self, right: Right, user: int | None, who: str = "") -> str:
+        """The code of a new link, for programs of the user with this number. `who` asks for it."""
         code = secrets.token_urlsafe(24)
-        self._links.append(_Link(code, right, user, trio.current_time() + LINK_S))
+        self._links.append(
+            _Link(code, Caller(right, PAGE + who), user, trio.current_time() + LINK_S)
+        )
         del self._links[:-MAX_LINKS]
         return code
 
@@ -56,15 +59,20 @@ class Sessions:
             return None
         self._links.remove(found[0])
         token = secrets.token_urlsafe(32)
-        self._tokens[token] = found[0].right
+        self._tokens[token] = found[0].caller
         while len(self._tokens) > MAX_TOKENS:
             del self._tokens[next(iter(self._tokens))]
-        return token, found[0].right
+        return token, found[0].caller.right
 
-    def right(self, token: str) -> Right | None:
-        """The permissions for a token, None if it is not valid."""
-        found = [right for known, right in self._tokens.items() if _equal(known, token)]
+    def caller(self, token: str) -> Caller | None:
+        """The holder of a token, None if it is not valid."""
+        found = [caller for known, caller in self._tokens.items() if _equal(known, token)]
         return found[0] if found else None
+
+    def end(self, who: str) -> None:
+        """End the links and pages that one caller has asked for."""
+        self._links = [link for link in self._links if link.caller.who != PAGE + who]
+        self._tokens = {token: one for token, one in self._tokens.items() if one.who != PAGE + who}
 
 
 def _may_open(link: _Link, user: int | None) -> bool:

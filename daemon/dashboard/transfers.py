@@ -15,7 +15,9 @@ from urllib.parse import parse_qsl, quote
 
 import trio
 
-from daemon.control.access import NotAdmitted, Right
+from daemon.control.access import Caller, NotAdmitted, Right
+from daemon.control.auditing import WHO, Auditor
+from daemon.control.errors import RpcError
 from daemon.control.responses import Receive, Send, reply
 from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors, send_parts
 from daemon.dashboard.downloads import Downloads
@@ -33,22 +35,25 @@ class PageTransfers:
     transfers: Transfers
     uploads: Uploads
     downloads: Downloads
+    auditor: Auditor
 
     async def serve(
-        self, scope: dict[str, Any], receive: Receive, send: Send, right: Right
+        self, scope: dict[str, Any], receive: Receive, send: Send, caller: Caller
     ) -> None:
         """Answer a request below one of PATHS. Raises NotAdmitted."""
-        if right is not Right.ADMIN:
+        WHO.set(caller.who)
+        if caller.right is not Right.ADMIN:
             raise NotAdmitted(403, "This page is read-only.\n")
         try:
             match scope["method"], scope["path"].split("/", 3)[1:]:
                 case "PUT", ["uploads", upload, name]:
-                    await self._upload(upload, name, scope, receive, send)
+                    async with self.auditor.recorded("page.upload", "", {"upload": upload}):
+                        await self._upload(upload, name, scope, receive, send)
                 case "GET", ["downloads", kind]:
                     await self._download(kind, scope, receive, send)
                 case _:
                     raise NotAdmitted(405, "PUT /uploads/ID/NAME, or GET /downloads/KIND\n")
-        except NoUpload as error:
+        except (NoUpload, RpcError) as error:
             raise NotAdmitted(REFUSED, f"{error}\n") from None
         except TransferFailed as failure:
             raise NotAdmitted(REFUSED, f"{failure.error['message']}\n") from None
@@ -74,8 +79,10 @@ class PageTransfers:
         query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         async with self.transfers.temporary() as temporary:
             folder = temporary.parent.absolute()
+            about = {"kind": kind}
             try:
-                file, notes = await self.downloads.make(kind, query, folder)
+                async with self.auditor.recorded("page.download", query.get("job", ""), about):
+                    file, notes = await self.downloads.make(kind, query, folder)
             finally:  # new records are not kept
                 upload = query.get("upload")
                 if upload and upload not in Steps(self.downloads.data_dir).state.uploads:

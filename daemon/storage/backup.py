@@ -23,6 +23,7 @@ import zlib
 from fnmatch import fnmatch
 from pathlib import Path
 
+from daemon.storage import audit
 from gossipd.inputs.limits import amount, beyond_expansion
 
 DATABASE = "state.db"
@@ -31,6 +32,7 @@ RESTORED = "privacy_restored"  # in the store of a directory that was unpacked
 # records that they are computed from. They may be larger than all the rest.
 LEFT_OUT = ("lock", "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 DATA = ("uploads/*", "transfers/*")  # the owner's records, and predictions for them
+TOKENS = "tokens.json"  # restored, it would revive those that were revoked since
 # Of pretrained models. Whole ones are copied: checkpoints mean nothing without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")
 # Restored, their secret could mask other terms as it has masked those sent after the copy.
@@ -51,6 +53,7 @@ def back_up(data_dir: Path, file: Path) -> int:
         raise BackupFailed(f"{data_dir} is no data directory of gossipd; name it with --data-dir")
     if file.exists():
         raise BackupFailed(f"{file} exists already; name another file")
+    audit.note(data_dir, "backup", path=str(file.absolute()))
     unfinished = file.with_name(f"{file.name}.part")
     descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -63,7 +66,8 @@ def back_up(data_dir: Path, file: Path) -> int:
             for path in sorted(data_dir.rglob("*")):
                 name = path.relative_to(data_dir)
                 is_left_out = any(
-                    fnmatch(str(name), word) for word in (*LEFT_OUT, *DATA, *UNFINISHED, *TOTALS)
+                    fnmatch(str(name), word)
+                    for word in (*LEFT_OUT, *DATA, TOKENS, *UNFINISHED, *TOTALS)
                 )
                 if path.is_file() and not is_left_out:
                     # The daemon may delete an old checkpoint at the same time.
@@ -120,6 +124,7 @@ def restore(file: Path, data_dir: Path) -> None:
             db.execute("INSERT OR REPLACE INTO meta VALUES (?, 'yes')", (RESTORED,))
     except (*DAMAGED, sqlite3.Error) as error:
         raise BackupFailed(f"{file} cannot be unpacked: {error}; take another copy") from None
+    audit.note(data_dir, "restore", path=str(file.absolute()))
 
 
 def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:

@@ -74,6 +74,7 @@ class RelayedNetwork:
         """`addresses(peer, only_reached)` are the own addresses of a member; `only_reached`: none
         if this peer has never reached it there."""
         self._network, self._addresses = network, addresses
+        self.punches = True  # False: no connection may enter through the firewall in this way
 
     async def connect(self, address: str) -> PeerStream:
         """See Network."""
@@ -82,8 +83,13 @@ class RelayedNetwork:
             return await self._network.connect(address)
         if is_relayed(address):
             return await self._network.secure(await self._ask(relay, partial(_call, target)))
+        self._check_punching()
         stream = await self._ask(relay, partial(_meet, Call(target, punched=True)))
         return await (self._neighbour(target) if stream is None else self._network.secure(stream))
+
+    def _check_punching(self) -> None:
+        if not self.punches:
+            raise OSError("this peer is outbound only")
 
     async def _neighbour(self, target: str) -> PeerStream:
         """A connection to a member behind the same router. Raises OSError."""
@@ -98,6 +104,8 @@ class RelayedNetwork:
     async def answer(self, relay: str, ring: Ring) -> trio.abc.Stream | None:
         """The connection that a member calls for; None if it will dial this peer's own address.
         Raises OSError."""
+        if ring.punched:
+            self._check_punching()
         pick = Pick(ring.token)
         talk: Callable[[WebSocket], Awaitable[trio.abc.Stream | None]] = (
             partial(_meet, pick) if ring.punched else partial(_pick, pick)

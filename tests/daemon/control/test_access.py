@@ -173,7 +173,7 @@ def test_every_request_is_compared_with_both_tokens(monkeypatch):
     monkeypatch.setattr(access.hmac, "compare_digest", compare_digest)
     tokens = Tokens(TOKEN, READ_TOKEN)
     for sent in (TOKEN, READ_TOKEN, "x", ""):
-        tokens.right(b"Bearer " + sent.encode())
+        tokens.caller(b"Bearer " + sent.encode())
     assert compared == [TOKEN.encode(), READ_TOKEN.encode()] * 4
 
 

@@ -11,6 +11,7 @@ from daemon.api.methods import declared
 from daemon.control import transfers
 from daemon.control.access import Right
 from daemon.control.app import ControlApp
+from daemon.control.auditing import Auditor
 from daemon.control.jsonrpc import Method, answer
 from daemon.control.listener import serve
 from daemon.control.transfers import Transfers
@@ -41,7 +42,9 @@ def page(tmp_path):
         control = ControlApp(Served(methods), events, access=PageGate(sessions))
         async with trio.open_nursery() as nursery:
             downloads = Downloads(tmp_path, tmp_path / "control.sock")
-            transfers = PageTransfers(Transfers(tmp_path), Uploads(tmp_path), downloads)
+            transfers = PageTransfers(
+                Transfers(tmp_path), Uploads(tmp_path), downloads, Auditor(tmp_path)
+            )
             app = DashboardApp(control, sessions, transfers)
             where = await nursery.start(serve, app, "127.0.0.1:0")
             yield Server(events, ("127.0.0.1", int(where.rpartition(":")[2]))), sessions
@@ -155,7 +158,7 @@ async def test_a_link_works_once(clock):
     code = sessions.invite(Right.ADMIN, ALICE)
     assert sessions.begin(code, BOB) is None
     token, right = sessions.begin(code, ALICE)
-    assert (right, sessions.right(token)) == (Right.ADMIN, Right.ADMIN)
+    assert (right, sessions.caller(token).right) == (Right.ADMIN, Right.ADMIN)
     assert sessions.begin(code, ALICE) is None
 
 
@@ -177,8 +180,8 @@ async def test_the_oldest_token_ends_when_there_are_too_many(clock):
     tokens = [
         sessions.begin(sessions.invite(Right.ADMIN, None), None)[0] for _ in range(MAX_TOKENS + 1)
     ]
-    assert sessions.right(tokens[0]) is None
-    assert sessions.right(tokens[1]) is Right.ADMIN
+    assert sessions.caller(tokens[0]) is None
+    assert sessions.caller(tokens[1]).right is Right.ADMIN
 
 
 UPLOAD = "ab" * 16
@@ -190,7 +193,7 @@ async def request(server, token, method, path, **changes):
 
 
 def files_in(folder):
-    return [path for path in folder.rglob("*") if path.is_file()]
+    return [path for path in folder.rglob("*") if path.is_file() and path.stem != "audit"]
 
 
 async def test_an_uploaded_folder_is_kept_under_its_id_and_never_changed(page, tmp_path):

@@ -1,0 +1,88 @@
+"""Who did what, and who may: gossipctl audit and token."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Any
+
+from cli.control.command import Arguments, Commands, plain, shows, text
+from cli.tables import moment, table
+from cli.without_daemon import local_data_dir
+from gossipd.client import REFUSED, USAGE, ControlError, Target
+
+
+def add_commands(commands: Commands) -> None:
+    """Declare the commands of this module."""
+    audit = commands.add(
+        "audit",
+        "show and check who did what; needs no daemon. With --json, as JSON Lines",
+        _audit,
+        "gossipctl audit",
+        "gossipctl audit --json > audit.jsonl",
+    )
+    audit.add_argument("--has", metavar="HASH", help="also check that this entry is still there")
+    group = commands.group("token", "give each person a token for the TCP port")
+    issue = group.add(
+        "issue",
+        "make a token; it is shown only once",
+        shows("token.issue", _token, "name", "read_only"),
+        "gossipctl token issue maria",
+    )
+    issue.add_argument("--read-only", action="store_true", help="a token that changes nothing")
+    group.add("list", "list the named tokens", shows("token.list", _tokens), "gossipctl token list")
+    revoke = group.add(
+        "revoke",
+        "end a token",
+        shows("token.revoke", plain, "name"),
+        "gossipctl token revoke maria",
+    )
+    for command in (issue, revoke):
+        command.add_argument("name", help="of the person, for the audit log")
+
+
+def _audit(target: Target, arguments: Arguments) -> None:
+    from daemon.storage import audit  # imported here: --help should not wait for it
+
+    if (data_dir := local_data_dir(target, arguments)) is None:
+        raise ControlError(USAGE, "audit reads a data directory of this machine; give --data-dir")
+    try:
+        entries, problems = audit.read(data_dir)
+    except OSError as error:
+        raise ControlError(REFUSED, f"cannot read the audit log: {error}") from None
+    if arguments.has is not None and all(one["hash"] != arguments.has for one in entries):
+        problems.append("no entry has the given hash")
+    if arguments.json:
+        sys.stdout.writelines(json.dumps(one) + "\n" for one in entries)
+    elif entries:
+        print(text(entries, _entries, arguments))
+    if problems:
+        found = "; ".join(problems[:10])
+        raise ControlError(
+            REFUSED, f"the audit log is not whole: {found}. Compare it with a backup"
+        )
+    said = f"the chain is whole, up to {entries[-1]['hash']}" if entries else "there is no entry"
+    print(said, file=sys.stderr)
+
+
+def _entries(entries: list[dict[str, Any]]) -> str:
+    keys = ("number", "time", "who", "action", "job")
+    rows = [
+        [*(one[key] for key in keys), ", ".join(f"{k}={v}" for k, v in one["details"].items())]
+        for one in entries
+    ]
+    return table([*map(str.upper, keys), "DETAILS"], rows)
+
+
+def _token(answer: dict[str, Any]) -> str:
+    if answer["warning"]:
+        print(f"gossipctl: {answer['warning']}", file=sys.stderr)
+    return str(answer["token"])
+
+
+def _tokens(tokens: list[dict[str, Any]]) -> str:
+    rows = [
+        (one["name"], "read" if one["read_only"] else "do everything", moment(one["issued_at"]))
+        for one in tokens
+    ]
+    return table(("NAME", "MAY", "ISSUED"), rows) if rows else "there is no named token"

@@ -1,0 +1,110 @@
+"""Put calls into the audit log. The method table does so for every method that is not read-only.
+
+Rules kept here:
+- the entry is written before the call. If the call fails, a second entry says so;
+- a call that cannot be recorded is refused, unless it stops something or frees the disk;
+- only the values of SHOWN parameters are recorded, so a new one cannot add records or secrets.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import logging
+from collections.abc import AsyncIterator, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from daemon.control.errors import Code, RpcError
+from daemon.control.jsonrpc import Method
+from daemon.storage import audit
+from overlay.enrolment.tickets import is_ticket
+
+log = logging.getLogger("gossipd.control")
+
+WHO: ContextVar[str] = ContextVar("who", default="unknown")  # set for each request
+SHOWN = {
+    *("run", "runs", "name", "names", "peer", "members", "site", "without", "role", "uses"),
+    *("path", "folder", "data", "upload", "kind", "best", "later", "code", "unseen", "fresh"),
+    *("continues", "epsilon", "version", "shown", "read_only", "number", "ttl_s", "remote"),
+}
+MAX_CHARACTERS, MAX_ITEMS = 200, 64
+ALWAYS_POSSIBLE = (
+    *("node.stop", "overlay.leave", "job.leave", "train.stop", "train.pause", "train.block"),
+    *("token.revoke", "model.delete"),
+)
+# Clients repeat these while they wait or type. Equal calls get one entry in REPEATS_S.
+REPEATED, REPEATS_S = ("job.total", "steps.save", "steps.state", "page.upload"), 3600.0
+
+
+@dataclass(slots=True)
+class Auditor:
+    """Of a data directory. Unless it `is_strict`, an entry that fails is only a warning."""
+
+    data_dir: Path
+    is_strict: bool = True
+    _last: dict[tuple[str, str], tuple[object, float]] = field(default_factory=dict)
+
+    def around(self, method: Method, job: str) -> Method:
+        """The method, with an entry for each call."""
+        if method.read_only:
+            return method
+
+        @functools.wraps(method.handler)
+        async def handler(**arguments: Any) -> Any:
+            async with self.recorded(method.name, job, arguments):
+                return await method.handler(**arguments)
+
+        return replace(method, handler=handler)
+
+    @contextlib.asynccontextmanager
+    async def recorded(
+        self, action: str, job: str, arguments: Mapping[str, Any]
+    ) -> AsyncIterator[None]:
+        """Record the action of the block. Raises RpcError."""
+        who, now, number = WHO.get(), trio.current_time(), 0
+        details = {key: _shown(value) for key, value in arguments.items() if key in SHOWN}
+        last, at = self._last.get((who, action), (None, now))
+        if action not in REPEATED or last != (job, details) or now - at > REPEATS_S:
+            is_needed = self.is_strict and action not in ALWAYS_POSSIBLE
+            number = await self._append(action, job, details, is_needed=is_needed)
+            self._last[who, action] = (job, details), now
+        try:
+            yield
+        except Exception:
+            self._last.pop((who, action), None)
+            if number:
+                await self._append("failed", job, {"entry": number}, is_needed=False)
+            raise
+
+    async def _append(
+        self, action: str, job: str, details: Mapping[str, Any], *, is_needed: bool
+    ) -> int:
+        entry = WHO.get(), action, job, details
+        try:
+            return await trio.to_thread.run_sync(audit.append, self.data_dir, *entry)
+        except OSError as error:
+            reason = f"the audit log cannot be written ({error.strerror or error})"
+            if not is_needed:
+                log.error("%s, so it lacks: %s", reason, entry)
+                return 0
+            is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+            remedy = "free some space" if is_full else f"check {self.data_dir / audit.FILE}"
+            raise RpcError(
+                Code.STORE_FAILED,
+                f"{reason}, so nothing was done; {remedy}",
+                kind="disk_full" if is_full else "store_failed",
+            ) from None
+
+
+def _shown(value: object) -> object:
+    if isinstance(value, list):
+        return [_shown(str(one)) for one in value[:MAX_ITEMS]]
+    if value is None or isinstance(value, int | float):
+        return value
+    return "a ticket" if is_ticket(str(value)) else str(value)[:MAX_CHARACTERS]

@@ -1,0 +1,136 @@
+"""The audit log: who did what, as JSON Lines in which each entry has the hash of the one before.
+
+It is a file of its own, so that commands can write it without a daemon, and a downgrade or a
+damaged database leaves it whole.
+
+Rules kept here:
+- an entry is on the disk when `append` returns. Processes take turns by a lock on the file;
+- HEAD names the newest entry, so that a removed end is noticed too. It is written second, so after
+  a crash or in a backup the log may be ahead of it;
+- a new entry follows HEAD if the log does not, so it never hides damage.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import json
+import logging
+import os
+import pwd
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+log = logging.getLogger("gossipd")
+
+FILE, HEAD = "audit.jsonl", "audit.head"
+VERSION = 1
+KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
+TAIL_BYTES = 1 << 20  # more than two entries
+
+Entry = dict[str, Any]
+
+
+def user(uid: int | None = None) -> str:
+    """The `who` of a system user; by default of this process's."""
+    uid = os.getuid() if uid is None else uid
+    try:
+        return f"user {pwd.getpwuid(uid).pw_name}"
+    except KeyError:
+        return f"user {uid}"
+
+
+def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str, Any]) -> int:
+    """Add an entry, and return its number. Raises OSError."""
+    with open(_opened(data_dir / FILE), "r+b") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL_BYTES))
+        *lines, torn = file.read().split(b"\n")
+        number, previous = _head(data_dir)
+        if lines and (last := _entry(lines[-1])) and last["number"] > number:
+            number, previous = last["number"], last["hash"]
+        entry = {
+            "version": VERSION,
+            "number": number + 1,
+            "time": datetime.now(UTC).isoformat(timespec="seconds"),
+            "who": who,
+            "action": action,
+            "job": job,
+            "details": dict(details),
+            "previous": previous,
+        }
+        entry["hash"] = _hash(entry)
+        file.truncate(file.seek(-len(torn), os.SEEK_END))  # its action has not taken place
+        file.write(json.dumps(entry).encode() + b"\n")
+        file.flush()
+        os.fsync(file.fileno())
+        with open(_opened(data_dir / HEAD), "r+b") as head:  # in place, which a full disk allows
+            head.write(f"{number + 1:12} {entry['hash']}\n".encode())
+            head.truncate()
+    return number + 1
+
+
+def note(data_dir: Path, action: str, **details: Any) -> None:
+    """Add an entry of this process's user, who has the directory anyway. If that fails, warn: a
+    failing disk must not prevent a backup."""
+    try:
+        append(data_dir, user(), action, "", details)
+    except OSError as error:
+        log.warning("the audit log lacks this %s: %s", action, error.strerror or error)
+
+
+def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
+    """All entries, and what is wrong with them. Raises OSError."""
+    try:
+        with (data_dir / FILE).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH)
+            lines, head = file.read().split(b"\n")[:-1], _head(data_dir)
+    except FileNotFoundError:
+        lines, head = [], _head(data_dir)
+    entries: list[Entry] = []
+    problems = []
+    for at, line in enumerate(lines, 1):
+        if (entry := _entry(line)) is None:
+            problems.append(f"line {at} is no entry")
+            continue
+        if entry["hash"] != _hash(entry):
+            problems.append(f"entry {entry['number']} was changed")
+        elif entry["previous"] != (entries[-1]["hash"] if entries else ""):
+            problems.append(f"entries before {entry['number']} were removed or changed")
+        entries.append(entry)
+    if head[0] and not any((one["number"], one["hash"]) == head for one in entries):
+        problems.append(f"entry {head[0]}, the newest, was removed or changed")
+    elif entries and not head[0]:
+        problems.append(f"{HEAD} is missing, so the newest entries may have been removed")
+    return entries, problems
+
+
+def _opened(path: Path) -> int:
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    with contextlib.suppress(OSError):  # root must not lock the directory's owner out
+        os.fchown(descriptor, path.parent.stat().st_uid, -1)
+    return descriptor
+
+
+def _head(data_dir: Path) -> tuple[int, str]:
+    try:
+        number, digest = (data_dir / HEAD).read_text().split()
+        return int(number), digest
+    except (FileNotFoundError, ValueError):
+        return 0, ""
+
+
+def _entry(line: bytes) -> Entry | None:
+    with contextlib.suppress(ValueError, RecursionError):
+        match json.loads(line):
+            case {"number": int(), "hash": str(), "details": dict()} as found if {*found} >= KEYS:
+                return dict(found)
+    return None
+
+
+def _hash(entry: Entry) -> str:
+    rest = {key: value for key, value in entry.items() if key != "hash"}
+    return hashlib.sha256(json.dumps(rest, sort_keys=True).encode()).hexdigest()

@@ -1,0 +1,70 @@
+"""The audit log: what gets an entry, and what its check notices."""
+
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from daemon.api import methods
+from daemon.control.auditing import WHO, Auditor
+from daemon.control.errors import RpcError
+from daemon.storage import audit
+
+
+@pytest.fixture
+def log(tmp_path):
+    for number in range(3):
+        audit.append(tmp_path, "user ann", "model.export", "ward", {"path": f"m{number}"})
+    assert audit.read(tmp_path)[1] == []
+    return tmp_path / audit.FILE
+
+
+async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
+    tmp_path, monkeypatch
+):
+    async def entries(**_):
+        return audit.read(tmp_path)[0]
+
+    monkeypatch.setattr(methods, "about", lambda one, _: replace(one, handler=entries))
+    job, seen = SimpleNamespace(posted=True, name="ward", run="1-a"), []
+    WHO.set("token ann")
+    for name, one in methods.table(None, job, None, Auditor(tmp_path)).items():
+        seen += [("token ann", name, "ward 1-a")] * (not one.read_only)
+        found = await one.handler(text="secret", peer="gossipd-ticket-secret")
+        assert [(e["who"], e["action"], e["job"]) for e in found] == seen
+    assert len(seen) > 40
+    assert "secret" not in (tmp_path / audit.FILE).read_text()
+
+
+@pytest.mark.parametrize("at", range(3))
+@pytest.mark.parametrize("damage", ["removed", "changed", "hashed anew", "garbled"])
+def test_damage_is_noticed_also_after_further_entries(log, at, damage):
+    lines = log.read_text().splitlines(keepends=True)
+    entry = json.loads(lines[at]) | {"who": "user bob"}
+    if damage == "hashed anew":
+        entry["hash"] = audit._hash(entry)
+    lines[at] = {"removed": "", "garbled": "[1\n"}.get(damage, json.dumps(entry) + "\n")
+    log.write_text("".join(lines))
+    assert audit.read(log.parent)[1]
+    audit.note(log.parent, "backup")
+    assert audit.read(log.parent)[1]
+
+
+def test_a_crash_while_writing_is_no_damage(log):
+    head = (log.parent / audit.HEAD).read_bytes()
+    audit.note(log.parent, "start")
+    (log.parent / audit.HEAD).write_bytes(head)
+    log.write_bytes(log.read_bytes() + b'{"version": 1, "num')
+    audit.note(log.parent, "start")
+    entries, problems = audit.read(log.parent)
+    assert ([one["number"] for one in entries], problems) == ([1, 2, 3, 4, 5], [])
+
+
+async def test_without_an_entry_nothing_leaves_but_the_owner_can_stop(tmp_path, caplog):
+    (tmp_path / audit.FILE).mkdir()
+    with pytest.raises(RpcError, match="nothing was done"):
+        async with Auditor(tmp_path).recorded("model.export", "", {}):
+            pytest.fail("it was exported")
+    async with Auditor(tmp_path).recorded("node.stop", "", {}):
+        assert "node.stop" in caplog.text
