@@ -11,6 +11,21 @@ from cli.tables import moment, table
 from cli.without_daemon import local_data_dir
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 
+# What an officer looks for, in words. Other actions have the name of their method.
+WORDS = {
+    "job.approve": "approved the job",
+    "job.submit": "submitted a job",
+    "steps.submit": "submitted a job",
+    "steps.use": "chose data",
+    "steps.state": "opened the chosen data",
+    "model.export": "exported the model",
+    "model.export_folder": "exported the model",
+    "model.delete": "deleted models",
+    "network.invite": "made a ticket",
+    "steps.invite": "made invitations",
+    "train.allow": "allowed code",
+}
+
 
 def add_commands(commands: Commands) -> None:
     """Declare the commands of this module."""
@@ -66,12 +81,13 @@ def _audit(target: Target, arguments: Arguments) -> None:
 
 
 def _entries(entries: list[dict[str, Any]]) -> str:
-    keys = ("number", "time", "who", "action", "job")
-    rows = [
-        [*(one[key] for key in keys), ", ".join(f"{k}={v}" for k, v in one["details"].items())]
-        for one in entries
-    ]
-    return table([*map(str.upper, keys), "DETAILS"], rows)
+    rows = []
+    for one in entries:
+        action = str(one["action"])
+        what = f"{WORDS[action]} ({action})" if action in WORDS else action
+        details = ", ".join(f"{key}={value}" for key, value in one["details"].items() if value)
+        rows.append((one["number"], one["time"], one["who"], what, one["job"], details))
+    return table(("ENTRY", "WHEN", "WHO", "WHAT", "JOB", "DETAILS"), rows)
 
 
 def _token(answer: dict[str, Any]) -> str:
