@@ -1,13 +1,16 @@
 """The overlay's time constants, derived from the heartbeat interval and the round-trip time.
 
 `lan` is the default. `local` is for many peers on one machine (tests, demonstrations): it sends
-heartbeats twice as often. `wan` is for slow connections. docs/failure-detection.md shows the
-formulas as a table, and how long the detection of each kind of failure takes.
+heartbeats twice as often. `wan` is for slow connections. The timeouts of each profile grow where
+longer round trips are observed.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+# An observed round trip counts up to this multiple of the profile's, like Lifeguard's multiplier.
+SLOWEST = 9
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +29,12 @@ class Profile:
 
     heartbeat_s: float = 1.0
     trip_s: float = 0.1
+
+    def observed(self, trip_s: float) -> Profile:
+        """The timeouts for an observed round trip; never shorter than these."""
+        if trip_s <= self.trip_s:
+            return self
+        return replace(self, trip_s=min(trip_s, SLOWEST * self.trip_s))
 
     # Detection.
 

@@ -107,14 +107,14 @@ def machine() -> dict[str, Any]:
 
 
 @contextmanager
-def busy_cores(limit_s: float) -> Iterator[list[int]]:
+def busy_cores(limit_s: float, count: int | None = None) -> Iterator[list[int]]:
     """Keep every core busy until the `with` block ends, at most for `limit_s`.
 
-    Yields the ids of the processes.
+    Yields the ids of the processes: one for each core, or `count`.
     """
     loops: list[subprocess.Popen[bytes]] = []
     try:
-        for _ in range(cores()):
+        for _ in range(cores() if count is None else count):
             loops.append(subprocess.Popen([sys.executable, "-c", BUSY.format(limit_s=limit_s)]))
         yield [loop.pid for loop in loops]
     finally:

@@ -324,7 +324,8 @@ class Detector:
             shortest_s=self._profile.suspicion_shortest_s,
             longest_s=self._profile.suspicion_longest_s,
         )
-        self._due[subject] = due = since + wait_s * self.health.patience
+        slowness = self._profile.observed(self.health.trip_s).trip_s / self._profile.trip_s
+        self._due[subject] = due = since + wait_s * max(self.health.patience, slowness)
         if now >= due and not is_alone and now - self._heard_at > self._hush_s:
             self._due[subject] = now + self._hush_s  # this peer may be cut off
         elif now >= due:

@@ -6,6 +6,10 @@ others suspected it although it is alive, or most of its neighbours fell silent 
 two multiply its timeouts by a growing factor, which falls with each heartbeat interval without
 trouble. The third pauses its accusations of silence.
 
+A process that shares its core with many others never stalls for long, but every pass of its event
+loop is slow, and a message needs many passes. So the usual lag also gives an estimate of the
+round-trip time, which replaces that of the profile if it is longer.
+
 Source: Dadgar, Phillips & Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 Detection", DSN-W 2018, section IV-A (the multiplier; S = 8 there and in memberlist). That paper
 counts missed probe answers; the lag of the event loop measures the same problem directly.
@@ -22,6 +26,10 @@ WORST = 8
 # An event-loop lag of at least this fraction of a heartbeat interval is a sign of overload. That
 # time does not count as silence of a neighbour.
 LAG_SHARE = 0.5
+# About so many passes of the event loop receive a message and send its answer, through TLS,
+# websocket and queues. A timer is late by about one pass.
+PASSES = 10
+LAG_GAIN = 1 / 8  # as for TCP's smoothed round-trip time (RFC 6298)
 
 
 @dataclass(slots=True)
@@ -32,6 +40,7 @@ class LocalHealth:
     memory_s: float  # silences within this time count as one event; also the length of the pause
     score: int = 0
     hold_until: float = -math.inf  # no neighbour counts as silent before this time
+    trip_s: float = 0.0  # how long this process needs to answer a message
     _troubled: bool = False
     _silences: list[float] = field(default_factory=list)
     _has_held: bool = False
@@ -44,6 +53,10 @@ class LocalHealth:
     def is_lag(self, late_s: float) -> bool:
         """Whether this lag of the event loop is a stall of this process rather than jitter."""
         return late_s >= LAG_SHARE * self.heartbeat_s
+
+    def woke(self, late_s: float) -> None:
+        """A timer ran `late_s` late, which was no stall."""
+        self.trip_s += LAG_GAIN * (PASSES * late_s - self.trip_s)
 
     def lagged(self, late_s: float) -> None:
         """The event loop ran `late_s` late: add one point, and one for each missed heartbeat."""

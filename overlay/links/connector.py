@@ -124,7 +124,7 @@ class Connector:
                 if line.peer_id in ("", effect.peer):
                     self._links.step(Reached(effect.peer))
 
-        with trio.move_on_after(effect.timeout_s):
+        with trio.move_on_after(effect.timeout_s + self._links.machine.dial_delay_s):
             async with trio.open_nursery() as nursery:
                 for address in effect.addresses:
                     nursery.start_soon(try_address, address)
@@ -135,7 +135,7 @@ class Connector:
             self._links.network, address, path=CONTROL_PATH, max_message_bytes=MAX_CONTROL_BYTES
         )
         with trio.CancelScope() as scope:
-            scope.deadline = trio.current_time() + dial.timeout_s
+            scope.relative_deadline = dial.timeout_s + self._links.machine.dial_delay_s
             async with connection as (socket, verified_id):
                 if verified_id and is_id(dial.target) and verified_id != dial.target:
                     raise HandshakeFailed(f"another peer answers there: {short(verified_id)}")

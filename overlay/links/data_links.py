@@ -66,8 +66,9 @@ class DataLinks:
             connection = open_connection(
                 self._links.network, address, path=DATA_PATH, max_message_bytes=MAX_DATA_BYTES
             )
+            timeout_s = self._dial_timeout_s + self._links.machine.dial_delay_s
             try:
-                with trio.fail_after(self._dial_timeout_s) as scope:
+                with trio.fail_after(timeout_s) as scope:
                     async with (
                         connection as (websocket, verified_id),
                         self.take_over(websocket, is_client=True) as socket,

@@ -226,6 +226,7 @@ class LiveLinks:
                 if not (message.punched and link.rates.count(PUNCH, 1, now)):
                     self.relay.on_ring(link.peer, message)
             case Note():
+                self.machine.heard(link.peer, now)
                 self._listener.note(link.peer, message.body)
             case Clock():
                 link.clock = read_clock(message.unix_s, wall_s=time.time(), monotonic_s=now)

@@ -3,8 +3,8 @@ difference between both member tables, and whether the graph contains the link.
 
 Rules kept here:
 - a link is silent after an adaptive timeout, which depends on its heartbeat intervals. The timeout
-  is shorter if others suspect the peer, and longer if this peer itself is late or finds most of its
-  neighbours silent (`local_health`);
+  is shorter if others suspect the peer. It is longer if heartbeats have been late, or if this peer
+  itself is late or finds most of its neighbours silent (`local_health`);
 - heartbeats contain a digest of the sender's member table. Two tables need a repair if neither
   changed between two heartbeats, or if they have differed for long; otherwise news is still on its
   way;
@@ -28,6 +28,8 @@ from overlay.timing import Profile
 GUEST_BEATS = 20
 # For how many heartbeats two changing tables may differ before they are repaired.
 DIFFERENT_BEATS = 5
+# What each heartbeat leaves of an earlier one's delay: half after 14. Load comes in bursts.
+LATE_DECAY = 0.95
 
 
 @dataclass(slots=True)
@@ -40,6 +42,8 @@ class LinkState:
     instance: bytes = b""  # identifies the run of the peer's process
     way: Way = "direct"  # a relayed link also ends if its relay fails
     relays: bool = False  # whether the peer relays connections for others
+    beaten_at: float = math.inf  # when the last heartbeat arrived
+    late_s: float = 0.0  # the longest recent delay of a heartbeat
     unwanted_since: float = math.inf
     asked_at: float = math.inf  # when others first suspected the peer, since its last message
     # The last compared digests (this peer's, the other's), and since when they have differed.
@@ -56,7 +60,7 @@ class Links:
         self._health = health
         self._links: dict[str, LinkState] = {}
         self.look_at = math.inf  # no link is silent before this time
-        self._drain_at = math.inf  # no unwanted link is closed before this time
+        self.drain_at = math.inf  # no unwanted link is closed before this time
 
     def __contains__(self, peer: str) -> bool:
         return peer in self._links
@@ -99,6 +103,8 @@ class Links:
         link.asked_at = math.inf
         if beat:
             link.pulse.beat(now)
+            late_s = now - link.beaten_at - self._profile.heartbeat_s
+            link.beaten_at, link.late_s = now, max(late_s, LATE_DECAY * link.late_s)
         else:
             link.pulse.last_heard_s = now
 
@@ -117,7 +123,7 @@ class Links:
         return [peer for peer, link in self._links.items() if now >= self._silent_at(link)]
 
     def wake_at(self, now: float) -> float:
-        """When a link must be checked next, at the latest.
+        """When a link must be checked for silence next, at the latest.
 
         Received messages do not update `look_at`, although they postpone the timeout: an
         unnecessary check is cheaper than an update for every message.
@@ -126,7 +132,7 @@ class Links:
             self.look_at = math.inf
             for link in self._links.values():
                 self._look_in_time(link)
-        return min(self.look_at, self._drain_at)
+        return self.look_at
 
     def look_again(self) -> None:
         """This peer's local health changed, and with it all timeouts: check every link."""
@@ -137,18 +143,15 @@ class Links:
         for link in self._links.values():
             link.pulse.last_heard_s += stalled_s
             link.asked_at += stalled_s
+            link.beaten_at += stalled_s
 
     def _silent_at(self, link: LinkState) -> float:
-        patience = self._health.patience
-        longest_s = link.pulse.longest_silence_s(
-            shortest_s=self._profile.silence_shortest_s,
-            longest_s=self._profile.silence_longest_s,
+        observed = self._profile.observed(max(self._health.trip_s, link.late_s))
+        return max(
+            _timeout_at(link, self._profile, self._health.patience),
+            _timeout_at(link, observed, 1),
+            self._health.hold_until,
         )
-        at = min(
-            link.pulse.last_heard_s + longest_s * patience,
-            link.asked_at + self._profile.probe_s * patience,
-        )
-        return max(at, self._health.hold_until)
 
     # Member tables.
 
@@ -181,7 +184,7 @@ class Links:
         # Without this limit, a peer whose table never matches would block a new member for ever.
         longest_s = GUEST_BEATS * self._profile.heartbeat_s
         drained = []
-        self._drain_at = math.inf
+        self.drain_at = math.inf
         for peer, link in self._links.items():
             is_repaired = link.differs_since < math.inf and now - link.up_since < longest_s
             if peer in wanted or is_repaired:
@@ -194,11 +197,20 @@ class Links:
             if now >= ends:
                 drained.append(peer)
             else:
-                self._drain_at = min(self._drain_at, ends)
+                self.drain_at = min(self._drain_at, ends)
         return drained
 
     def _look_in_time(self, link: LinkState) -> None:
         self.look_at = min(self.look_at, self._silent_at(link))
+
+
+def _timeout_at(link: LinkState, profile: Profile, patience: int) -> float:
+    longest_s = link.pulse.longest_silence_s(
+        shortest_s=profile.silence_shortest_s, longest_s=profile.silence_longest_s
+    )
+    return min(
+        link.pulse.last_heard_s + longest_s * patience, link.asked_at + profile.probe_s * patience
+    )
 
 
 # RFC 6298: alpha = 1/8 for the mean, beta = 1/4 for the deviation, timeout = mean + 4 deviations.

@@ -126,6 +126,12 @@ class OverlayMachine:
         """Lifeguard's local health score of this peer: 0 is healthy (see `local_health`)."""
         return self._detector.health.score
 
+    @property
+    def dial_delay_s(self) -> float:
+        """How much longer than its timeout a dial may take, because this process is slow."""
+        observed = self._profile.observed(self._detector.health.trip_s)
+        return observed.dial_timeout_s - self._profile.dial_timeout_s
+
     def prefers_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
         """Whether to refuse an incoming link from `peer` in favour of this peer's own dial. If both
         dial at once, the dial of the lower id wins. `instance` identifies the run of the other
@@ -174,7 +180,7 @@ class OverlayMachine:
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """Process one event. The driver must perform the returned effects in order."""
-        if now > self._wake_at:
+        if now >= self._wake_at:
             self._excuse_stall(now - self._wake_at)
         if not isinstance(event, Received):
             self._reconciled = None
@@ -204,6 +210,14 @@ class OverlayMachine:
             case _:
                 assert_never(event)
         return self._finish(now)
+
+    def heard(self, peer: str, now: float) -> None:
+        """A neighbour has sent a note for the session. It proves that the neighbour is alive, while
+        its heartbeat may wait behind many more. This has no effects, and so is no event."""
+        link = self._links.get(peer)
+        # After a stall, the next event moves all times of the links.
+        if link is not None and not self._detector.health.is_lag(now - self._wake_at):
+            self._links.heard(link, now, beat=False)
 
     def remember(self, members: Iterable[Member], now: float) -> None:
         """Load the member table that was stored before a restart, without forwarding it."""
@@ -432,7 +446,7 @@ class OverlayMachine:
         at = min(self._heartbeat_at, self._links.wake_at(now), self._known.outbox.due_at())
         at = min(at, self._detector.wake_at())
         if not self.table.has_left:  # a peer that has left neither dials nor closes unwanted links
-            at = min(at, self._dialler.wake_at())
+            at = min(at, self._dialler.wake_at(), self._links.drain_at)
         if not self.network_id:
             at = min(at, self._founding.due_at())
         return at
@@ -441,6 +455,7 @@ class OverlayMachine:
         """Do not count the time in which this process was stalled towards the silence and suspicion
         timeouts."""
         if not self._detector.health.is_lag(late_s):
+            self._detector.health.woke(late_s)
             return
         self._detector.excuse(late_s)
         self._links.excuse(late_s)

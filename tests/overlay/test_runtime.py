@@ -642,6 +642,26 @@ def test_notes_arrive_in_order_and_only_at_their_receiver(run_cluster, memory):
     run_cluster(scenario)
 
 
+def test_a_neighbour_whose_heartbeats_wait_behind_its_notes_is_not_silent(run_cluster, monkeypatch):
+    async def scenario(cluster):
+        one, two = await cluster.grow(2)
+        link = two.overlay.links[one.id]
+        socket = one.overlay.links[two.id].socket
+        send_at_once = socket.send
+
+        async def send_slowly(data):
+            await trio.sleep(0.2)
+            await send_at_once(data)
+
+        monkeypatch.setattr(socket, "send", send_slowly)
+        for _ in range(100):
+            one.overlay.send_note(two.id, b"round")
+        await trio.sleep(30)
+        assert (len(two.listener.notes), two.overlay.links[one.id]) == (100, link)
+
+    run_cluster(scenario)
+
+
 async def fetch_into(received, peer, other, name):
     _, data = await peer.overlay.fetch(other.id, "job", name, 1, check=fits)
     received[name] = data

@@ -81,3 +81,18 @@ def test_time_in_which_this_process_was_stopped_does_not_count_as_silence(link):
     # The time in which this process was stopped does not change the mean gap.
     links.heard(state, 14.0 + LAN.heartbeat_s, beat=True)
     assert state.pulse.mean_gap_s == pytest.approx(LAN.heartbeat_s)
+
+
+def test_a_late_heartbeat_lengthens_the_timeouts_of_its_link_for_a_while(link):
+    links, state = link
+
+    def survives_a_probe(last_beat):
+        links.ask(PEER, last_beat + 0.6)
+        return not links.silent(last_beat + 0.7 + LAN.probe_s)
+
+    for now in (11.0, 12.8, 13.8):
+        links.heard(state, now, beat=True)
+    assert survives_a_probe(13.8)
+    for now in range(14, 75):
+        links.heard(state, now, beat=True)
+    assert not survives_a_probe(74)

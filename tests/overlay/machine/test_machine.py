@@ -1093,3 +1093,15 @@ def test_evidence_about_a_former_life_says_nothing_of_the_present_one(member):
         machine.handle(Received(observer, witnessed(late)), 1.3)
     assert machine.table.state(subject) is State.ALIVE
     assert machine.table.get(subject).incarnation == 2
+
+
+@pytest.mark.parametrize(("lag_s", "silent_s"), [(0.002, 2.2), (0.05, 3.0), (0.2, 3.8)])
+def test_timeouts_follow_the_usual_lag_of_the_event_loop(member, lag_s, silent_s):
+    machine, peer = linked(member, 2), member(1).peer_id
+    for _ in range(100):
+        heard_at = machine.wake_at() + lag_s
+        machine.handle(Received(peer, Heartbeat(machine.table.digest)), heard_at)
+    while machine.links:
+        machine.handle(Wake(), (now := machine.wake_at()) + lag_s)
+    assert now - heard_at == pytest.approx(silent_s, abs=0.01 + lag_s)
+    assert (machine.dial_delay_s > 0) == (silent_s > 2.2)
