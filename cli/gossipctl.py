@@ -1,8 +1,4 @@
-"""gossipctl: control a running daemon. Each command calls the control API and prints the answer.
-
-Exit codes: 0 success, 1 error from the daemon, 2 wrong usage, 3 daemon unreachable, 4 not allowed,
-5 timeout.
-"""
+"""gossipctl: control a running daemon. Each command calls the control API and prints the answer."""
 
 from __future__ import annotations
 
@@ -91,7 +87,14 @@ def _run(given: Sequence[str]) -> int:
 
 def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
     """The command line parser: for what is `given` only, if it names a command."""
-    top = argparse.ArgumentParser(prog="gossipctl", description="Control a running gossipd daemon.")
+    top = argparse.ArgumentParser(
+        prog="gossipctl",
+        description="Control a running gossipd daemon.",
+        epilog="Exit codes: 0 success; 1 the daemon returned an error, or a check found a problem;"
+        " 2 wrong usage; 3 the daemon is unreachable or has too many connections; 4 access denied,"
+        " or untrusted certificate; 5 timeout; 130 Ctrl-C; 143 SIGTERM. With --json, errors are"
+        " JSON too.",
+    )
     top.add_argument("--version", action=ShowVersion)
     top.add_argument("--json", action="store_true", help="print JSON")
     top.add_argument("--data-dir", help="the daemon's data directory ($GOSSIPD_DATA_DIR)")

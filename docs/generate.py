@@ -18,6 +18,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, get_type_hints
 
+from daemon.control.errors import MEANINGS, Code
+
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
@@ -124,7 +126,7 @@ def _combinations() -> str:
 def _api() -> str:
     parts = [
         "# Methods of the control API", NOTE,
-        "[The control API](../control-api.md) says how to reach it, and which errors and events"
+        "[The control API](../control-api.md) says how to reach it, and which events"
         " there are. `gossipctl rpc METHOD` calls a method. Those marked *read-only* can be called"
         " with the read-only token.",
     ]  # fmt: skip
@@ -137,6 +139,12 @@ def _api() -> str:
         ]
         if rows:
             parts.append(_table(("parameter", "type", "default"), rows))
+    errors = [
+        (str(code.value), _code(code.name.lower()), MEANINGS.get(code, "as in JSON-RPC 2.0"))
+        for code in Code
+    ]
+    parts += ["## Errors", "Every error has a `code`, a `message` and a `data.kind`."]
+    parts.append(_table(("code", "kind", "meaning"), errors))
     return "\n\n".join(parts) + "\n"
 
 
@@ -144,6 +152,7 @@ def _command_line() -> str:
     parts = ["# Command line", NOTE]
     for parser in (gossipd.parser(), gossipctl.parser()):
         parts += [f"## {parser.prog}", parser.description or "", _options(parser)]
+        parts.append(parser.epilog or "")
         for command in _commands(parser):
             parts += [f"### {command.prog}", command.description or "", _options(command)]
             if command.epilog:

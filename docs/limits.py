@@ -23,9 +23,20 @@ the lower limit of gossipd's container or service. What is compared with it is t
 input needs: training takes several times as much."""
 BELOW = f"""\
 A wrong file gets at most {schema.MAX_PROBLEMS} problems at once. The ranges of single settings
-are in [Job](job.md) and [Configuration](configuration.md), the limits of connections in
-[Control API](../control-api.md#limits). What your own code and training scripts allocate is not
-limited. On macOS, a workbook's memory is checked only after its sheet is read."""
+are in [Job](job.md) and [Configuration](configuration.md).
+What your own code and training scripts allocate is not
+limited. On macOS, a workbook's memory is checked only after its sheet is read.
+
+## The control API
+
+- The API speaks HTTP/1.1. Each listener accepts 64 connections and 16 websockets, with 8
+  subscriptions per websocket.
+- Headers may have 16 KiB and must arrive within 5 seconds. A JSON body may have 4 MiB and must
+  arrive within 10 seconds.
+- Four model files are transferred at a time. An upload must leave 100 MB of the disk free, and
+  must not pause for 30 seconds.
+- A client is disconnected if it is idle between requests for 5 seconds, or does not read a
+  response for 30 seconds."""
 
 
 def rows() -> list[tuple[str, ...]]:

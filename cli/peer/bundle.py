@@ -19,14 +19,14 @@ INSTALL = """#!/bin/sh
 # Installs gossipd without any network: sh install.sh [FOLDER]
 # It needs Python {python} with venv, on a system like the one that made this folder.
 set -eu
-here=$(dirname "$0") target=${{1:-$HOME/gossipd}}
+here=$(dirname "$0") target=${{1:-$HOME/gossipd-env}}
 (cd "$here" && "$(command -v sha256sum || echo shasum)" --check --quiet SHA256SUMS)
 "${{PYTHON:-python{python}}}" -m venv "$target"
 "$target/bin/python" -m pip install --quiet --no-index --find-links "$here/wheels" \\
     --require-hashes --requirement "$here/requirements.txt"
 echo "gossipd is installed. To begin: $target/bin/gossipd open"
 """
-CUDA = "It has CUDA, which only a GPU needs. To do without, see: gossipd manual operations"
+CUDA = "It has CUDA, which only a GPU needs. To do without, see: gossipd manual start"
 
 
 def add_command(commands: Any) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from daemon.version import VERSION
 
 MOST_NAMES = 12
+CPU_BUILDS = "https://download.pytorch.org/whl/cpu"
 AS_SITE = " The others see you as {}."
 MAIL = """\
 Please join our study. Your data stay on your machine: gossipd sends models and totals only.
@@ -18,7 +19,9 @@ These can reveal something about your records; you read what this job does about
    Type this into a terminal, in that file's folder, or ask your IT department:
        python3 -m venv ~/gossipd-env
        . ~/gossipd-env/bin/activate
-       pip install gossipd-{version}-py3-none-any.whl
+       pip install gossipd-{version}-py3-none-any.whl --extra-index-url {cpu}
+   That address avoids gigabytes of CUDA; leave the option out to use an NVIDIA GPU.
+   Answers for your IT department and ethics board: gossipd manual it
 2. Open its page in your browser, and paste this whole mail there:
        gossipd open
    To return later, also after a restart of the computer: ~/gossipd-env/bin/gossipd open
@@ -43,6 +46,7 @@ def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
     return MAIL.format(
         study=about and "\n" + about.replace("\\n", "\n"),
         version=VERSION,
+        cpu=CPU_BUILDS,
         place=place,
         data=data,
         ticket=answer["ticket"],

@@ -1,6 +1,6 @@
 """The control API's exception and error codes.
 
-docs/control-api.md describes the codes; their meaning never changes.
+A code's meaning never changes.
 """
 
 from __future__ import annotations
@@ -37,6 +37,31 @@ class Code(IntEnum):
     BAD_NAME = -32015
     NOT_ALLOWED = -32020
     TOO_MANY_SUBSCRIPTIONS = -32021
+
+
+# Of the application errors, for the reference.
+MEANINGS = {
+    Code.NOT_TRAINING: "no training process is running",
+    Code.JOIN_FAILED: "`data.outcome` is refused, unreachable or declined; for a ticket, "
+    "`data.why` is unknown, used, expired, revoked, role, authority or "
+    "malformed",
+    Code.JOB_INVALID: "`data.problems` lists the mistakes",
+    Code.LEARNER_FAILED: "`data.cause` is data, model, disk, layout (the tensors do not match) "
+    "or another cause",
+    Code.NEEDS_WEBSOCKET: "subscribing needs a websocket",
+    Code.BAD_ADDRESS: "invalid address",
+    Code.BAD_PATH: "unusable path",
+    Code.STORE_FAILED: "the change was not stored and has no effect; the kind can also be "
+    "`disk_full`",
+    Code.BAD_GRAPH: "invalid graph or round, or a timeout",
+    Code.UNKNOWN_PEER: "unknown or ambiguous name",
+    Code.NETWORK_REFUSED: "this peer lacks the right, or must wait",
+    Code.UNKNOWN_RUN: "the run has no readable checkpoint",
+    Code.RUN_IN_FORCE: "the current run cannot be deleted",
+    Code.BAD_NAME: "a token's name is invalid, taken or unknown",
+    Code.NOT_ALLOWED: "the method needs the admin token",
+    Code.TOO_MANY_SUBSCRIPTIONS: "more than 8 on this websocket",
+}
 
 
 class RpcError(Exception):

@@ -22,6 +22,18 @@ from overlay.simulator.scenarios import SCENARIOS, Options
 from overlay.timing import PROFILES
 
 T = TypeVar("T", int, float)
+REPORT = """
+
+the report, with times from the failure or from the scenario's end:
+  known_...         until the survivors know of the change
+  one_component_s   until all are connected
+  full_degree_s     until all have all their neighbours
+  healed_s          until both hold
+  false_deaths      healthy, reachable members that were declared dead
+  bytes_per_peer_s  traffic before the scenario
+
+The simulation's cost grows with failed peers times survivors, so crashing half
+of 10,000 peers takes hours."""
 
 
 def _number(kind: type[T], is_valid: Callable[[T], bool], expected: str) -> Callable[[str], T]:
@@ -72,7 +84,8 @@ def _parser() -> argparse.ArgumentParser:
         "Each simulated peer runs the same decision code as the daemon.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         epilog="scenarios:\n"
-        + "\n".join(f"  {name:<10} {scenario.__doc__}" for name, scenario in SCENARIOS.items()),
+        + "\n".join(f"  {name:<10} {scenario.__doc__}" for name, scenario in SCENARIOS.items())
+        + REPORT,
     )
     add = parser.add_argument
     add("--peers", type=_at_least_two, default=1000, help="number of peers (default 1000)")
