@@ -12,7 +12,8 @@ Rules kept here:
 - the limits on the use of the data are remembered with the data. Permissions are not;
 - paths of data are stored as absolute ones, so the working directory does not matter;
 - data that were chosen on the page are remembered like a flag. Their settings (`OF_UPLOAD`) replace
-  those of the file, and are dropped when other data are named.
+  those of the file, and are dropped when other data are named. The data that they have replaced
+  are no other data, so the same command goes on with the page's choice.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import json
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +60,7 @@ LIMITS: dict[str, Callable[[Any], bool]] = {
     "share.least_records": lambda value: isinstance(value, int) and value > LEAST_RECORDS,
 }
 FORGET = "gossipd start --forget"
+UPLOAD_STAYS = "the data that were chosen on the page replace {}; to go back, choose that there"
 
 Settings = dict[str, Any]  # by dotted keys
 
@@ -66,13 +69,15 @@ Settings = dict[str, Any]  # by dotted keys
 class Memory:
     """The content of FILE. `given`: the settings that no file has, or that override it. `file`: the
     configuration file, '' if there was none. `in_file`: its settings as they are written there,
-    and `folder`: the working directory to which its paths of data are relative."""
+    and `folder`: the working directory to which its paths of data are relative. `replaced`: the
+    source that was given before data were chosen on the page."""
 
     version: int = VERSION
     given: Settings = field(default_factory=dict)
     file: str = ""
     in_file: Settings = field(default_factory=dict)
     folder: str = ""
+    replaced: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +124,14 @@ def recall(
     is_same_file = not named and str(path.absolute()) == last.file
     before = last.in_file if is_same_file else {}
     changed = {key for key, value in written.items() if before.get(key) != value}
+    if _keeps_upload(last, now, written):
+        warnings += [UPLOAD_STAYS.format(last.replaced)] * (SOURCE in now)
+        changed -= {
+            k for k in changed if k.startswith("data.") and written[k] == last.in_file.get(k)
+        }
+        for layer, key in product((variables, options), OF_UPLOAD if SOURCE in now else ()):
+            layer.get("data", {}).pop(key, None)
+        now = _dotted(variables) | _dotted(options)
     given = {key: value for key, value in given.items() if key not in changed | now.keys()}
     if upload_with(str(last.given.get(SOURCE))):
         _settle_upload(given, table.get("data"), warnings)
@@ -152,8 +165,21 @@ def recall(
         file=str(path.absolute()) if has_file else "",
         in_file=_of_file(written),
         folder=folder if has_file else "",
+        replaced=last.replaced if SOURCE in given else "",
     )
     return Start(config, memory, tuple(recalled), tuple(warnings))
+
+
+def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
+    """Whether data were chosen on the page, are still there, and no new ones are named."""
+    source = str(last.given.get(SOURCE))
+    if not upload_with(source) or missing_path(source):
+        return False
+    named = _absolute(now, _working_directory()).get(SOURCE)
+    return named in (None, last.replaced) and written.get(SOURCE) in (
+        None,
+        last.in_file.get(SOURCE),
+    )
 
 
 def _settle_upload(given: Settings, in_file: object, warnings: list[str]) -> None:
@@ -170,6 +196,8 @@ def _settle_upload(given: Settings, in_file: object, warnings: list[str]) -> Non
 def remember_also(data_dir: Path, settings: Settings) -> None:
     """Add settings of the SITE, as if they had been flags of the last start. Raises OSError."""
     last = _read(data_dir / FILE, [])
+    if SOURCE in settings and not upload_with(before := str(last.given.get(SOURCE, ""))):
+        last = replace(last, replaced=before)
     _write(data_dir / FILE, replace(last, given=last.given | settings))
 
 
@@ -201,7 +229,7 @@ def _read(path: Path, warnings: list[str]) -> Memory:
         )
         return Memory()
     given, in_file = _of_site(memory.given), _of_file(memory.in_file)
-    return Memory(VERSION, given, memory.file, in_file, memory.folder)
+    return replace(memory, given=given, in_file=in_file)
 
 
 def _file_is_gone(file: str) -> str:
