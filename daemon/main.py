@@ -242,7 +242,9 @@ async def _open_overlay(
         _own_record(config, store, credentials, network_id),
         make_node,
         network_id=network_id,
-        listen=_listen_address(config, store),
+        listen=NOWHERE
+        if _is_undecided(config, store, credentials)
+        else _listen_address(config, store),
         advertise=config.overlay.advertise,
         network=transport,
         profile=PROFILES[config.overlay.profile],
@@ -382,6 +384,15 @@ def _own_record(config: Config, store: Store, credentials: Credentials, network:
     store.put({**values, "name": config.node.name} if config.node.name else values)
     trains = config.learner.enabled and not store.get(LEFT)
     return Record(peer_id, name, (), incarnation, trains, -1)
+
+
+def _is_undecided(config: Config, store: Store, credentials: Credentials) -> bool:
+    """Whether `gossipd open` has begun this site, which has neither invited nor joined others yet.
+    It needs no port so far, and as a partner it never will."""
+    given = config.overlay
+    if given.listen or given.advertise or given.join or given.insecure or store.get("host"):
+        return False
+    return credentials.is_founder and config.background_log.exists()
 
 
 def _listen_address(config: Config, store: Store) -> str:

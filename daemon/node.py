@@ -120,9 +120,9 @@ class Node:
         self.wants_restart = True
         self._stopping.set()
 
-    async def listen_for_others(self) -> None:
-        """Start over with a port on all interfaces. Raises StoreFailed."""
-        await self.store.in_thread(self.store.put, {"host": "*"})
+    async def listen_for_others(self, host: str = "*") -> None:
+        """Start over with a port, by default on all interfaces. Raises StoreFailed."""
+        await self.store.in_thread(self.store.put, {"host": host})
         self.restart()
 
     async def successor(self) -> Node:

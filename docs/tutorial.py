@@ -74,7 +74,7 @@ def found(founder: Owner) -> None:
     founder.go_on("study")
     founder.plan(TITLE, PURPOSE, "Dr. Lee, lee@example.org", SITES)
     founder.page.check("#statistics")
-    founder.go_on("wait")
+    founder.create()
     founder.invite()
 
 
@@ -87,8 +87,7 @@ def join(partner: Owner, invitation: str) -> None:
     partner.choose(table_of(partner))
     partner.reach("match")
     partner.go_on("approve")
-    partner.review()
-    partner.confirm()
+    partner.approve()
     partner.page.close()
 
 

@@ -190,7 +190,7 @@ def _reload(arguments: argparse.Namespace, first: Start) -> Config:
     """The configuration after SIGHUP. A later backup has its limits too. Raises SchemaError."""
     from dataclasses import replace  # imported here: --help should not wait for it
 
-    start = recalled(arguments)
+    start = recalled(argparse.Namespace(**vars(arguments) | {"forget": False}))  # that is done
     if start.config.data_dir == first.config.data_dir:
         _remember(replace(start, recalled=()))
     return start.config
@@ -218,6 +218,7 @@ def _remember(start: Start) -> None:
 def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
     def ready(node: Node) -> None:
         _remember(start)
+        node.steps.tidy(node.config.data.source)
         overlay = node.overlay
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:

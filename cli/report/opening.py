@@ -3,6 +3,7 @@ of that answer."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from cli.report.contributions import warnings
@@ -24,6 +25,7 @@ OWN_NOTES = (
     "This site's data have notes, under “Data” in the report's file. They withhold no small"
     " counts, so read them before you pass the file on."
 )
+CODES = re.compile(r"(.*?): (.*) may stand for a missing value")  # in a note on the data
 SCALES = {
     "auroc": "An AUROC of 0.5 is guessing, and 1 ranks all records rightly.",
     "c_index": "A C-index of 0.5 is guessing, and 1 ranks all times rightly.",
@@ -75,6 +77,13 @@ def _warnings(facts: Facts) -> Iterator[str]:
     if facts.answer and facts.answer["records"] is None:
         yield no_results(facts.answer)
     yield from facts.answer.get("notes", ())
+    notes = facts.record.get("notes") or facts.status.get("data_notes") or ()
+    if codes := [f"{found[2]} in {found[1]}" for found in map(CODES.match, notes) if found]:
+        listed = re.sub(r" \(\d+ rows?\)", "", "; ".join(codes))  # counts may be small
+        yield (
+            f"At this site, these numbers were used as real values: {listed}. If they stand for"
+            " missing values, the results are wrong."
+        )
     if not facts.trains:
         return
     wanted, state = facts.job["job"]["training"]["rounds"], facts.status.get("state")

@@ -11,6 +11,7 @@ from typing import Any
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
+from learner.job.analysis import KINDS
 from learner.job.columns import group_column
 
 Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is not shown
@@ -129,7 +130,8 @@ def terms(
             ("starts from", None if has_no_model else _start(answer)),
             *_base(answer.get("base")),
             ("on", answer["private_data"] or job["data"]["source"]),
-            *_columns(job["data"].get("columns") or {}, most_columns),
+            *_columns(job["data"].get("columns") or {}, most_columns, answer.get("unmeasured", [])),
+            ("without", lacking(answer)),
         ],
         "What leaves this machine": [
             ("sends", sends),
@@ -178,14 +180,26 @@ def _told(job: dict[str, Any]) -> str | None:
     return "the other members about how many records you train on"
 
 
-def _columns(columns: dict[str, dict[str, Any]], most: int) -> Lines:
+def _columns(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str]) -> Lines:
     """What the model predicts of a table, and from what."""
     used = {name: column for name, column in columns.items() if column["kind"] not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
-    read = [name for name in used if name not in predicted]
+    read = [name for name in used if name not in predicted and name not in unmeasured]
     if len(read) > most:
         read[most:] = [f"and {len(read) - most} more (gossipctl job show)"]
     return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(read) or None)]
+
+
+def lacking(answer: dict[str, Any]) -> str | None:
+    """The job's inputs that the owner has not measured, and what follows from that."""
+    columns, asked = answer["job"]["data"].get("columns") or {}, answer["job"].get("statistics", {})
+    inputs = {n: one["kind"] for n, one in columns.items() if not one.get("predict")}
+    terms = asked.get("terms") or [name for name, kind in inputs.items() if kind in KINDS]
+    if not (names := [n for n in answer.get("unmeasured", ()) if n in inputs or n in terms]):
+        return None
+    is_out = asked.get("regression", "none") != "none" and not {*names}.isdisjoint(terms)
+    follows = ", so your whole site is left out of the regression" * is_out
+    return f"{', '.join(names)}: not measured here{follows}"
 
 
 def _changed(changes: list[str] | None) -> str | None:

@@ -49,7 +49,7 @@ RESUMED = "Training starts when it is here. After a cut or a restart, the downlo
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
 UNREADABLE = "job.unreadable"
 UPGRADE = "It may need a later version: upgrade gossipd here. The reason: gossipctl events."
-NOT_YET = "The model has not yet beaten the constant answer, which looks at no input."
+NOT_YET = "So far the model is no better than guessing, which is usual in the first rounds."
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 

@@ -68,7 +68,11 @@ async def invite(
             notes.append(node.site_tickets.check(site))
         except InvitationRefused as error:
             raise refused(str(error)) from None
-    if (
+    if node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
+        await node.listen_for_others("*" if remote else "127.0.0.1")  # after `gossipd open`
+        node = await node.successor()
+        registrar = _registrar(node)
+    elif (
         remote
         and node.overlay.address != NOWHERE
         and is_loopback(split_address(node.overlay.address)[0])

@@ -19,6 +19,8 @@ import msgspec
 import trio
 
 from daemon.storage.uploads import ID, Uploads
+from learner.job.data_sources import path_of, upload_with
+from learner.questions import DraftJob
 from overlay.identity.keys import write_secret
 
 log = logging.getLogger("gossipd")
@@ -59,7 +61,8 @@ class Form:
 @dataclass(frozen=True, slots=True)
 class Chosen:
     """Uploaded data that are not in use yet. `sheet` is that of a workbook, or the table in a
-    folder. The others are as in `learner.questions.Shown`."""
+    folder. `dismissed` are the ids of the doubts to which the owner has said no. The others are as
+    in `learner.questions.Shown`."""
 
     upload: str
     sheet: str = ""
@@ -67,6 +70,7 @@ class Chosen:
     matching: View = field(default_factory=dict)
     file: View = field(default_factory=dict)
     match: View | None = None
+    dismissed: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +97,7 @@ class State:
     address: str = ""
     invitations: dict[str, View] = field(default_factory=dict)
     in_use: str = ""  # the upload with this peer's data
+    empty: list[str] = field(default_factory=list)  # the study's columns without a value in them
 
     @property
     def uploads(self) -> set[str]:
@@ -106,6 +111,7 @@ class Steps:
     def __init__(self, data_dir: Path) -> None:
         self.uploads = Uploads(data_dir)
         self.lock, self.busy = trio.Lock(), ""
+        self.drafted: tuple[DraftJob, str, View] | None = None  # between review and submission
         self._file = self.uploads.folder / "steps.json"
 
     @cached_property
@@ -125,6 +131,13 @@ class Steps:
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
         write_secret(self._file, json.dumps(asdict(state)).encode())
         self.state = state
+
+    def tidy(self, source: str) -> None:
+        """At a start with these data, when no upload is arriving: delete all that are unused."""
+        in_use = upload.name if (upload := upload_with(path_of(source))) else ""
+        if in_use != self.state.in_use:
+            self.state = replace(self.state, in_use=in_use, empty=[])
+        self.delete_unused({folder.name for folder in self.uploads.folder.glob("*")})
 
     def delete_unused(self, before: set[str]) -> None:
         """Delete the uploads that were needed only `before`, and old ones that never were."""

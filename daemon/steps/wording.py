@@ -9,6 +9,10 @@ from __future__ import annotations
 import re
 
 OPTIONS = {
+    "protection": "Records never leave a site, but what a model learns from them does. With three"
+    " or more sites, choose secure aggregation. Add differential privacy if the model will be"
+    " published or the sites do not trust each other; it costs accuracy, most with few records."
+    " With neither, the sites have to trust each other.",
     "secure_aggregation": "The sites see only the sum of all updates, not what a single site has"
     " learned. It needs 3 to 16 sites, and all must be there while the model trains.",
     "epsilon": "Noise limits what the model can reveal about one record. A smaller ε protects more"
@@ -29,6 +33,37 @@ AS_MISSING = "enter that as a code for missing values"
 # A pattern, the page's words, and the input to which the message belongs. Earlier ones go first.
 REMEDIES = (
     (r" \(in [^()]*; then restart gossipd\)", "", ""),
+    (
+        r"is (\S*?(\d+)[.,](\d+)) a fraction or a thousand\?",
+        r"your file has numbers such as \1, which may mean \2\3 or have decimal places;",
+        "",
+    ),
+    (r"; init --column .*?=codes'? keeps them apart", " (read as one value)", ""),
+    (
+        r"skewed: typical and spread .*? logarithm",
+        "a few values are very large, so the model reads this column on a logarithmic scale",
+        "",
+    ),
+    (
+        r"hashed words; none is in the job",
+        "free text; the study's plan lists none of its words",
+        "",
+    ),
+    (r"days from 2000", "the model reads a date as a number of days", ""),
+    (
+        r": (?:if others have it, write its kind, or|write) typical and spread[^;]*",
+        ", so the model cannot use it",
+        "",
+    ),
+    (r"the job has no typical and spread for it", "the founder had too few values in it", ""),
+    (
+        r"clipped to (\S+) spreads from the typical number, for the model",
+        r"the model limits extreme values to \1 standard deviations",
+        "",
+    ),
+    (r"values that the job does not list share inputs", "rare values count as “other”", ""),
+    (r"\b(in|of) the job\b", r"\1 the study", ""),
+    (r"the constant answer(?:, which looks at no input)?", "a guess that is the same for all", ""),
     (r"name one of them, as in .*#.*", "enter the name of one of them", "sheet"),
     (rf"{UNDER}\]: decimal = [^;]*|give --decimal ,", "choose the decimal mark", "decimal"),
     (rf"{UNDER}\]: dates = [^;]*", "choose whether the day or the month comes first", "dates"),

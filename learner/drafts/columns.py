@@ -18,12 +18,13 @@ import numpy
 
 from gossipd.inputs.columns import UNSEEN, matched, one_line
 from learner.data.account import Account, Lost
+from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.label_lists import labels_of
 from learner.data.tables.losses import column_flag
 from learner.data.tables.matching import Fit, fit
-from learner.data.tables.own_codes import as_meant, by_column, unknown_columns
+from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.drafts.amounts import with_amounts
 from learner.drafts.codebook import (
     categories,
@@ -73,7 +74,7 @@ def drafted_columns(
     for name, chosen in choices.kinds.items():
         if name in predict and chosen not in ("category", CODES, *["number"] * (not time)):
             raise Unclear(f"{column_flag(name, chosen)}: that cannot be predicted; leave it out")
-    meant = replace(table, columns=as_meant(table.columns, own))
+    meant = replace(table, columns=_with_joined_spellings(as_meant(table.columns, own), own))
     may_be_list = len(predict) == 1 and not kind and predict[0] not in choices.kinds
     codebook = codebook_of(table, own)
     choices = replace(choices, kinds={**categories(codebook, meant, predict), **choices.kinds})
@@ -97,6 +98,15 @@ def drafted_columns(
     account.losses += _explained(found, drafted).losses
     drafted = described(with_amounts(drafted, found.values), codebook, meant)
     return with_warnings(meant, drafted, found.values)
+
+
+def _with_joined_spellings(columns: dict[str, Cells], own: OwnTable) -> dict[str, Cells]:
+    """Where `data.values` says that one text of a column means another, the job lists only that."""
+    return columns | {
+        heading: in_jobs_words(columns[heading], words)
+        for heading, words in by_column(own.values, columns, own).items()
+        if words and words.keys() <= {*columns[heading].texts}
+    }
 
 
 def _by_headings(table: Table, choices: Choices, there_are: str) -> Choices:

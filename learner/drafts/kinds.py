@@ -142,10 +142,10 @@ def _by_cells(name: str, cells: Cells) -> Draft:
         values = cells.numbers[numpy.isfinite(cells.numbers)]
         is_plain = len(values) and not COMPACT_DATE.fullmatch(number_text(float(values[0])))
         if is_plain and len(numpy.unique(values[:1000])) > 2:  # without texts, which take long
-            return _number(name, values, _unit(name, {}))
+            return _number(name, values, unit_of_cells(name, {}))
     if not (known := meanings.with_values(cells.counts)):
         why = "empty here: if others have it, write its kind, or typical and spread"
-        return Draft(Column("number", _unit(name, {}), spread=0.0, flag=True), why)
+        return Draft(Column("number", unit_of_cells(name, {}), spread=0.0, flag=True), why)
     unknown = meanings.unknown_classes(known)
     if _are_answers(answers := _without(known, unknown)):
         yes = sum(count for text, count in answers.items() if yes_or_no(text) == 1)
@@ -173,7 +173,7 @@ def _measured(
 ) -> Draft | None:
     """A number or a date, as the first of `kinds` that fits all but the `skipped` words."""
     rest = _without(known, skipped)
-    unit = _unit(name, rest)
+    unit = unit_of_cells(name, rest)
     for kind in kinds if rest else ():
         values = cells.converted(days if kind == "date" else lambda text: number(text, unit))
         if not _is_mostly(values, sum(rest.values())):
@@ -293,7 +293,7 @@ def _amount(name: str, cells: Cells, known: Mapping[str, int], *, is_chosen: boo
     """The outcome as a number, None if it has classes. Raises Unclear."""
     skipped = meanings.words_among_numbers(known)
     known = _without(known, skipped)
-    unit = _unit(name, known)
+    unit = unit_of_cells(name, known)
     numbers = cells.converted(lambda text: number(text, unit))
     if not _is_mostly(numbers, sum(known.values())):
         if is_chosen:
@@ -320,7 +320,7 @@ def _amount(name: str, cells: Cells, known: Mapping[str, int], *, is_chosen: boo
 
 def _classes(name: str, known: Mapping[str, int], kind: str, *, exact: bool) -> tuple[str, ...]:
     """Each class in its usual spelling; numbers are in their order. Raises Unclear."""
-    classes, unit = sorted(spellings_of(known, exact=exact)), _unit(name, known)
+    classes, unit = sorted(spellings_of(known, exact=exact)), unit_of_cells(name, known)
     numbers = {text: one for text in known if (one := number(text, unit)) is not None}
     if sum(known[text] for text in numbers) >= MOSTLY * sum(known.values()):
         classes.sort(key=lambda text: numbers.get(text, math.inf))
@@ -341,7 +341,7 @@ def _classes(name: str, known: Mapping[str, int], kind: str, *, exact: bool) -> 
     return tuple(classes)
 
 
-def _unit(name: str, known: Mapping[str, int]) -> str:
+def unit_of_cells(name: str, known: Mapping[str, int]) -> str:
     """The unit in a column's name, or beside most of its numbers."""
     if unit := unit_in(one_line(name)):
         return unit

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from cli.local.daemons import wait_until
 from gossipd.client import Target, call
@@ -20,20 +21,21 @@ from tests.system.browser import Browser
 
 LIMIT_S = 300.0  # only ends a wait that would hang
 STOP_S = 30.0
+LISTENING = ("0A", "07")  # states in /proc/net of TCP and of UDP
 LAPTOP = {"width": 1000, "height": 700}
 
 
 class Owner:
     """`clicks` counts what the owner has clicked; `printed` is the output of `gossipd open`."""
 
-    def __init__(self, chromium: Browser, folder: Path) -> None:
-        self._chromium, self.folder = chromium, folder
+    def __init__(self, chromium: Browser, folder: Path, flags: Sequence[str]) -> None:
+        self._chromium, self.folder, self._flags = chromium, folder, flags
         self._pid: int | None = None
         self.clicks = 0
 
     def open(self) -> None:
         """Run the one command, and look at its page."""
-        flags = [f"--data-dir={self.folder}", "--listen=127.0.0.1:0", "--threads=1", "--device=cpu"]
+        flags = [f"--data-dir={self.folder}", *self._flags, "--threads=1", "--device=cpu"]
         self.printed = subprocess.run(
             [sys.executable, "-P", "-m", "cli.gossipd", "open", "--no-browser", *flags],
             env=os.environ | {"XDG_CONFIG_HOME": f"{self.folder}-config"},
@@ -87,7 +89,7 @@ class Owner:
         assert self.window.count(selector) or not errors, errors
 
     def reach(self, step: str) -> None:
-        self.see(f"[data-step={step}]")
+        self.see(f"[data-step={step}]" + " .terms" * (step == "approve"))
 
     def click(self, selector: str) -> None:
         self.clicks += 1
@@ -125,11 +127,27 @@ class Owner:
         self.click("#ticket")
         self.page.fill("#ticket", invitation)
 
-    def review(self) -> str:
-        """Open the approval, and return its text."""
+    def create(self) -> None:
+        """Review the planned study, and approve it."""
+        self.click("#next")
+        self.see("dialog .terms")
+        self.confirm()
+        self.reach("wait")
+
+    def approve(self) -> None:
         self.click("#approve")
-        self.see("dialog[open]")
-        return self.window.text("dialog")
+        self.see("main")
+
+    def open_ports(self) -> set[int]:
+        """The daemon's listening TCP ports and its UDP ports, without that of its page."""
+        process, sockets = Path(f"/proc/{self._pid}"), set()
+        for file in (process / "fd").iterdir():
+            with suppress(FileNotFoundError):
+                sockets.add(str(file.readlink()))
+        tables = [*process.glob("net/tcp*"), *process.glob("net/udp*")]
+        rows = [line.split() for table in tables for line in table.read_text().splitlines()[1:]]
+        own = [row[1] for row in rows if row[3] in LISTENING and f"socket:[{row[9]}]" in sockets]
+        return {int(address[-4:], 16) for address in own} - {urlsplit(self.page.url).port}
 
     def confirm(self) -> None:
         self.click("#confirm")
@@ -149,9 +167,9 @@ class Owner:
 
 
 @contextmanager
-def owner(chromium: Browser, folder: Path) -> Iterator[Owner]:
+def owner(chromium: Browser, folder: Path, *flags: str) -> Iterator[Owner]:
     """An owner at the first page, with the data directory `folder`."""
-    one = Owner(chromium, folder)
+    one = Owner(chromium, folder, flags)
     try:
         one.open()
         yield one

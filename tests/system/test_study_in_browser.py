@@ -102,7 +102,10 @@ def check_and_return(site, name, *, restart=False):
 def draft(founder, folder):
     check(founder, "start")
     without_outcome = [[*row[:-1], ""] for row in patients(9, 4)]
-    founder.choose(table(folder / "cleveland.csv", [*patients(1), *without_outcome]))
+    rows = [*patients(1), *without_outcome]
+    for row in rows[10:16]:
+        row[1:3] = 999, "F"
+    founder.choose(table(folder / "cleveland.csv", rows))
     founder.reach("outcome")
     founder.page.press("#next", "Enter")
     founder.see("#outcome[aria-invalid]:focus")
@@ -110,6 +113,12 @@ def draft(founder, folder):
     founder.page.keyboard.type("disease")
     check_and_return(founder, "founder-outcome")
     founder.go_on("columns")
+    founder.click("#next")
+    founder.see("#doubts-error:not(:empty)")
+    check(founder, "founder-questions")
+    for answer in ("Yes, missing", "Yes, the same"):
+        founder.click(f"text={answer}")
+        founder.reach("columns")
 
     assert "4 " in founder.window.text(".card:has(h2:text('What is left out'))")
     founder.page.get_by_label("Kind: room").select_option("left out")
@@ -127,7 +136,11 @@ def draft(founder, folder):
     founder.page.fill("#sites", "\n".join(SITES[1:]))
     founder.page.check("#statistics")
     check_and_return(founder, "founder-plan", restart=True)
-    founder.go_on("wait")
+    founder.click("#next")
+    founder.see("dialog .terms")
+    check(founder, "founder-approval")
+    founder.confirm()
+    founder.reach("wait")
 
 
 def invite(founder):
@@ -155,14 +168,13 @@ def join_with_the_same_columns(partner, invitation, folder):
     partner.reach("match")
     check_and_return(partner, "partner-data-fit")
     partner.go_on("approve")
-    check_and_return(partner, "partner-is-asked")
-    approval = partner.review()
+    check_and_return(partner, "partner-approval")
+    approval = partner.window.text(".terms")
     for text in ("Cleveland", PURPOSE, "disease", "cholesterol"):
         assert text in approval
-    check(partner, "partner-approval")
-    partner.confirm()
+    partner.approve()
     partner.reach("wait")
-    assert partner.clicks <= 6
+    assert partner.clicks <= 5  # secure aggregation may ask once more
     check_and_return(partner, "partner-waits")
 
 
@@ -199,19 +211,20 @@ def join_with_a_german_workbook(partner, invitation, folder):
     assert (float(read["age"]), read["sex"], read["disease"]) == (age, sex, disease)
     assert float(read["cholesterol"]) == pytest.approx(chol, abs=0.5)
     partner.go_on("approve")
-    partner.review()
-    partner.confirm()
+    partner.approve()
 
 
-def train(founder):
+def train(founder, partner):
     founder.see("#begin:text-is('Begin without Long Beach')")
     assert founder.window.count("[id^='invitation.']") == 1
     check(founder, "founder-waits")
     founder.click("#begin")
     check(founder, "founder-begins")
     founder.confirm()
-    founder.see("[data-step=train], [data-step=answer]")
+    founder.see("[data-step=train] progress[value], [data-step=answer]")
+    partner.stop()
     check(founder, "training")
+    partner.open()
     founder.page.reload()
 
 
@@ -220,6 +233,7 @@ def take_results(founder, budapest, zurich, folder):
         site.reach("answer")
         assert str(3 * ROWS) in site.window.text(".figures")
         assert site.window.text(".figures") == founder.window.text(".figures")
+    founder.see("#needed:has-text('switch this computer off')")
     check_and_return(founder, "founder-answer")
     check_and_return(zurich, "partner-answer", restart=True)
     assert TITLE in budapest.download("#report").read_text()
@@ -238,15 +252,19 @@ def take_results(founder, budapest, zurich, folder):
 def test_three_sites_do_a_whole_study_on_their_pages(tmp_path_factory):
     folder = tmp_path_factory.mktemp("s")
     with browser() as chromium, ExitStack() as stack:
-        sites = [stack.enter_context(owner(chromium, folder / name)) for name in "abc"]
-        founder, budapest, zurich = sites
+        founder = stack.enter_context(owner(chromium, folder / "a", "--listen=127.0.0.1:0"))
+        budapest, zurich = (stack.enter_context(owner(chromium, folder / name)) for name in "bc")
+        assert not budapest.open_ports()
         draft(founder, folder)
         first, second = invite(founder)
         (folder / "invitation.txt").write_text(first)
         join_with_the_same_columns(budapest, first, folder)
         join_with_a_german_workbook(zurich, second, folder)
-        train(founder)
-        take_results(*sites, folder)
+        assert not budapest.open_ports()
+        train(founder, budapest)
+        take_results(founder, budapest, zurich, folder)
+        assert founder.open_ports()
+        assert not budapest.open_ports() | zurich.open_ports()
 
         guest = chromium.open(founder.call("dashboard.open", read_only=True)["url"])
         guest.page.wait_for_selector(".figures")
@@ -257,4 +275,5 @@ def test_three_sites_do_a_whole_study_on_their_pages(tmp_path_factory):
         check(founder, "founder-repeats")
         founder.confirm()
         budapest.reach("approve")
+        assert "The study is run again" in budapest.window.text(".terms")
         check(budapest, "partner-is-asked-again")

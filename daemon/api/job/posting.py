@@ -55,7 +55,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
 
     `unapproved` says why it waits for this peer's owner, '' if it does not; `private_data` is
     the source of the owner's data on which it trains, or ''. `changes`: what differs from the
-    job that the owner approved last, null if there was none.
+    job that the owner approved last, null if there was none. `unmeasured`: as under [data].
 
     `code`: the text that the job brings along (null until a neighbour has given it), its
     `hash`, the text `before`, of the job that the owner approved last, the files and folders
@@ -86,6 +86,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         **posted.brief(),
         "unapproved": board.unapproved,
         "private_data": board.private_data(posted.job),
+        "unmeasured": [*job.config.data.unmeasured],
         "author_name": author and job.local.name_of(author),
         "changes": board.changes,
         "code": await _code(job, posted.job, board.approved_job),
@@ -114,6 +115,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "author": None,
         "unapproved": "",
         "private_data": "",
+        "unmeasured": [],
         "author_name": None,
         "changes": None,
         "budget": "",

@@ -26,7 +26,8 @@ from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.previews import ATTACHMENTS_S
-from daemon.steps.state import Chosen, Form, Invited, View
+from daemon.steps import doubts
+from daemon.steps.state import Chosen, Form, Invited, State, View
 from daemon.steps.wording import as_loss, field_of, for_page
 from learner.job.data_sources import TABLES, path_of, upload_with
 from learner.job.proposal import PARTS, merged
@@ -180,7 +181,7 @@ async def _read(node: Node, chosen: Chosen, study: Job | None) -> Chosen:
         "name": Path(path_of(source)).name,
         "kind": "table" if source.startswith("csv:") else "pictures",
         **{"count": 0, "problem": "", "field": "", "values": {}, "classes": {}},
-        **{"notes": [], "headings": [], "rows": []},
+        **{"notes": [], "headings": [], "rows": [], "doubts": []},
         **shown.file,
     }
     if match := shown.match:
@@ -200,15 +201,23 @@ def reworded(view: View) -> View:
 
 @method("steps.match", on_page=True)
 async def correct(
-    node: Node, /, columns: dict[str, Any] | None = None, reading: dict[str, Any] | None = None
+    node: Node,
+    /,
+    columns: dict[str, Any] | None = None,
+    reading: dict[str, Any] | None = None,
+    answers: dict[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Read the chosen data again, with further corrections.
 
     `columns` has, by the job's names, the owner's `heading`, `values` or `factor`, or `unmeasured`.
     `reading` has the `sheet`, and `decimal`, `dates` and `missing` as under [data]; its
-    `brightness` confirms pictures that are unlike the job's."""
+    `brightness` confirms pictures that are unlike the job's. `answers` has true or false by the
+    ids of `doubts`."""
     async with working(node, READING, "upload"):
-        chosen = chosen_data(node)
+        try:
+            chosen = doubts.answered(chosen_data(node), answers or {})
+        except ValueError as error:
+            raise wrong("doubts", str(error)) from None
         how = {k: v for k, v in asdict(changed(Reading(), reading)).items() if v is not None}
         sheet = how.pop("sheet", chosen.sheet)
         if how.pop("brightness"):
@@ -254,10 +263,12 @@ async def use(node: Node, /) -> dict[str, Any]:
         chosen, study, invited = chosen_data(node), await _study(node), node.steps.state.invited
         if study is None or not (chosen.match and chosen.match["fits"]):
             raise wrong("upload", "These data do not fit the study yet. Correct what is marked.")
+        check_answered(node.steps.state)
         if is_summing(node.catalogue.first):
             raise wrong("upload", "The answer is being computed from your data. Wait for it.")
         for job in node.catalogue.jobs():
-            if job.id and job.config.learner.enabled and job.config.data == node.config.data:
+            shares_data = job.config.data.source == node.config.data.source
+            if job.id and job.config.learner.enabled and shares_data:
                 raise wrong("upload", f"“{job.name}” would get these data too. Leave it first.")
         before = node.config
         node.config = replace(before, data=settings_of(node, chosen, study.name))
@@ -269,15 +280,30 @@ async def use(node: Node, /) -> dict[str, Any]:
                 raise
         configure(node, node.config.data)
         node = await renewed(node)
-        await settle(node, chosen=None, invited=None)
+        empty = [one["name"] for one in chosen.match["columns"] if one.get("is_empty")]
+        await settle(node, chosen=None, invited=None, empty=empty)
     return await state_of(node)
 
 
+def check_answered(state: State) -> None:
+    """Raises RpcError if a doubt about the chosen data is open."""
+    if found := doubts.unanswered(state):
+        raise wrong("doubts", f"First answer the question about “{found[0]['heading']}”.")
+
+
 async def _join(node: Node, ticket: str) -> None:
+    """A partner opens no port, unless its owner has given it an address."""
+    settings = node.config.overlay
     hosts = [split_address(one)[0] for one in read_ticket(ticket).addresses]
-    if not all(map(is_loopback, hosts)):  # as `gossipd start --join` does
-        await node.store.in_thread(node.store.put, {"host": "*"})
+    host = {} if all(map(is_loopback, hosts)) else {"host": "*"}  # as `gossipd start --join` does
+    if settings.listen or settings.advertise:
+        await node.store.in_thread(node.store.put, host)
+        await join(node, ticket)
+        return
+    node.config = replace(node.config, overlay=replace(settings, outbound_only=True))
     await join(node, ticket)
+    remember_also(node.config.data_dir, {"overlay.outbound_only": True})
+    await node.store.in_thread(node.store.put, host)  # for a start with --no-outbound-only
 
 
 def settings_of(node: Node, chosen: Chosen, job: str) -> DataSettings:

@@ -12,21 +12,39 @@ from typing import Any
 
 import trio
 
+from daemon.advice.secure_sums import promises
 from daemon.api.job.posting import checked_job, post
-from daemon.api.steps.data import chosen_data, configure, reworded, settings_of, settle, source_for
+from daemon.api.steps.data import (
+    check_answered,
+    chosen_data,
+    configure,
+    reworded,
+    settings_of,
+    settle,
+    source_for,
+)
 from daemon.api.steps.status import state_of
 from daemon.api.steps.working import changed, errors_at, look, renewed, working, wrong
 from daemon.config.remembered import remember_also
 from daemon.control.declaring import method
+from daemon.job.bases.job_base import described
 from daemon.node import Node
+from daemon.steps.approval import view_of
 from daemon.steps.state import Form, View
 from gossipd.inputs.columns import one_line
 from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, sites_needed
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name
 from learner.job.secure_sums import LEAST_MEMBERS, MOST_MEMBERS
+from learner.job.settings import Job
+from learner.metadata.answer import revealed
 from learner.questions import DraftJob, ShowDraft
+from learner.schema import as_table
 
 NAME_WORDS, LONGEST_NAME = 4, 48  # of a job's name, which also names its downloads
+CODEBOOK = (
+    "Every invited site reads the names of your columns or classes, their frequent values, and"
+    " rounded figures such as their means."
+)
 
 
 @method("steps.save", on_page=True)
@@ -35,6 +53,8 @@ async def save(node: Node, /, form: dict[str, Any] | None = None, step: str = ""
     state = node.steps.state
     if step not in ("", "outcome", *(("columns", "study") if state.draft else ())):
         raise wrong("outcome", "Choose the outcome first; then come the columns and the study.")
+    if step == "study":
+        check_answered(state)
     with errors_at(""):
         node.steps.change(form=changed(state.form, form), step=step or state.step)
     return await state_of(node)
@@ -61,6 +81,8 @@ def _question(node: Node, form: Form) -> DraftJob:
     if not {*form.kinds.values()} <= {*KINDS}:
         raise wrong("kinds", f"The kind of a column is one of: {', '.join(KINDS)}.")
     times = (form.censored_at, form.since) if form.time else ("", "")
+    words = chosen.given.get("values", {}).get(one_line(form.outcome), {})
+    joined = {word: value for value, word in words.items()}
     return DraftJob(
         source_for(node, chosen),
         predict=[form.outcome] * bool(form.outcome),
@@ -70,10 +92,29 @@ def _question(node: Node, form: Form) -> DraftJob:
         own=chosen.given,
         least=node.config.share.least_records,
         time=form.time,
-        events=form.events if form.time else [],
+        events=[joined.get(one, one) for one in form.events] if form.time else [],
         classes=[*filter(None, map(one_line, form.classes))],
         choices=asdict(Choices(form.kinds, *times)),
     )
+
+
+@method("steps.review", on_page=True)
+async def review(node: Node, /) -> dict[str, Any]:
+    """As steps.approval, for the study that steps.submit would create. Nothing is sent."""
+    async with working(node, "Drafting the study from your data"):
+        job, _ = await _planned(node)
+        sums = {"sentences": promises(job, {}, ""), "question": "", "whom": ""}
+        answer = {
+            "job": as_table(job),
+            "author": None,
+            "private_data": chosen_data(node).file["name"],
+            "base": described(job.base, node.config),
+            "sums": sums if job.privacy.secure_aggregation else None,
+            "totals": revealed(job),
+        }
+    found = view_of(answer, len(node.overlay.links))
+    found["summary"].insert(1, CODEBOOK)
+    return found
 
 
 @method("steps.submit", on_page=True)
@@ -81,34 +122,42 @@ async def submit(node: Node, /, form: dict[str, Any] | None = None) -> dict[str,
     """Store the `form`, and make its study the network's first job, with the chosen data."""
     await save(node, form)
     async with working(node, "Creating the study"):
-        filled = node.steps.state.form
-        question, study, chosen = _question(node, filled), _study(filled), chosen_data(node)
-        _check_options(filled, len(study.sites), is_table=chosen.file["kind"] == "table")
-        question = replace(
-            question,
-            sites=[*study.sites],
-            owners=sites_needed(len(study.sites), is_secure=filled.secure_aggregation),
-            secure_aggregation=filled.secure_aggregation,
-            epsilon=filled.epsilon,
-            statistics=filled.statistics,
-        )
-        text, view = await look(ShowDraft(question))
-        table = await trio.to_thread.run_sync(tomllib.loads, text)
-        # Not the file's name, which the founder does not expect the other sites to read.
-        table["name"] = (
-            "-".join(re.findall(r"\w+", study.title.lower())[:NAME_WORDS])[:LONGEST_NAME] or "study"
-        )
-        table["study"] |= {key: getattr(study, key) for key in MAX_TEXTS}
-        for column in view["columns"]:
-            table["data"]["columns"][column["name"]] |= _described(column, filled)
-        job = await checked_job(node.config, table, None)
-        configure(node, settings_of(node, chosen, job.name))
+        job, view = await _planned(node)
+        configure(node, settings_of(node, chosen_data(node), job.name))
         node = await renewed(node)
         await post(node.catalogue.first, job)
         await settle(node, chosen=None, draft=reworded(view))
-        if filled.secure_aggregation:
+        if job.privacy.secure_aggregation:
             _require_secure_aggregation(node)
     return await state_of(node)
+
+
+async def _planned(node: Node) -> tuple[Job, View]:
+    """The form's job, and its draft for the page. Raises RpcError, ProgramFailed."""
+    steps, form = node.steps, node.steps.state.form
+    question, study = _question(node, form), _study(form)
+    _check_options(form, len(study.sites), is_table=chosen_data(node).file["kind"] == "table")
+    question = replace(
+        question,
+        sites=[*study.sites],
+        owners=sites_needed(len(study.sites), is_secure=form.secure_aggregation),
+        secure_aggregation=form.secure_aggregation,
+        epsilon=form.epsilon,
+        statistics=form.statistics,
+    )
+    if steps.drafted is None or steps.drafted[0] != question:
+        text, view = await look(ShowDraft(question))
+        steps.drafted = question, text, view
+    _, text, view = steps.drafted
+    check_answered(replace(steps.state, draft=view))
+    table = await trio.to_thread.run_sync(tomllib.loads, text)
+    # Not the file's name, which the founder does not expect the other sites to read.
+    words = re.findall(r"\w+", study.title.lower())[:NAME_WORDS]
+    table["name"] = "-".join(words)[:LONGEST_NAME] or "study"
+    table["study"] |= {key: getattr(study, key) for key in MAX_TEXTS}
+    for column in view["columns"]:
+        table["data"]["columns"][column["name"]] |= _described(column, form)
+    return await checked_job(node.config, table, None), view
 
 
 def _study(form: Form) -> Study:

@@ -15,6 +15,7 @@ from daemon.api import tickets
 from daemon.api.job import study
 from daemon.api.steps.status import state_of, unused_invitations
 from daemon.api.steps.working import errors_at, working, wrong
+from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
@@ -24,7 +25,13 @@ from daemon.steps.wording import for_page
 from learner.schema import as_table
 from overlay.addresses import is_address, is_loopback, joined_address, split_address
 
-HERE_ONLY = "This invitation works only on this machine."
+HERE_ONLY = (
+    "This invitation works only on this computer. For a site elsewhere, press “New invitation”, and"
+    " enter the address at which it reaches this computer; your IT department knows it."
+)
+NO_PORT = (
+    "gossipd was set to open no port here, so it has no address. Ask who runs it to change that."
+)
 HOME_ONLY = (
     "This invitation works only inside your own network or VPN. For other sites, ask your IT"
     " department to forward TCP port {port} to this machine, and enter the address that it names."
@@ -75,16 +82,20 @@ def _uninvited(job: LocalJob) -> list[str]:
 async def _reachable(node: Node, typed: str) -> Node:
     """A node that listens for those who dial this address, and announces it. Raises RpcError."""
     settings, (host, port) = node.config.overlay, split_address(node.overlay.address)
-    named = typed and _address(typed, port)
+    if settings.outbound_only:
+        if typed or not node.overlay.links:  # with links, a ticket names other members
+            raise wrong("address", NO_PORT)
+        return node
+    named = typed and _address(typed, port or DEFAULT_PORT)
     if settings.advertise:
         if named and split_address(named) not in map(split_address, settings.advertise):
             raise wrong("address", FIXED.format(settings.advertise[0]))
         return node
     is_remote = not is_loopback(split_address(named)[0]) if named else not settings.listen
-    if is_remote and is_loopback(host):
+    if not port or (is_remote and is_loopback(host)):
         if settings.listen:
             raise wrong("address", FIXED.format(host))
-        await node.listen_for_others()
+        await node.listen_for_others("*" if is_remote else "127.0.0.1")
         node = await node.successor()
         named = typed and _address(typed, split_address(node.overlay.address)[1])
     await node.store.in_thread(node.store.put, {NAMED: named})

@@ -6,7 +6,6 @@ Only `steps.state` has rows and tickets, so a read-only client cannot call it.
 from __future__ import annotations
 
 import re
-import sys
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -14,17 +13,21 @@ from typing import Any
 from daemon.advice import consent, roster, secure_sums
 from daemon.advice.headline import Headline, headline
 from daemon.api.job.posting import show
+from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
+from daemon.steps import doubts
+from daemon.steps.answer import beside_answer
+from daemon.steps.approval import view_of
 from daemon.steps.state import Chosen, View
-from daemon.steps.wording import OPTIONS, for_page, without_paths
-from gossipd.printable import printable_answer, printable_lines
+from daemon.steps.wording import OPTIONS, for_page
 from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, path_of
 from learner.job.settings import Job
+from learner.metadata.answer import has_totals
 from overlay.addresses import split_address
 
 MOST_COLUMNS = 200  # in a status, which is asked for often
@@ -85,6 +88,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "round": progress.round,
         "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
         "data": Path(path_of(job.config.data.source)).name,
+        "answer": beside_answer(job) if step == "answer" else None,
         "may": {
             "choose_data": takes_data(job) and not is_summing(job),
             "invite": bool(progress.roster and node.registrar and node.credentials.may_enrol),
@@ -141,9 +145,13 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     is_idle = found.tone == "quiet" and state not in ("paused", "stopped")
     if step == "wait" and awaited and (is_idle or found.sentence == awaited[0]):
         remedies = REMEDIES | (OF_ISSUER if node.registrar and node.credentials.may_enrol else {})
-        sites = [site for site in missing(job.local.progress.roster) if site.state in remedies]
+        absent = missing(job.local.progress.roster)
+        if not (others := [site for site in absent if site.peer != node.overlay.my_id]):
+            detail = for_page(absent[0].detail) if absent else ""
+            return Headline("quiet", "Your site is not ready yet.", detail)
+        sites = [site for site in others if site.state in remedies]
         advice = remedies[sites[0].state].format(site=sites[0].name) if sites else ""
-        whom = in_words(missing(job.local.progress.roster), with_states=False)
+        whom = in_words(others, with_states=False)
         return Headline("quiet", f"The study waits for {whom}.", advice)
     texts = for_page(found.sentence), for_page(found.advice, may_be_empty=True)
     return Headline(found.tone, *(re.sub(r"\bpeer(?=s?\b)", "site", text) for text in texts))
@@ -180,6 +188,7 @@ def study_of(job: Job) -> View:
         ],
         "classes": [*data.classes],
         "has_model": job.trains,
+        "has_totals": has_totals(job),
     }
 
 
@@ -191,6 +200,7 @@ async def state_of(node: Node, /) -> dict[str, Any]:
     - `file`: the chosen data with their first rows, or the `problem` with their `reading`
     - `match`: whether they fit the study, by column, and their first rows as they will be read
     - `draft`: the columns of a new study, and the `account` of what is left out
+    - `doubts`: questions about the data, which steps.match has to answer before they are used
     - `invitations` that can still be used, and the `address` for which they were made"""
     state = node.steps.state
     chosen = state.chosen or Chosen("")
@@ -203,10 +213,11 @@ async def state_of(node: Node, /) -> dict[str, Any]:
         "file": chosen.file or None,
         "match": chosen.match,
         "draft": state.draft,
+        "doubts": doubts.unanswered(state),
         "kinds": [*KINDS],
         "options": OPTIONS,
         "address": state.address,
-        "port": split_address(node.overlay.address)[1],
+        "port": split_address(node.overlay.address)[1] or DEFAULT_PORT,
         "invitations": [*(await unused_invitations(node)).values()],
     }
 
@@ -221,33 +232,22 @@ async def unused_invitations(node: Node) -> dict[str, View]:
 
 
 @method("steps.approval", read_only=True)
-async def approval(node: Node, job: LocalJob, /) -> dict[str, Any] | None:
-    """What `gossipctl job approve` shows, in titled `parts`; null if nothing is to be approved.
+async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[str, Any] | None:
+    """What `gossipctl job approve` shows, in titled `parts`, after a `summary` and `warnings`. Null
+    if nothing is to be approved, unless the owner wants to read it `again`.
 
     `params` are those of job.approve for an owner who has read the parts and the `code`."""
     answer = await show(node, job)
-    if not consent.waits_for_owner(answer):
+    if not (answer["job"] if again else consent.waits_for_owner(answer)):
         return None
-    is_whole, shown = bool(answer["unapproved"]), printable_answer(answer)
-    if (code := answer["code"] if is_whole else None) and code["text"] is None:
+    is_whole = again or bool(answer["unapproved"])
+    if is_whole and answer["code"] and answer["code"]["text"] is None:
         raise refused("The study's code has not arrived yet. Try again in a minute.")
-    shown["private_data"] = without_paths(shown["private_data"])
-    parts = consent.terms(shown, len(node.overlay.links), sys.maxsize) if is_whole else {}
-    if sums := shown["sums"]:
-        parts["Secure aggregation"] = [*consent.on_sums(sums | {"whom": sums["question"]})]
-    return {
-        "question": consent.ASKS_JOB if is_whole else consent.ASKS_MEMBERS,
-        "parts": [
-            {"title": title, "lines": [_line(label, text) for label, text in lines if text]}
-            for title, lines in parts.items()
-            if lines
-        ],
-        "code": code and printable_lines(consent.code_to_read(code)),
+    if takes_data(job):
+        answer["unmeasured"] = sorted({*answer["unmeasured"], *node.steps.state.empty})
+    if not answer["unapproved"]:
+        answer["changes"] = None
+    return view_of(answer, len(node.overlay.links), is_whole=is_whole) | {
         "later": f"Also approve {consent.LATER_VERSIONS}" * is_whole,
         "params": {"run": answer["run"], **consent.what_was_read(answer)},
     }
-
-
-def _line(label: str, text: str) -> View:
-    """Other lines quote the author or members, who must not be able to hide a part of them."""
-    return {"label": label, "text": for_page(text) if label == "privacy" else text}

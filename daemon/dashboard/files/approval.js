@@ -1,24 +1,39 @@
-// The approval, in the terminal's words. It approves the run, code and members that it shows, and no later ones.
+// The approval: its risks in short, then the terminal's words. It approves the run, code and members that it shows, and
+// no later ones.
 
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
-import { facts, h, notes } from "./elements.js";
+import { facts, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { capital } from "./words.js";
 
-export async function approve() {
-  const approval = await daemon.call("steps.approval");
-  if (!approval) return;
-  const later = h("input", { id: "later", type: "checkbox" });
+export function terms({ summary, warnings, parts, code }) {
   const part = ({ title, lines }) => h("section.stack.close", h("h3", title), facts(lines.map(({ label, text }) => [capital(label), text])));
-  const content = [
-    approval.parts.map(part),
-    approval.code && h("pre", { tabIndex: 0 }, approval.code),
-    approval.later && field(approval.later, later),
-  ];
+  return h(
+    ".stack.terms",
+    summary.length > 0 && h(".note.stack.close", h("h2", "In short"), list(summary)),
+    notes(warnings, "attention"),
+    h(".row.apart", h("h2", "In full"), h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
+    parts.map(part),
+    code && h("pre", { tabIndex: 0 }, code),
+  );
+}
+
+// The `content` to read, and the `act` that approves it.
+export function approvalForm(approval) {
+  const later = h("input", { id: "later", type: "checkbox" });
   const act = async () => {
     const { warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });
   };
-  ask({ title: approval.question, content, confirm: "Approve", act });
+  return { content: [terms(approval), approval.later && field(approval.later, later)], act };
+}
+
+export async function approve() {
+  const approval = await daemon.call("steps.approval");
+  if (approval) ask({ title: approval.question, confirm: "Approve", ...approvalForm(approval) });
+}
+
+export async function showTerms() {
+  ask({ title: "The study's terms", content: terms(await daemon.call("steps.approval", { again: true })) });
 }

@@ -1,7 +1,7 @@
 // The study's answer, its report and model, and predictions for new records.
 
 import { daemon } from "./daemon.js";
-import { card, fill, h, heading, list, live, notes } from "./elements.js";
+import { card, fill, h, heading, list, live, notes, setText } from "./elements.js";
 import { Activity, field } from "./forms.js";
 import { laterActions } from "./step-sites.js";
 import { study } from "./study.js";
@@ -12,27 +12,31 @@ export function answerStep() {
   const activity = new Activity();
   const top = live(".stack.tight", (title, question) => [h("p.above", title), heading(question)]);
   const answer = live(".stack", drawAnswer);
+  const needed = h("p.note", { id: "needed" });
   const actions = live(".row.later", (may) => laterActions(activity, may));
   const { has_model: hasModel, needs } = study.status.study;
   const update = () => {
-    const { sentence, advice, tone, study: asked } = study.status;
+    const { sentence, advice, tone, study: asked, answer: beside } = study.status;
     const { question, sentences, figures } = study.answer;
     top.show(asked.title, question || "The study's answer");
     // A warning about this site or its model must not be hidden by the answer.
     const warning = tone === "attention" ? sentences.reduce((text, known) => text.replace(known, ""), `${sentence} ${advice}`).trim() : "";
-    answer.show(sentences.length || warning ? sentences : [sentence, advice], figures, warning);
+    answer.show(sentences.length || warning ? sentences : [sentence, advice], figures, warning, beside);
+    setText(needed, beside.needed);
     actions.show(study.may);
   };
   const mayAct = !daemon.isReadOnly;
-  return { content: [top, card("", answer, mayAct && downloads(hasModel)), mayAct && hasModel && needs !== "other" && predictions(needs), activity.element, actions], update };
+  return { content: [top, card("", answer, mayAct && downloads(hasModel)), needed, mayAct && hasModel && needs !== "other" && predictions(needs), activity.element, actions], update };
 }
 
-function drawAnswer([first, ...rest], figures, warning) {
+function drawAnswer([first, ...rest], figures, warning, { warnings, meanings }) {
   const figure = ({ title, value, note }) => h("div", h("dt.quiet", title), h("dd.value", value), note && h("dd.quiet", note));
   return [
     h("p.note.attention", warning),
     h(".stack.close", { id: "answer" }, h("p.first", first), h("p", rest.join(" "))),
     figures.length > 0 && h("dl.figures", figures.map(figure)),
+    notes(warnings.filter((text) => text !== first), "attention"),
+    figures.length > 0 && h(".stack.tight", meanings.map((text) => h("p.quiet", text))),
   ];
 }
 

@@ -1,5 +1,6 @@
 // The founder sees what is left out, and corrects and describes the columns. They become the study's codebook.
 
+import { doubtsCard } from "./doubts.js";
 import { badge, card, folded, h, heading, live, notes } from "./elements.js";
 import { Activity, field, idOf, select } from "./forms.js";
 import { account, entry, missingField } from "./records.js";
@@ -13,8 +14,9 @@ const LEAD = "Leave out what names a person, and what is not known yet when the 
 
 export function columnsStep() {
   const activity = new Activity();
+  const top = study.state.draft.columns.length ? heading("Check and describe the columns", LEAD) : heading("Check what the study will use");
+  const doubts = doubtsCard(activity, (answers) => study.act("steps.match", { answers }).then(() => study.act("steps.draft")));
   const content = live(".stack", ({ columns, classes, notes: remarks, account: lines }) => [
-    columns.length ? heading("Check and describe the columns", LEAD) : heading("Check what the study will use"),
     account(lines) || h("p.note.good", "Nothing is left out."),
     notes(remarks),
     columns.length ? card("Columns", h("div", inOrder(columns).map((column) => drawColumn(column, activity)))) : card("Classes", h("p", listed(classes))),
@@ -23,7 +25,11 @@ export function columnsStep() {
     activity.button("Continue", () => study.act("steps.save", { step: "study" }), { id: "next", look: "main" }),
     activity.button("Back", () => study.act("steps.save", { step: "outcome" }), { id: "back" }),
   );
-  return { content: [content, footer], update: () => content.show(study.state.draft) };
+  const update = () => {
+    doubts.show(study.state.doubts);
+    content.show(study.state.draft);
+  };
+  return { content: [top, doubts, content, footer], update };
 }
 
 // As in the owner's file.

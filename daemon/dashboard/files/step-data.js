@@ -6,9 +6,9 @@ import { FORMATS, STAYS, dataChooser } from "./records.js";
 import { study } from "./study.js";
 import { listed } from "./words.js";
 
-export function studyCard({ title, purpose, contact, asker, sites, outcome }, ...more) {
+function studyCard({ title, purpose, contact, asker, sites, outcome }) {
   const pairs = [["Purpose", purpose], ["Predicts", listed(outcome)], ["Led by", asker], ["Contact", contact], ["Sites", listed(sites)]];
-  return card(title, facts([...pairs, ...more]));
+  return card(title, facts(pairs));
 }
 
 function needs({ needs: kind, columns, classes }) {

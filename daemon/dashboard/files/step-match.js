@@ -1,5 +1,6 @@
 // A site matches its columns, values and units to the study's codebook. The daemon's proposals are filled in.
 
+import { doubtsCard } from "./doubts.js";
 import { $, badge, card, fill, folded, h, heading, list, live, notes } from "./elements.js";
 import { Activity, errorOf, field, fieldError, idOf, select } from "./forms.js";
 import { account, entry, fileCard, missingField, otherDataChooser } from "./records.js";
@@ -13,8 +14,9 @@ const differs = (column) => column.is_changed || column.unmeasured || column.pro
 
 export function matchStep() {
   const activity = new Activity();
-  const [verdict, leftOut, file] = [live(".stack", (match) => drawVerdict(match, activity)), live(".stack", account), fileCard(activity)];
+  const [verdict, leftOut, file] = [live(".stack", (match, open) => drawVerdict(match, open, activity)), live(".stack", account), fileCard(activity)];
   const codebook = new Codebook(activity);
+  const doubts = doubtsCard(activity, (answers) => study.act("steps.match", { answers }));
   const use = () => {
     const { match } = study.state;
     for (const [name, reason] of codebook.refused) throw fieldError(`columns.${name}`, reason);
@@ -30,20 +32,21 @@ export function matchStep() {
   );
   const update = () => {
     const { match } = study.state;
-    verdict.show(match);
+    verdict.show(match, study.state.doubts.length);
+    doubts.show(study.state.doubts);
     file.update(match);
     codebook.update(match?.columns ?? []);
     leftOut.show(match?.account ?? []);
   };
-  return { content: [verdict, codebook.element, file, leftOut, footer], update };
+  return { content: [verdict, doubts, codebook.element, file, leftOut, footer], update };
 }
 
-function drawVerdict(match, activity) {
+function drawVerdict(match, open, activity) {
   if (!match) return heading("Check your data");
   const count = (key) => match.columns.filter((column) => column[key].length).length;
   const [wrong, guessed] = [count("problems"), count("guesses")];
   const title = wrong ? `Match ${plural(wrong, "more column")}` : !match.fits ? "Your data do not fit yet" :
-    guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
+    open ? `Answer ${plural(open, "question")} about your data` : guessed ? `Check ${plural(guessed, "proposal")}` : "Your data fit the study";
   const lead = [match.summary, guessed > 0 && " A proposal is a guess: correct it, or accept it by going on.",
     Boolean(study.status.data) && " These data replace your earlier ones, and an approval that you gave holds for them too."];
   const accept = () => study.act("steps.match", { reading: { brightness: true } });
@@ -114,7 +117,7 @@ class Codebook {
     const onchange = ({ target: { value } }) => this.correct(name, value === UNMEASURED ? { unmeasured: true } : { heading: value, unmeasured: false });
     const choices = [!yours && ["", "Choose your column …"], ...study.state.file.headings, !column.is_outcome && [UNMEASURED, "Not measured at our site"]];
     const properties = { id, "aria-describedby": `${id}-error`, value: column.unmeasured ? UNMEASURED : yours, onchange };
-    const state = problems.length ? ["To do", "attention"] : guesses.length ? ["Proposed", "proposed"] : column.unmeasured ? ["Left empty"] : ["Fits", "good"];
+    const state = problems.length ? ["To do", "attention"] : guesses.length ? ["Proposed", "proposed"] : column.is_empty ? ["Left empty"] : column.notes.length ? ["See note"] : ["Fits", "good"];
     return [
       h(".stack.tight", h(".row", h("h3", name), column.is_outcome && badge("Outcome"), badge(...state)), h("p.quiet", column.meaning && `In the study: ${column.meaning}`)),
       h(
@@ -123,13 +126,13 @@ class Codebook {
         yours && (column.kind === "number" ? this.numberFields(column) : this.valueFields(column, own)),
         guesses.length > 0 && h("p.quiet", asSentence(`Why this is proposed: ${guesses.join("; ")}`)),
         notes(problems, "attention"),
-        notes(column.notes),
+        notes(column.notes, column.is_empty ? "attention" : ""),
         errorOf(id),
       ),
     ];
   }
 
-  numberFields({ name, unit, factor, heading: yours, problems }) {
+  numberFields({ name, unit, own_unit: ownUnit, factor, heading: yours, problems }) {
     const onchange = ({ target }) => {
       const typed = numberOf(target.value || "1");
       if (typed > 0) this.correct(name, { factor: typed });
@@ -138,7 +141,8 @@ class Codebook {
     const input = h("input", { id: idOf("factor", name), inputMode: "decimal", value: factor, placeholder: "1", onchange });
     const change = (reading) => this.activity.run(CHECKING, () => study.act("steps.match", { reading }));
     const fields = h(".fields", field(unit ? `To get ${unit}, multiply by` : "Multiply by", input), missingField(idOf("missing", name), yours, change));
-    return factor || problems.length ? fields : folded("Another unit, or codes for “missing”", fields);
+    const meaning = factor && factor !== 1 && h("p.quiet", `1 ${ownUnit ?? ""} in your file is read as ${factor}${unit && ` ${unit}`}. Check the result in your first rows below.`);
+    return factor || problems.length ? [fields, meaning] : folded("Another unit, or codes for “missing”", fields);
   }
 
   valueFields({ name, values, problems }, own) {

@@ -1,5 +1,8 @@
 // The founder describes the study, names its sites, and chooses its protection and statistics.
 
+import { terms } from "./approval.js";
+import { daemon } from "./daemon.js";
+import { ask } from "./dialogs.js";
 import { card, h, heading } from "./elements.js";
 import { Activity, field, fieldError } from "./forms.js";
 import { bound, boundBox, study } from "./study.js";
@@ -18,11 +21,13 @@ export function planStep() {
   const isEpsilon = () => Number.isFinite(numberOf(epsilon.value)) && numberOf(epsilon.value) > 0;
   epsilon.oninput = () => study.edit({ epsilon: isEpsilon() ? numberOf(epsilon.value) : 0 });
 
-  const submit = () => {
+  const review = async () => {
     if (!study.form.title.trim()) throw fieldError("title", "Give the study a title.");
     if (!own.value.trim()) throw fieldError("own-site", "Name your own site.");
     if (epsilon.value.trim() && !isEpsilon()) throw fieldError("epsilon", "Type a number above 0, or leave this empty.");
-    return study.act("steps.submit");
+    await study.save();
+    const content = terms(await daemon.callSlow("steps.review", {}));
+    ask({ title: "Run this study on your data?", content, confirm: "Approve and create", act: () => study.act("steps.submit") });
   };
   const content = [
     heading("Plan the study", "The other sites read all of this before they approve. Once the study is created, this page cannot change its plan or its columns."),
@@ -35,12 +40,13 @@ export function planStep() {
     card("Sites", field("Your site", own), field("The other sites", others, "One name on each line. Each gets its own invitation in the next step.")),
     card(
       "Protection and statistics",
+      h("p.note", options.protection),
       field("Secure aggregation", boundBox("secure_aggregation"), options.secure_aggregation),
       file.kind === "table" && field("Statistics", boundBox("statistics"), options.statistics),
       field("Differential privacy (ε)", epsilon, options.epsilon),
     ),
     activity.footer(
-      activity.button("Create the study", submit, { id: "next", look: "main", doing: "Creating the study …" }),
+      activity.button("Review the study", review, { id: "next", look: "main", doing: "Drafting the study …" }),
       activity.button("Back", () => study.act("steps.save", { step: "columns" }), { id: "back" }),
     ),
   ];

@@ -1,5 +1,6 @@
 // Where the study stands, whom it waits for, and what this site can do meanwhile.
 
+import { showTerms } from "./approval.js";
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
 import { badge, card, h, list, live, progressBar, setText } from "./elements.js";
@@ -12,6 +13,7 @@ import { asTitle, capital, duration, listed } from "./words.js";
 const NOT_HERE_YET = ["not invited", "not joined"];
 const ON_THE_WAY = [...NOT_HERE_YET, "has not approved", "not linked", "not ready"];
 const ONCE_MORE = "Come back when all sites have joined: with secure aggregation, you then approve who takes part.";
+const UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums.";
 const BACKGROUND = "You can close this page: gossipd works in the background. Leave this computer on until all sites have the answer.";
 
 export function sitesStep() {
@@ -84,20 +86,28 @@ export function laterActions(activity, can) {
     can.repeat && h("button", { id: "repeat", onclick: askToRepeat }, "Repeat the study"),
     can.choose_data && otherDataChooser(activity, can.isMisfit ? "main" : "plain"),
     can.invite && h("button.plain", { id: "invite-again", onclick: askToInvite }, "New invitation"),
+    !daemon.isReadOnly && study.status.study && activity.button("The study's terms", showTerms, { id: "terms", look: "plain" }),
   ];
 }
 
+const onMasks = (sites) => (sites === 2 && study.status.study.has_totals ? UNMASKED : "");
+
 function askToBegin(without) {
   const text = "The answer will rest on the other sites, which may be asked to approve again. To include a late site, repeat the study afterwards.";
-  ask({ title: `Begin without ${listed(without)}?`, content: h("p", text), confirm: "Begin", act: () => study.act("steps.begin", { without }) });
+  const warning = h("p.note.attention", onMasks(study.status.sites.filter((site) => site.expected).length - without.length));
+  ask({ title: `Begin without ${listed(without)}?`, content: [h("p", text), warning], confirm: "Begin", act: () => study.act("steps.begin", { without }) });
 }
 
 function askToRepeat() {
   const others = study.status.sites.filter((site) => !site.is_own && site.state !== "has withdrawn");
   const boxes = others.map(({ name }) => h("input", { id: idOf("with", name), type: "checkbox", checked: true, value: name }));
+  const warning = h("p.note.attention", { role: "status" });
+  const onchange = () => setText(warning, onMasks(1 + boxes.filter((box) => box.checked).length));
+  onchange();
   const content = [
     h("p", "The sites approve again, and train a new model on the data that they have chosen by then. This page will show the new answer, so download what you need first."),
-    boxes.length > 0 && h("fieldset.stack.close", h("legend", "With these sites"), boxes.map((box) => field(box.value, box))),
+    boxes.length > 0 && h("fieldset.stack.close", { onchange }, h("legend", "With these sites"), boxes.map((box) => field(box.value, box))),
+    warning,
   ];
   const act = () => study.act("steps.repeat", { without: boxes.filter((box) => !box.checked).map((box) => box.value) });
   ask({ title: "Repeat the study?", content, confirm: "Repeat", act });

@@ -86,7 +86,9 @@ def other_unit(known: Numbers, column: Column) -> str:
             is_far = both and 1 / SIMILAR_TIMES < times / wider < SIMILAR_TIMES
     if not is_far:
         return ""
-    return f" ({float(f'{ratio:.2g}'):,g} times)" if 0 < ratio < math.inf else " "
+    if 0 < ratio < 1:
+        return f" ({float(f'{1 / ratio:.2g}'):,.12g} times smaller)"
+    return f" ({float(f'{ratio:.2g}'):,.12g} times)" if 0 < ratio < math.inf else " "
 
 
 def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:

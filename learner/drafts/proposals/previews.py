@@ -11,13 +11,13 @@ import math
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 import numpy
 
-from gossipd.inputs.columns import ORIGIN, matched
+from gossipd.inputs.columns import ORIGIN, matched, one_line
 from gossipd.inputs.proposal import Match
 from gossipd.inputs.units import unit_in
 from gossipd.inputs.value_labels import with_label
@@ -27,6 +27,7 @@ from learner.data.disk.brightness import CONFIRMED
 from learner.data.tables.files.cells import number_text
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.matching import Fit, fit
+from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import opened
 from learner.drafts.answers import text_of
 from learner.drafts.check import check
@@ -35,10 +36,12 @@ from learner.drafts.drafting import Draft
 from learner.drafts.outcomes import WARNING
 from learner.drafts.proposals import meaning_of, propose
 from learner.drafts.proposals.candidates import MOST_VALUES, shares_in
+from learner.drafts.proposals.doubts import doubts_about
 from learner.drafts.shares import far_shares
 from learner.errors import LearnerError
+from learner.job.analysis import Analysis
 from learner.job.choices import CODES
-from learner.job.columns import ALL_COLUMNS, YES_OR_NO, OwnTable, read
+from learner.job.columns import ALL_COLUMNS, YES_OR_NO, Column, OwnTable, read
 from learner.job.proposal import matching_of, merged
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
@@ -47,6 +50,7 @@ from learner.questions import ShowData, ShowDraft, Shown
 SHOWN_ROWS, LONGEST_CELL = 5, 200  # characters
 # The lines of a check that describe the samples, and ask nothing of the owner.
 ROUTINE = re.compile(r"each has |classes: |fits the job|.* features of each$")
+NO_REGRESSION = "your whole site is left out of the study's regression"
 
 View = dict[str, Any]
 
@@ -65,10 +69,29 @@ def of_data(question: ShowData) -> Shown:
         own = OwnTable(**given)
         if job is not None and job.data.columns:
             match, matching = _matched(question.source, table, job, own)
+            used = {one["name"]: one["heading"] for one in match["columns"] if one["heading"]}
+            file["doubts"] = _doubts(table, used, read(job.data.columns), replace(own, **matching))
             return Shown(file, match, given, matching)
+        if job is None:
+            file["doubts"] = _doubts(table, {one_line(h): h for h in file["headings"]}, {}, own)
     summary = f"{file['count']:,} {'pictures' if kind == 'folder' else 'rows'} can be used."
     checked = _checked(question.source, job, own, summary) if job else None
     return Shown(file, checked, given, merged(given))
+
+
+def _doubts(
+    table: Table, headings: Mapping[str, str], columns: Mapping[str, Column], own: OwnTable
+) -> list[View]:
+    """About the columns with these `headings`, which are by their names in the job."""
+    cells = as_meant(table.columns, own)
+    return [
+        {"id": f"{heading}={one.cell}", "name": name, "heading": heading, **asdict(one)}
+        for name, heading in headings.items()
+        if heading in cells and (name in columns or not columns)
+        for one in doubts_about(
+            heading, cells[heading], columns.get(name), own.values.get(name, {})
+        )
+    ]
 
 
 def _folder(path: Path) -> View:
@@ -152,7 +175,7 @@ def _matched(source: str, table: Table, job: Job, own: OwnTable) -> tuple[View, 
     own = replace(own, **matching)
     # A copy, because `fit` takes the cells out of its table.
     found = fit(replace(table, columns=dict(table.columns)), columns, own, is_strict=True)
-    found.notes += far_shares(found)
+    found.notes += [*far_shares(found), *_on_regression(found, job)]
     unmeasured = [Match(n, meaning_of(columns[n])) for n in own.unmeasured if n in columns]
     matches = sorted([*proposal.matches, *unmeasured], key=lambda one: one.column)
     names = {one.column for one in matches}
@@ -178,6 +201,22 @@ def _matched(source: str, table: Table, job: Job, own: OwnTable) -> tuple[View, 
     return view, matching
 
 
+def _on_regression(found: Fit, job: Job) -> list[str]:
+    """Notes on the rows that it leaves out, because they lack one of its columns."""
+    terms = Analysis.of(job).terms if job.statistics.regression != "none" else []
+    gaps = {name: numpy.isnan(found.values[name]) for name in terms if name in found.values}
+    if empty := [name for name, rows in gaps.items() if rows.all()]:
+        rest = "the model still learns from your other columns. " * job.trains
+        ask = f"{rest.capitalize()}Tell the study's contact before you go on"
+        return [f"{name}: without this column, {NO_REGRESSION}. {ask}" for name in empty]
+    lacking = numpy.any([*gaps.values()], axis=0)
+    if lacking.all():
+        return [f"every row lacks a value, so {NO_REGRESSION}"]
+    return [f"rows that lack a value ({lacking.sum():,}) are left out of the regression"] * bool(
+        lacking.any()
+    )
+
+
 def _column(match: Match, found: Fit, table: Table, own: OwnTable) -> View:
     name, column = match.column, found.columns.get(match.column)  # None for a list of labels
     words = {**_own_words(match, found, table), **own.values.get(name, {})}
@@ -192,6 +231,8 @@ def _column(match: Match, found: Fit, table: Table, own: OwnTable) -> View:
         "heading": match.heading,
         "own_meaning": match.own_meaning,
         "unmeasured": name in own.unmeasured,
+        "is_empty": found.missing.get(name) == len(table),
+        "own_unit": unit_in(match.heading),
         "factor": own.factors.get(name),
         "values": [
             {"value": value, "label": labels.get(value, ""), "yours": str(words.get(value, ""))}

@@ -8,6 +8,7 @@ from html import unescape
 import pytest
 
 from gossipd.client import REFUSED, ControlError
+from learner.data.tables.suspicions import about_codes
 from learner.job.settings import Job, Privacy, Training
 from learner.metadata.study_evaluation import Figure, StudyEvaluation
 from learner.schema import as_table
@@ -438,3 +439,8 @@ def test_an_unfinished_run_says_so_beside_its_answer(answers, report):
 def test_results_say_what_they_wait_for(answers, ctl, data_dir):
     answers.results["job.results"] = {"records": None, "state": "waiting", "reason": "B is away"}
     assert "no results yet: B is away." in ctl("--data-dir", data_dir, "results")[1]
+
+
+def test_likely_codes_for_missing_values_are_on_the_first_screen_without_counts(answers, report):
+    answers.results["job.record"]["notes"] = [f"age: {about_codes({-9.0: 1, 999.0: 2})}; if so"]
+    assert "real values: -9 and 999 in age." in sections(report())[FIRST]

@@ -18,6 +18,7 @@ from daemon.api.steps import data, founding, working
 from daemon.config.remembered import recall, remember, remember_also
 from daemon.control.errors import RpcError
 from daemon.previews import preview
+from daemon.steps.answer import beside_answer
 from daemon.steps.state import Steps
 from daemon.steps.wording import COMMAND, field_of, for_page
 from learner import programs
@@ -145,7 +146,7 @@ async def test_a_file_that_does_not_tell_its_notation_asks_for_it(peers):
         a = await start("a")
         found = (await choose(a, "dose\till\n7,499\tyes\n6,123\tno\n"))["file"]
         assert found["field"] == "decimal"
-        assert found["problem"].endswith("thousand? choose the decimal mark")
+        assert found["problem"].endswith("7499 or have decimal places; choose the decimal mark")
         found = (await a.call("steps.match", reading={"decimal": ","}))["file"]
         assert found["rows"][0] == ["7.499", "yes"]
 
@@ -254,6 +255,103 @@ async def test_the_approval_has_all_words_of_the_terminal(peers, tmp_path):
         assert await step(b) == "wait"
 
 
+def untidy(*more):
+    return "\n".join([ward(), *["999,F,250,no", "50,male,-9,yes"] * 6, *more])
+
+
+async def test_a_founder_answers_all_doubts_about_the_columns_in_use(peers):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        await choose(a, untidy())
+        assert await field(a, "steps.submit", form=STUDY) == "doubts"
+        found = await a.call("steps.draft", form={"kinds": {"chol (mg/dl)": "left out"}})
+        assert [one["id"] for one in found["doubts"]] == ["age=999", "sex=F"]
+        assert await field(a, "steps.save", step="study") == "doubts"
+        assert await field(a, "steps.match", answers={"age=999": "no"}) == "doubts"
+        await a.call("steps.match", answers={"age=999": True, "sex=F": True})
+        await a.call("steps.submit")
+        columns, own = a.job.posted.job.data.columns, a.node.config.data
+        assert columns["age"]["typical"] < 60
+        assert [*columns["sex"]["values"]] == ["female", "male"]
+        assert own.missing == {"age": ["999"]}
+        assert own.matchings["hearts"]["values"] == {"sex": {"female": "F"}}
+
+
+async def test_a_partner_answers_all_doubts_for_each_file(peers):
+    async with peers(certified=True) as start:
+        await founder(start)
+        b = await start("b", site="South")
+        await b.until(lambda: b.job.posted)
+        await choose(b, untidy("50,w,250,no"))
+        for answer in ({"age=999": True}, {"sex=F": True}, {"chol (mg/dl)=-9": False}):
+            await b.call("steps.match", answers=answer)
+            assert await field(b, "steps.use") == "doubts"
+        with pytest.raises(RpcError, match="Replace “w” in your file"):
+            await b.call("steps.match", answers={"sex=w": True})
+        await b.call("steps.match", answers={"sex=w": False})
+        await b.call("steps.use")
+        assert [one["cell"] for one in (await choose(b, untidy()))["doubts"]] == ["-9"]
+
+
+@pytest.mark.parametrize("is_marked", [True, False])
+async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out(peers, is_marked):
+    async with peers(certified=True) as start:
+        await founder(start, statistics=True)
+        b = await start("b", site="South")
+        await b.until(lambda: b.job.posted)
+        await choose(b, ward() if is_marked else re.sub(r"\n\d+", "\n", ward()))
+        found = await b.call("steps.match", columns={"age": {"unmeasured": is_marked}})
+        assert "whole site is left out" in found["match"]["columns"][0]["notes"][-1]
+        await b.call("steps.use")
+        found = await b.call("steps.approval", again=True)
+        assert re.match("age: .* left out of the regression", found["warnings"][0])
+        assert {"label": "from", "text": "chol, sex"} in found["parts"][1]["lines"]
+        b.job.study.answer = {"notes": ["The regression learns nothing from South."]}
+        assert beside_answer(b.job)["warnings"] == b.job.study.answer["notes"]
+        b.job.study.answer = {}
+
+
+@pytest.mark.parametrize(
+    ("form", "risk"),
+    [
+        ({"sites": ["North", "South"]}, "totals are not masked"),
+        ({"secure_aggregation": True}, "only in a sum"),
+    ],
+)
+async def test_a_founder_reads_the_risks_before_the_study_exists(peers, form, risk):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        await choose(a, ward())
+        await a.call("steps.save", form=STUDY | form)
+        found = await a.call("steps.review")
+        assert risk in " ".join(found["summary"] + found["warnings"])
+        assert a.job.posted is None
+        await a.call("steps.submit", form={"sites": ["North", "East", "West"]})
+        assert "East" in a.job.posted.job.study.sites
+
+
+async def test_new_data_are_refused_while_an_added_job_would_get_them(peers):
+    async with peers(certified=True) as start:
+        a = await founder(start)
+        a.catalogue.reconfigure(before := a.node.config)
+        await a.call("job.add", job={"name": "second"})
+        await choose(a, ward())
+        with pytest.raises(RpcError, match="“second” would get these data too"):
+            await a.call("steps.use")
+        assert a.node.config == before
+
+
+async def test_a_start_deletes_the_uploads_that_are_neither_in_use_nor_chosen(peers):
+    async with peers(certified=True) as start:
+        a = await founder(start)
+        await choose(a, ward())
+        place(a, "left behind.csv")[1].touch()
+        state, folder = a.node.steps.state, a.node.steps.uploads.folder
+        for source, kept in (a.node.config.data.source, state.uploads), ("", {state.chosen.upload}):
+            Steps(a.config.data_dir).tidy(source)
+            assert {file.parent.name for file in folder.glob("*/*")} == kept
+
+
 async def test_a_step_ends_without_its_page_but_not_without_its_daemon(peers):
     async with peers() as start:
         a = await start("a")
@@ -285,6 +383,23 @@ def test_the_settings_of_an_upload_and_of_other_data_stay_apart(tmp_path):
     assert "chosen on the page" in other.warnings[0]
 
 
+@pytest.mark.parametrize("is_flag", [True, False])
+def test_the_same_command_goes_on_with_the_data_chosen_on_the_page(tmp_path, is_flag):
+    first = f"csv:{tmp_path}/first.csv"
+    (file := tmp_path / "own.toml").write_text(f'data.source = "{first}"\ndata.decimal = "."')
+    command = {"data.source": first} if is_flag else {"file": file}
+    remember(next_start(tmp_path, **command))
+    for letter in "ab":
+        (upload := tmp_path / "uploads" / (letter * 32) / "ward.csv").parent.mkdir(parents=True)
+        upload.touch()
+        remember_also(tmp_path, {"data.source": f"csv:{upload}", "data.decimal": ","})
+        remember(again := next_start(tmp_path, **command))
+        assert (again.config.data.source, again.config.data.decimal) == (f"csv:{upload}", ",")
+    assert next_start(tmp_path, **{"data.source": "digits"}).config.data.source == "digits"
+    upload.unlink()  # as after a restore
+    assert next_start(tmp_path, **command).config.data.source == first
+
+
 def test_an_uploaded_table_names_only_files_of_its_upload(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     (folder := tmp_path / "uploads" / ("a" * 32) / "scans").mkdir(parents=True)
@@ -303,6 +418,7 @@ def test_an_uploaded_table_names_only_files_of_its_upload(tmp_path, monkeypatch)
         (f"/home/a b/uploads/{'a' * 32}/w.csv: is empty", "w.csv: is empty", ""),
         ("It is away; see: gossipctl status. Ask it.", "It is away. Ask it.", ""),
         ("a date; give --column 'a b=left out'", "a date; set its kind to “left out”", "kinds"),
+        ("F = f; init --column sex=codes keeps them apart", "F = f (read as one value)", "kinds"),
         ("only --unknown helps", "only --unknown helps", ""),
     ],
 )

@@ -9,7 +9,7 @@ import trio_websocket
 
 from daemon.api.methods import declared
 from daemon.control import transfers
-from daemon.control.access import Right
+from daemon.control.access import NotAdmitted, Right
 from daemon.control.app import ControlApp
 from daemon.control.auditing import Auditor
 from daemon.control.jsonrpc import Method, answer
@@ -21,6 +21,7 @@ from daemon.dashboard.methods import PageService
 from daemon.dashboard.sessions import LINK_S, MAX_TOKENS, Sessions
 from daemon.dashboard.transfers import PageTransfers
 from daemon.events import EventLog
+from daemon.steps.state import Steps
 from daemon.storage.uploads import Uploads
 from tests.daemon.control_server import RESULT, STATUS, Served, Server, read, status, stop
 
@@ -218,6 +219,26 @@ async def test_an_upload_stays_in_its_folder(page, tmp_path, path):
         reply = await request(server, await token_of(server, sessions), "PUT", f"/uploads/{path}")
     assert reply.status == 422
     assert not files_in(tmp_path)
+
+
+@pytest.mark.parametrize(("code", "in_use"), [(200, ""), (422, ""), (200, UPLOAD)])
+async def test_records_for_predictions_are_deleted_unless_the_study_uses_them(
+    page, tmp_path, monkeypatch, code, in_use
+):
+    async def make(self, kind, query, folder):
+        if code != 200:
+            raise NotAdmitted(code, "They do not fit.")
+        (file := folder / "predictions.csv").write_text("yes")
+        return file, ""
+
+    monkeypatch.setattr(Downloads, "make", make)
+    Steps(tmp_path).change(in_use=in_use)
+    async with page() as (server, sessions):
+        token = await token_of(server, sessions)
+        assert (await request(server, token, "PUT", f"/uploads/{UPLOAD}/new.csv")).status == 204
+        reply = await request(server, token, "GET", f"/downloads/predictions?upload={UPLOAD}")
+    assert reply.status == code
+    assert ("new.csv" in [file.name for file in files_in(tmp_path)]) == bool(in_use)
 
 
 async def test_an_upload_leaves_room_on_the_disk(page, monkeypatch):

@@ -178,7 +178,7 @@ def _finished(contents: Contents, own: OwnTable) -> Table:
     }
     notes = contents.notes
     mark = (own.decimal or _mark(contents, [*texts.values()])) if texts else ""
-    notes += ["decimal commas"] if mark == "," else []
+    notes += ["your file is read with decimal commas"] if mark == "," else []
     found: dict[str, Cells] = {}
     for name, place in places.items():
         column, typed = contents.columns[place], contents.typed.get(place)

@@ -1,0 +1,31 @@
+// Questions about the owner's data. The daemon uses the data only when all are answered.
+
+import { card, h, live } from "./elements.js";
+import { errorOf, idOf } from "./forms.js";
+
+const MANY = 4; // from so many codes on, one answer can be for all
+
+// `send` gets the answers by the questions' ids.
+export function doubtsCard(activity, send) {
+  const button = (label, doubts, isSo, id) => {
+    const act = () => send(Object.fromEntries(doubts.map((one) => [one.id, isSo])));
+    return activity.button(label, act, { id: idOf(isSo ? "yes" : "no", id), doing: "Reading your data again …" });
+  };
+  const row = ({ heading, question, value, id }, doubts) => h(
+    ".row.apart",
+    { role: "group", "aria-label": `${heading}: ${question}` },
+    h("div", h("strong", heading), h("p", question)),
+    h(".row", button(value ? "Yes, the same" : "Yes, missing", doubts, true, id), button(value ? "No, different" : "No, a real value", doubts, false, id)),
+  );
+  const element = live(".stack.doubts", (doubts) => {
+    const codes = doubts.filter((one) => !one.value);
+    return doubts.length > 0 && card(
+      "Only you can tell",
+      h("p.quiet", "Answer before you go on: a value that is misread spoils the results of all sites."),
+      errorOf("doubts"),
+      doubts.map((one) => row(one, [one])),
+      codes.length >= MANY && row({ heading: "All numbers above", question: "Do they stand for missing values?", id: "all" }, codes),
+    );
+  });
+  return Object.assign(element, { id: "doubts", tabIndex: -1 });
+}
