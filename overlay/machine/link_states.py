@@ -197,7 +197,7 @@ class Links:
             if now >= ends:
                 drained.append(peer)
             else:
-                self.drain_at = min(self._drain_at, ends)
+                self.drain_at = min(self.drain_at, ends)
         return drained
 
     def _look_in_time(self, link: LinkState) -> None:
