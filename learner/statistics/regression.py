@@ -151,7 +151,10 @@ class _Fitting:
         own[2:, group.own] = len(y) >= needed, self.rows.patients >= group.least_records
         has_rows, counts, is_large, may_show = (yield own.ravel()).reshape(own.shape) > 0
         for sites, why in (
-            (~has_rows, "no row has all columns of statistics.terms"),
+            (
+                ~has_rows,
+                "every record there lacks one of its columns, as when one was not measured",
+            ),
             (has_rows & ~counts, "all complete rows have the same outcome"),
         ):
             if sites.any():
