@@ -54,7 +54,8 @@ class Answers:
     groups: Tensor
     folds: Tensor
     instability: float = 0.0
-    """The share of the joint outputs' variance that is due to the choice of training records."""
+    """The share of the variance that is due to the choice of training records: of the joint model's
+    outputs or of its losses, whichever is larger."""
     notes: tuple[str, ...] = ()
     models: dict[str, list[Predict]] = field(default_factory=dict)
     """Those of each fold, so that the figures can be checked on other records."""
@@ -65,7 +66,7 @@ def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Compu
     weights = sum(weight.numel() for weight in model.parameters())
     plan = yield from plan_for(job, data, weights, group)
     if plan.together is not None:
-        found = yield from _cross_validated(plan.together, _all_records(data), plan, group)
+        found = yield from cross_validated(plan.together, data, plan, group)
         if isinstance(found, Answers):
             return found
         plan = replace(plan, notes=(no_cross_validation(found),))
@@ -76,10 +77,11 @@ def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Compu
     return _held_out(job, data, model, plan)
 
 
-def _cross_validated(
+def cross_validated(
     job: Job, data: Dataset, plan: Plan, group: Group
 ) -> Computation[Answers | str]:
-    """The answers, or why there are none."""
+    """The answers, or why there are none. `job` is the plan's `together`."""
+    data = _all_records(data)
     x, y, task = _in_memory(data.x_train), data.y_train, job.data.task
     groups = _numbered(data.train_groups, len(y))
     folds = (folds_of(groups, job.seed) + group.own) % FOLDS
@@ -98,7 +100,7 @@ def _cross_validated(
     unseen = folds, torch.arange(len(y))
     models: dict[str, list[Predict]] = {JOINT: [partial(joint.outputs, f) for f in range(FOLDS)]}
     every = of_all(models[JOINT])
-    instability = yield from _instability(every, folds, task)
+    instability = yield from instability_of(every, y, folds, task)
     constant = torch.stack([task.constant(y[part], data.classes) for part in parts])[folds]
     outputs = {JOINT: every[unseen], CONSTANT: constant, ALONE: constant * torch.nan}
     tried: list[list[Predict]] = [
@@ -158,16 +160,27 @@ def _best(outputs: Tensor, y: Tensor, task: Task) -> int:
     return int(torch.stack([task.loss(one, y) for one in outputs]).argmin())
 
 
-def _instability(every: Tensor, folds: Tensor, task: Task) -> Computation[float]:
+def instability_of(every: Tensor, y: Tensor, folds: Tensor, task: Task) -> Computation[float]:
     """From the outputs of all folds' models, [FOLDS, n, k]. The four that have trained on a record
-    each lack one other fold, so they scatter by what one fold adds. A model has four of those."""
-    every = (every - every.mean(2, keepdim=True) if task.has_classes else every).double()
-    records = torch.arange(len(folds))
-    turned = every[(folds + torch.arange(FOLDS)[:, None]) % FOLDS, records]
-    noise = (FOLDS - 1) * turned[1:].var(0).sum()
-    variance = (turned[0] - turned[0].mean(0)).square().sum()
-    part, whole = yield from total_of_floats([float(noise), float(variance)])
-    return float(part / whole) if part < whole else 1.0
+    each lack one other fold, so they scatter by what one fold adds. A model has four of those.
+
+    With a strong signal, that noise is a small part of the outputs, but not of the errors. So it is
+    also measured in the losses (the loss stability of Bayle et al., NeurIPS 2020)."""
+    every = every - every.mean(2, keepdim=True) if task.has_classes else every
+    turned = every[(folds + torch.arange(FOLDS)[:, None]) % FOLDS, torch.arange(len(folds))]
+    unseen, seen = turned[0], turned[1:]
+    noise = (seen - seen.mean(0)) * (FOLDS - 1) / (FOLDS - 2) ** 0.5
+    pairs = [(noise, unseen)]
+    if task.has_own_losses:
+        losses = task.losses(unseen, y)
+        changes = torch.stack([task.losses(unseen + one, y) - losses for one in noise])
+        pairs.append((changes - changes.mean(), losses))
+    squares = [
+        [float(part.square().mean(0).sum()), float((whole - whole.mean(0)).square().sum())]
+        for part, whole in pairs
+    ]
+    totals = yield from total_of_floats(squares)
+    return max(float(part / whole) if part < whole else 1.0 for part, whole in totals)
 
 
 def _all_records(data: Dataset) -> Dataset:

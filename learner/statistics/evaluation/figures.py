@@ -5,8 +5,9 @@ Rules kept here:
 - the shifts of a group's records are added before they are squared;
 - folds are not independent: one record helps to predict another, and the other helps to predict it.
   That counts the variance from the choice of training records twice. So a cross-validated variance
-  grows by the `instability`. It doubles where that is not measured: for the models alone, and for
-  differences between trained models;
+  grows by the `instability`, at most to twice its size. It takes that bound where the instability
+  is not measured: for the models alone, for differences between trained models, and for the loss.
+  An overfitted model's loss comes from confident mistakes, which its training records do not show;
 - a metric within sites is left out before it is added, if too few sites have it;
 - what rests on too few records for any of the owners is withheld.
 """
@@ -187,7 +188,7 @@ def _estimated(
     found: dict[str, dict[str, Figure]] = {}
     added = yield from total_of_floats(powers)
     for ((which, name), value), own, scale in zip(values.items(), added, scales, strict=True):
-        moments = _moments(own, scale * math.sqrt(_dependence(which, answers)), counts.groups)
+        moments = _moments(own, scale * math.sqrt(_dependence(which, name, answers)), counts.groups)
         figure = _figure((which, name), value, moments, counts)
         mistakes = (1 - values.get((which, "accuracy"), 0.0)) * counts.records
         if mistakes * answers.y[0].numel() < LEAST_MISTAKES - 0.5 and bounds_of(name) != SHARE:
@@ -196,12 +197,12 @@ def _estimated(
     return found
 
 
-def _dependence(which: str, answers: Answers) -> float:
+def _dependence(which: str, name: str, answers: Answers) -> float:
     """The factor of a figure's variance for the dependence between folds."""
     if answers.method == HELD_OUT or which == CONSTANT:
         return 1.0
     is_unmeasured = which == ALONE or (which.startswith(MINUS) and which != MINUS + CONSTANT)
-    return 2.0 if is_unmeasured else 1 + answers.instability
+    return 2.0 if is_unmeasured or name in ("loss", "log_loss") else 1 + answers.instability
 
 
 def _moments(powers: Floats, scale: float, groups: int) -> Moments:

@@ -4,8 +4,8 @@ Costs are counted, not timed, so that a replay decides the same. What is too cos
 this order: rounds (the steps stay), the models that leave out a site, cross-validation, and the
 models of each site alone.
 
-Rounds matter more than steps: a site's intercept moves only by that site's share in each round. So
-small tables, whose `local_steps` give far more than the job's `passes`, save steps instead.
+The folds take all of the job's steps, and its rounds if they can. A network can begin to overfit
+late, also with a penalty. After fewer steps or rounds, its loss can be far better than at the end.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FOLDS = 5
 AVERAGING = ("dpsgd", "qg-dsgdm")  # their rounds are steps and a mean, and may be longer
 # Each round is a total, which costs round trips and is stored.
 MOST_ROUNDS, LEAST_ROUNDS = 100, 10
-MOST_VALUES = 16_000_000  # in all rounds: 64 MB
+MOST_VALUES = 64_000_000  # in all rounds: 256 MB
 MOST_INPUTS = 1 << 27  # numbers of a site, which are copied: 512 MB
 # Weights times the records of all batches: about two CPU minutes. A step also has fixed costs.
 MOST_WORK, STEP_RECORDS, STEP_WEIGHTS = 3e11, 32, 4000
@@ -51,7 +51,7 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     own, sites = len(data.y_train), len(group.sites)
     (trained,) = (yield np.array([own])).tolist()
     length = _length(job, job.training.rows or trained, sites)
-    steps = _steps_together(job, job.training.rows or trained, sites)
+    steps = job.training.rounds * length.steps
     alone = _jobs_alone(job, own)
     work = _work(_with_rounds(job, 1, Length(steps, length.batch)), weights)
     work_alone = sum(_work(one, weights) for one in alone)
@@ -90,7 +90,8 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     if (rounds, longer) != (job.training.rounds, length):
         notes.append(
             f"To cost less, these models had {rounds} rounds of {longer.steps:,} steps instead of"
-            f" the job's {job.training.rounds:,} of {length.steps:,}."
+            f" the job's {job.training.rounds:,} of {length.steps:,}. So the final model can be"
+            " better or worse than the intervals say, above all in its loss."
         )
     together = _with_rounds(job, rounds, longer)
     if job.training.rows:  # the penalty stays the job's, also if its guess of the rows is wrong
@@ -125,16 +126,8 @@ def _length(job: Job, records: int, sites: int) -> Length:
     return Length(steps or length.steps, length.batch)
 
 
-def _steps_together(job: Job, records: int, sites: int) -> int:
-    """Those of the job, or down to half as many if they still make its passes."""
-    training = job.training
-    if _may_shorten(job):
-        training = replace(training, local_steps=math.ceil(training.local_steps / 2))
-    return training.rounds * round_length(training, records, sites).steps
-
-
 def _may_shorten(job: Job) -> bool:
-    """Whether the penalty, and not the number of steps, decides how closely the model fits."""
+    """Whether a site alone may stop after the job's passes, and choose its fit by the penalty."""
     optimizer = job.optimizer
     counts_steps = optimizer.warmup_steps or optimizer.schedule == "step"
     return bool(job.training.passes and optimizer.penalty and not counts_steps)

@@ -13,7 +13,7 @@ from learner.job.settings import Job
 from learner.metadata.study_evaluation import revealed
 from learner.statistics.computation import Group, run_together
 from learner.statistics.evaluation import evaluate
-from learner.statistics.evaluation.answers import answers_of
+from learner.statistics.evaluation.answers import answers_of, instability_of
 from learner.statistics.evaluation.plan import MOST_VALUES, plan_for
 from learner.statistics.evaluation.training import UNIT, mean_of, trained_together
 from learner.training.assembly import model_for, one_peer_on
@@ -157,19 +157,33 @@ def test_costs_are_bounded_and_the_notes_say_how():
     job = job_with(training={"rounds": 100, "local_steps": 10})
     wide = planned(job, weights=100_000)
     assert wide.together.training.rounds * 8 * 100_000 <= MOST_VALUES
-    assert "20 rounds of 50 steps" in wide.notes[0]
+    assert "80 rounds of 13 steps" in wide.notes[0]
+    assert "worse than the intervals say" in wide.notes[0]
     many = planned(job, weights=100_000, sites=64)
-    assert (many.leaves_out, many.together.training.rounds) == (False, 32)
+    assert (many.leaves_out, many.together.training.rounds) == (False, 100)
     for costly in (planned(job, weights=10**6), planned(job_with(training={"rounds": 10**6}))):
         assert (costly.together, costly.alone) == (None, ())
         assert "too costly" in costly.notes[0]
     assert "training.patience" in planned(job_with(training={"patience": 3})).notes[0]
 
 
-def test_only_steps_beyond_the_passes_are_saved():
+@pytest.mark.parametrize(("records", "steps"), [(20, 10), (4000, 15)])
+def test_the_folds_train_as_long_as_the_final_model(records, steps):
     job = job_with(training={"rounds": 100, "local_steps": 10, "passes": 30})
-    assert "100 rounds of 5 steps instead of the job's 100 of 10" in planned(job).notes[0]
-    assert not planned(job, records=4000).notes
+    plan = planned(job, weights=41_000, sites=6, records=records)  # drafted for 20 numbers
+    training = plan.together.training
+    assert (training.rounds, training.local_steps, plan.notes) == (100, steps, ())
+
+
+@pytest.mark.parametrize(("signal", "expected"), [(0, 1.0), (10, 2 * 40 / 400)])
+def test_the_instability_of_least_squares_is_that_of_theory(signal, expected):
+    """With p inputs and n training records, 2 p / n of the losses' variance, at any signal."""
+    values = torch.tensor(np.random.default_rng(0).normal(size=(500, 41))).float()
+    x, y, folds = values[:, 1:], values[:, :1] + signal * values[:, 1:2], torch.arange(500) % 5
+    every = torch.stack([x @ x[folds != k].pinverse() @ y[folds != k] for k in range(5)])
+    task = job_with(data={"target": "value"}).data.task
+    (found,) = run_together([instability_of(every, y, folds, task)])
+    assert found == pytest.approx(expected, rel=0.3)
 
 
 def with_dropout(input_shape, classes):
