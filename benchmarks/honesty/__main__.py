@@ -1,8 +1,10 @@
 """Check what `gossipctl compare` shows against the truth from fresh records.
 
-    python -m benchmarks.honesty [--trials 200] [--study] [SCENARIO …]
+    python -m benchmarks.honesty [--trials 200] [--study [--linear]] [SCENARIO …]
 
-With --study, check the cross-validation that `gossipctl results` shows instead.
+With --study, check the cross-validation that `gossipctl results` shows instead. Tables do not grow
+there, so "a growing table" is more coin tosses. --linear replaces the drafted network by a briefly
+trained linear model, which is cheap enough for hundreds of trials.
 
 For each scenario:
 - SHOWN − TRUE: the mean difference in the main figure (AUROC or R²), in points, for each model;
@@ -23,6 +25,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import torch
@@ -146,16 +149,21 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--trials", type=int, default=200)
     parser.add_argument("--first", type=int, default=0, metavar="SEED", help="of the first trial")
     parser.add_argument("--study", action="store_true", help="check a study's evaluation")
+    parser.add_argument("--linear", action="store_true", help="with --study: a cheap model")
     given = parser.parse_args(arguments)
+    if given.linear and not given.study:
+        parser.error("--linear needs --study")
     if (unknown := set(given.scenarios) - set(names)) or given.trials < 1:
         parser.error(f"there is no scenario {min(unknown)!r}" if unknown else "too few trials")
     torch.set_num_threads(1)
     chosen, summaries = given.scenarios or names, []
-    run = study.trial if given.study else trial
+    run = partial(study.trial, is_linear=given.linear) if given.study else trial
     for scenario in (one for one in SCENARIOS if one.name in chosen):
         seeds = range(given.first, given.first + given.trials)
         summaries.append(Summary.of(scenario, [run(scenario, seed) for seed in seeds]))
         print(f"{scenario.name}: done after {time.process_time():.0f} CPU s", file=sys.stderr)
+    if given.linear:
+        print("With a linear model, not the drafted job.\n")
     print(tables(summaries))
     misses = [f"{one.scenario.name}: {miss}" for one in summaries for miss in one.misses()]
     if NEIGHBOURS in (given.scenarios if given.study else chosen):

@@ -3,6 +3,9 @@ and cross-validate it.
 
 The truth of "last" is that of the final model, which is none of the five that were validated. The
 truth of "alone" is the mean of the models that the sites have trained alone.
+
+Such a trial takes a CPU minute or more. One with a briefly trained linear model takes seconds. It
+checks the intervals' formulas, but says nothing about the drafted network.
 """
 
 from __future__ import annotations
@@ -26,9 +29,10 @@ from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job
 from learner.metadata.study_evaluation import ALONE, CONSTANT, CROSS_VALIDATION, StudyEvaluation
-from learner.statistics.computation import Group, run_together
-from learner.statistics.evaluation.answers import answers_of
+from learner.statistics.computation import Computation, Group, run_together
+from learner.statistics.evaluation.answers import Answers, cross_validated
 from learner.statistics.evaluation.figures import figures_of
+from learner.statistics.evaluation.plan import plan_for
 from learner.training.assembly import one_peer_on
 from learner.training.evaluation import scoring_of
 
@@ -40,7 +44,7 @@ SMALL_SITES = (34,) * 6
 FRESH = 15
 
 
-def trial(scenario: Scenario, seed: int) -> Trial:
+def trial(scenario: Scenario, seed: int, *, is_linear: bool = False) -> Trial:
     """Equal seeds give equal trials."""
     random = numpy.random.default_rng([seed, *scenario.name.encode()])
     two = scenario.patients + scenario.added, scenario.partner_patients
@@ -54,9 +58,12 @@ def trial(scenario: Scenario, seed: int) -> Trial:
         text = draft_job(sources[sites[0]], [TARGET], "", OwnTable(), len(sites), sites=sites)
         job = job_from_toml(text, source="job.toml")
         job = replace(job, seed=seed, study=replace(job.study, evaluation=CROSS_VALIDATION))
+        if is_linear:
+            brief = replace(job.training, rounds=10, local_steps=3, passes=0, batch_size=256)
+            job = replace(job, model=replace(job.model, name="linear"), training=brief)
         data = [replace(load_job(job, source), site=site) for site, source in sources.items()]
     final, groups = trained(job, data), [Group(sites, own, 10) for own in range(len(sites))]
-    answers = run_together([answers_of(job, *one) for one in zip(data, final, groups, strict=True)])
+    answers = run_together([_answers(job, *one) for one in zip(data, final, groups, strict=True)])
     scoring = scoring_of(job, data[0])
     found, *_ = run_together([figures_of(answers[one.own], scoring, job, one) for one in groups])
     x, y = as_arrays(scenario.table(FRESH * sum(sizes), random, rows=1), job)
@@ -67,6 +74,18 @@ def trial(scenario: Scenario, seed: int) -> Trial:
     figures, weights = zip(*each, strict=True)
     alone = {key: statistics.fmean([one[key] for one in figures], weights) for key in last}
     return Trial(_as_comparison(found), {"last": last, "alone": alone})
+
+
+def _answers(job: Job, data: Dataset, model: nn.Module, group: Group) -> Computation[Answers]:
+    """The product's plan, without the models that leave out a site. They are not checked here, and
+    do not change the others."""
+    plan = yield from plan_for(job, data, sum(map(torch.numel, model.parameters())), group)
+    if plan.together is None:
+        raise RuntimeError(" ".join(plan.notes))
+    found = yield from cross_validated(plan.together, data, replace(plan, leaves_out=False), group)
+    if isinstance(found, str):
+        raise RuntimeError(found)
+    return found
 
 
 def trained(job: Job, sites: Sequence[Dataset]) -> list[nn.Module]:

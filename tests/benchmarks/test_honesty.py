@@ -42,15 +42,9 @@ def test_the_benchmark_notices_patients_on_both_sides(monkeypatch):
 
 
 def test_a_studys_evaluation_is_true_within_its_errors(monkeypatch):
-    draft, short = study.draft_job, "rounds = 5\nlocal_steps = 4"
-    monkeypatch.setattr(
-        study,
-        "draft_job",
-        lambda *given, **more: draft(*given, **more).replace("passes = 30", short),
-    )
     monkeypatch.setattr(study, "FRESH", 500)
     scenario = dataclasses.replace(SCENARIOS[1], patients=100)
-    one = study.trial(scenario, 0)
+    one = study.trial(scenario, 0, is_linear=True)
     for name in ("last", "alone"):
         shown = one.shown["models"][name]["figures"]["auroc"]
         assert abs(shown["value"] - one.truth[name]["auroc"]) < shown["high"] - shown["low"] < 0.3
