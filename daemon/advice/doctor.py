@@ -85,8 +85,8 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
         yield certificate(node)
     yield _port(node)
     if proxy.last_failure() and not node.overlay.links:
-        found, _, remedy = proxy.last_failure().partition("; ")
-        yield Finding("proxy", "problem", found, remedy or "check HTTPS_PROXY and NO_PROXY")
+        cause, _, remedy = proxy.last_failure().partition("; ")
+        yield Finding("proxy", "problem", cause, remedy or "check HTTPS_PROXY and NO_PROXY")
     yield from _slow_starts(node)
     yield _clock(node)
     yield _disk(node)

@@ -31,8 +31,10 @@ HERE = Path(__file__).parent
 
 
 def files_of(folder):
-    """The content of all files but the lock."""
-    found = (path for path in folder.rglob("*") if path.is_file() and path.name != "lock")
+    """The content of all files but the lock and the audit log."""
+    found = (
+        path for path in folder.rglob("*") if path.is_file() and path.stem not in ("lock", "audit")
+    )
     return {path: path.read_bytes() for path in found}
 
 

@@ -96,7 +96,9 @@ class World:
                 raise node.error
             node.remembered += revocations
 
-        node.overlay = SimpleNamespace(my_id=mine.peer_id, members=table, revoke=revoke, links={})
+        node.overlay = SimpleNamespace(
+            my_id=mine.peer_id, members=table, revoke=revoke, links={}, address="wss://a:1"
+        )
         node.successor = successor
         node.keeper = SimpleNamespace(remember_revocations=remember)
         node.exclude = functools.partial(Node.exclude, node)

@@ -59,7 +59,7 @@ def test_a_copy_has_all_that_makes_the_peer(data_dir, tmp_path):
     assert stat.S_IMODE(copy.stat().st_mode) == 0o700
     assert stat.S_IMODE((copy / "identity.pem").stat().st_mode) == 0o600
     kept = {str(path.relative_to(copy)) for path in copy.rglob("*") if path.is_file()}
-    assert kept == {CHECKPOINT, "identity.pem", "state.db"}
+    assert kept == {CHECKPOINT, "identity.pem", "state.db", "audit.jsonl", "audit.head"}
     store = Store(copy / "state.db")
     assert store.get("name") == "alice"
     assert store.get(RESTORED) == "yes"  # private training asks what was spent since
