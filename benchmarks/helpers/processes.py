@@ -115,7 +115,9 @@ def busy_cores(limit_s: float, count: int | None = None) -> Iterator[list[int]]:
     loops: list[subprocess.Popen[bytes]] = []
     try:
         for _ in range(cores() if count is None else count):
-            loops.append(subprocess.Popen([sys.executable, "-c", BUSY.format(limit_s=limit_s)]))
+            command = [sys.executable, "-c", BUSY.format(limit_s=limit_s)]
+            # Linux may share the CPU between sessions first, so that all would count as one.
+            loops.append(subprocess.Popen(command, start_new_session=True))
         yield [loop.pid for loop in loops]
     finally:
         for loop in loops:
