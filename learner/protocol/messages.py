@@ -230,7 +230,7 @@ class Meet:
     """Complete an exchange with a neighbour that took several rounds: x ← x + (theirs − mine) / 2.
     Payload: float32 [2, values], this peer's message and the neighbour's. With gossip.wire topk,
     these are whole copies, and the learner keeps that of `peer`, of `round`. `share` replaces the
-    half in a job that weighs records. Answered by Met."""
+    half, unless the algorithm is a class from outside. Answered by Met."""
 
     peer: str = ""
     round: int = 0

@@ -18,6 +18,7 @@ from gossipd.private import Secret
 from gossipd.script import frozen
 from learner import algorithms
 from learner.algorithms.ahead import run_ahead
+from learner.algorithms.base import is_built_in
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
 from learner.attacks.live_attacker import Attacker, training_data
@@ -258,7 +259,7 @@ class Session:
         if (pair := self._exchange.pair(command, payload)) is None:
             return messages.Met(rejected=True), NO_PAYLOAD
         with self._model.undone_on_error(mixes=True):
-            if weighs_records(self._job):
+            if weighs_records(self._job) or is_built_in(self._algorithm):
                 self._algorithm.meet_by(command.share, *pair)
             else:
                 self._algorithm.meet(*pair)

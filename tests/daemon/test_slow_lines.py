@@ -259,3 +259,22 @@ async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
         await trio.sleep(27)
         assert {row["mixed"] for row in slow.saw("train.round")[before:]} == {0}
         await slow.until(lambda: slow.progress.figures["mixed"], 60)
+
+
+@pytest.mark.long
+async def test_two_slow_sites_do_not_hold_up_three_fast_ones_and_one_returns_soon(peers, small_job):
+    """A message takes 1 s or 10 s, so 40 s if four partners share a slow line."""
+    job = dataclasses.replace(training(small_job, rounds=1000), partition=Partition("iid", 5))
+    async with peers() as start:
+        five, job = await running(start, "abcde", job)
+        fast, slow = five[0], five[4]
+        Lines(dict(zip(five, (1, 1, 1, 10, 10), strict=True)))
+        await fast.job.spreader.submit(job)
+        await fast.until(lambda: fast.progress.round >= 12)
+        assert sum(row["round_s"] for row in rows_of(fast)[-6:]) < 6 * 7
+        slow.work_s = 2.0
+        start.cut_off("e")
+        await trio.sleep(40)
+        start.cut_off()
+        await slow.until(lambda: slow.overlay.links)
+        await slow.until(lambda: slow.progress.figures["mixed"], 25)

@@ -139,7 +139,8 @@ class AsyncExchange:
         self._edges.on_model_replaced()
 
     def on_rounds_skipped(self, rounds: int) -> None:
-        """No-op: exchanges do not belong to rounds."""
+        """The earlier messages have outdated numbers."""
+        self.on_model_replaced()
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
         """Mix the messages that have arrived, and offer the result."""

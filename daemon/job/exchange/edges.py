@@ -121,11 +121,17 @@ class Edges:
         self._queue: list[str] = []  # neighbours in the order in which they are asked
         self._durations_s: dict[str, float] = {}  # of the last exchange with each neighbour
         self._alone_s: dict[str, float] = {}  # what it would have taken by itself
+        self._transfers: dict[str, Transfer] = {}  # of the last exchange with each neighbour
 
     @property
     def is_busy(self) -> bool:
         """Whether no further exchange may begin."""
         return len(self._open) + len(self._completed) >= self._at_once()
+
+    @property
+    def has_completed(self) -> bool:
+        """Whether `take_completed` would return an exchange."""
+        return bool(self._completed)
 
     def _is_free(self, peer: str) -> bool:
         return not any(peer in taken for taken in (self._open, self._completed, self._added))
@@ -186,6 +192,10 @@ class Edges:
             self._durations_s[edge.peer] = duration_s
         chosen = self._open or self._durations_s
         return max((self._durations_s[peer] for peer in chosen), default=0.0)
+
+    def last_transfer(self, peer: str) -> Transfer | None:
+        """That of a neighbour's message in the last completed exchange."""
+        return self._transfers.get(peer)
 
     def shortest_s(self) -> float:
         """What an exchange by itself takes over the fastest connection, 0 if there was none."""
@@ -293,6 +303,7 @@ class Edges:
             return
         duration_s = self._durations_s[peer] = edge.transfer.duration_s(trio.current_time())
         self._alone_s[peer] = duration_s / len(self._open)
+        self._transfers[peer] = edge.transfer
         self._completed[peer] = Exchanged(
             peer, edge.mine.data, theirs, edge.weight, duration_s, offer, edge.mine.version
         )

@@ -88,6 +88,15 @@ class NeedsGroup(Protocol):
         `LocalPeer.changed` returns when that may have changed."""
 
 
+@runtime_checkable
+class SpansRounds(Protocol):
+    """An exchange whose transfers may take several rounds, and are added apart from `mix`."""
+
+    async def add_completed(self) -> tuple[str, ...]:
+        """Between two rounds: add the completed exchanges to the model, and return their peers.
+        Raises LearnerFailed, LearnerDied."""
+
+
 class Exchange(Protocol):
     """The exchanges of one run."""
 
@@ -137,7 +146,7 @@ class Exchange(Protocol):
         """This peer's earlier messages no longer belong to its model."""
 
     def on_rounds_skipped(self, rounds: int) -> None:
-        """This peer has jumped ahead by so many rounds."""
+        """This peer has jumped ahead by so many rounds, with its own model."""
 
     # Messages and requests from neighbours, at any time.
 

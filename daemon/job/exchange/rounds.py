@@ -7,7 +7,7 @@ Rules kept here:
   as `gathering` allows;
 - a round does not wait for a partner on a slow connection, but the two still announce their rounds,
   so that neither runs ahead. If the algorithm allows it, they exchange over several rounds
-  (`edges`);
+  (`slow_exchanges`);
 - some algorithms keep a sum over all peers (trackers, masses). When a peer joins or leaves, all
   peers restart this sum. Peers that have restarted do not mix with peers that have not: each
   announcement contains the `epoch`, a digest of the participating peers, and messages of another
@@ -18,19 +18,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import ClassVar
 
 import trio
 
 from daemon.job.exchange.copies import CHANGES, Copies
-from daemon.job.exchange.edges import ANSWER, ASK, Edges, Exchanged
+from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.gathering import Gathering
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import mixing_row, participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
+from daemon.job.exchange.slow_exchanges import SlowExchanges
 from daemon.job.exchange.slow_lines import SlowLines
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
@@ -46,11 +46,9 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.topics import MERGE
-from daemon.job.state.trust import NOT_FINITE
 from learner.job.sizes import weighs_records
-from learner.protocol.messages import Meet, Met
 from overlay.topology.mixing_graph import Row
-from overlay.transfer.data_link import Blob, FetchFailed
+from overlay.transfer.data_link import Blob
 from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Want
 
 # Messages up to this size are requested a round earlier, so that the request has arrived even if
@@ -74,7 +72,6 @@ class RoundExchange:
         local, nursery, run = setup.local, setup.nursery, setup.run
         job, ready, take_model = setup.job, setup.ready, setup.take_model
         self._local, self._run, self._job, self._ready = local, run, job, ready
-        self._learner = setup.learner
         self._slow = SlowLines()
         self._exchanged: tuple[str, ...] = ()  # see Gathered
         self.epoch = 0  # a digest of the participating peers
@@ -108,17 +105,15 @@ class RoundExchange:
             take_model=take_model,
             rounds=lambda: self.lead + 1,
         )
-        self._edges = Edges(
-            local,
-            nursery,
-            run=run,
-            ready=ready,
+        self._background = SlowExchanges(
+            setup,
+            inbox=self._inbox,
+            slow=self._slow,
+            gathering=self._gathering,
+            copies=self._copies,
             newest=self._newest,
-            accepts=self._gathering.is_slow,
-            share=lambda peer: self._ratio(peer) / (1 + self._ratio(peer)),
-            ratio=self._ratio,
-            check=None if self._copies is None else self._copies.check_whole,
         )
+        self._edges = self._background.edges
 
     @property
     def lead(self) -> int:
@@ -139,6 +134,7 @@ class RoundExchange:
         completed = self._local.progress.round
         match note:
             case Announce():
+                self._background.speeds.on_told(peer, note.line_s)
                 if note.round == completed + 1:
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
@@ -173,11 +169,7 @@ class RoundExchange:
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
         if want.stream in (ASK, ANSWER):
-            if not self._job.exchanges_over_rounds:
-                raise FetchFailed("this job has no exchanges over several rounds")
-            if self._copies is not None and not self._edges.is_busy:
-                await self._copies.take()
-            return self._edges.provide(peer, want.stream)
+            return await self._background.provide(peer, want.stream)
         if want.ahead:
             await self._receivers.wait_for(peer, want.version)
         if want.stream.startswith(CHANGES) and self._copies is not None:
@@ -194,8 +186,9 @@ class RoundExchange:
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round. The messages of faster neighbours are fetched while this peer trains."""
-        self._exchanged = await self._add_exchanges(self._edges.take_completed())
+        self._exchanged = await self.add_completed()
         self._slow.retry(number)
+        self._background.judge_own_line(number)
         view = self._local.view
         for peer in self._inbox.peers() - self._local.overlay.links.keys():
             if view.state(peer) is None:  # its link was lost and did not come back
@@ -217,13 +210,14 @@ class RoundExchange:
 
     def on_rounds_skipped(self, rounds: int) -> None:
         """Skipped rounds do not bring the next try of a slow connection nearer."""
+        self._withdraw_messages()
         self._slow.postpone(rounds)
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
         """Offer this peer's message, wait for the partners' messages, and mix them."""
         number, copies = trained.round, self._copies
         if trained.is_cut_off:
-            self.on_model_replaced()  # no neighbour gets the message of this round
+            self._withdraw_messages()  # no neighbour gets the message of this round
             gathered = Gathered()
         else:
             if trained.message is not None and copies is not None:
@@ -242,41 +236,24 @@ class RoundExchange:
             self._local.bytes_received += self._inbox.finish(number)
         return averaged
 
+    async def add_completed(self) -> tuple[str, ...]:
+        """See `SpansRounds`."""
+        return await self._background.add(self._edges.take_completed())
+
     async def finish_run(self) -> bool:
         """Wait for the open exchange over several rounds. Returns whether one was added."""
         self._inbox.close()
-        return bool(await self._add_exchanges(await self._edges.finish()))
+        return bool(await self._background.add(await self._edges.finish()))
 
     # Internals.
 
-    async def _add_exchanges(self, completed: Sequence[Exchanged]) -> tuple[str, ...]:
-        """Add completed exchanges over several rounds to the model. Returns the peers of those that
-        the learner accepted."""
-        for exchanged in completed:
-            self._on_completed(exchanged)
-        added = []
-        for exchanged in completed:
-            command = Meet(exchanged.peer, exchanged.offer.version, exchanged.weight)
-            reply, _ = await self._learner.call(command, Met, [exchanged.mine, exchanged.theirs])
-            if reply.rejected:
-                detail = "in an exchange over several rounds"
-                self._local.trust.refuse(exchanged.peer, NOT_FINITE, detail)
-            else:
-                added.append(exchanged.peer)
-        return tuple(added)
-
-    def _on_completed(self, exchanged: Exchanged) -> None:
-        """An exchange is complete; its connection may be fast enough for a round again."""
-        # In a round all partners share the connection, so it must be fast enough for all of them.
-        neighbours = len(self._local.view.states())
-        duration_s = exchanged.duration_s * neighbours
-        if self._copies is not None:  # from now on only changes are sent
-            round = self._local.progress.round + 1
-            duration_s = self._copies.on_exchanged(exchanged, round, neighbours)
-            if exchanged.peer not in self._local.overlay.links:
-                self._copies.forget(exchanged.peer)
-        if duration_s <= self._gathering.max_duration_s:
-            self._slow.forget(exchanged.peer)
+    def _withdraw_messages(self) -> None:
+        """The model stays, but its last message is outdated. Open exchanges go on, except those of
+        copies, which need the changes of all later rounds."""
+        if self._copies is None:
+            self._outbox.on_model_replaced()
+        else:
+            self.on_model_replaced()
 
     async def _exchange(self, number: int, local_s: float) -> Gathered:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
@@ -293,13 +270,11 @@ class RoundExchange:
             await self._copies.prepare(
                 [peer for peer in receivers if not self._gathering.is_slow(peer)]
             )
-        if self._job.exchanges_over_rounds:
-            slow_ones = [peer for peer in partners if self._gathering.is_slow(peer)]
-            if slow_ones and self._copies is not None and not self._edges.is_busy:
-                with suppress(FetchFailed):
-                    await self._copies.take()
-            self._edges.begin(slow_ones)
+        await self._background.begin(partners)
         received = await self._gathering.gather(number, partners, local_s)
+        await self._background.keep_pace(began - local_s)
+        if partners == receivers:  # along one-way edges, senders do not hear that a line is slow
+            self._background.measure(local_s)
         slow = tuple(p for p in partners if self._gathering.is_slow(p) and p not in received)
         notes = {peer: view.announced(peer, number) for peer in received}
         if weighs:
@@ -332,10 +307,6 @@ class RoundExchange:
         """The mixing rule; `push` if the sender determines the weights."""
         return "push" if self._job.traits.pushes else self._job.gossip.mixing
 
-    def _ratio(self, peer: str) -> float:
-        """How many times as much as this peer a neighbour counts."""
-        return self._local.sizes.ratio(peer) if weighs_records(self._job) else 1.0
-
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
         """This peer's row of the mixing matrix, the partners whose messages it mixes, and those
         that mix its message (the same partners unless the graph is directed)."""
@@ -350,9 +321,10 @@ class RoundExchange:
 
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
         """Tell all neighbours, because those without a part in this round also need its number."""
+        line_s = self._background.speeds.own_s
         for peer in self._local.overlay.links:
             pair = NOTHING if peer not in receivers else SLOW if peer in self._slow else MIX
-            note = Announce(self._run, number, pair, len(receivers), self.epoch, around)
+            note = Announce(self._run, number, pair, len(receivers), self.epoch, around, line_s)
             self._tell(peer, note)
         mixing = [peer for peer in receivers if peer not in self._slow]
         self._receivers.add(number, mixing, kept=self.lead + 1)

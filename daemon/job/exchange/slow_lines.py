@@ -26,9 +26,10 @@ class SlowLines:
 
     def __init__(self) -> None:
         self._lines: dict[str, Line] = {}
+        self.is_own_slow = False  # this peer's own line, and so every connection
 
     def __contains__(self, peer: str) -> bool:
-        return peer in self._lines and self._lines[peer].is_slow
+        return self.is_own_slow or (peer in self._lines and self._lines[peer].is_slow)
 
     def add(self, peer: str, number: int) -> None:
         """A transfer takes too long for round `number`: set the round of the next try."""

@@ -8,12 +8,13 @@ unmixed model is evaluated meanwhile, so the neighbours do not wait for that. Wi
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import repeat
 
 import trio
 
 from daemon.job.exchange.inbox import Gathered
-from daemon.job.exchange.interface import Averaged, Exchange, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Exchange, Setup, SpansRounds, Trained
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.monitors.evaluator import Evaluator
 from daemon.job.privacy.leak_meter import LeakMeter
@@ -52,6 +53,7 @@ class Rounds:
         local, learner, job, ready = setup.local, setup.learner, setup.job, setup.ready
         self._local, self._job, self._size_bytes = local, job, ready.message_bytes
         self._exchange, self._work, self._counter = exchange, work, counter
+        self._spanning = exchange if isinstance(exchange, SpansRounds) else None
         self._ledger, self._paces, self._lies = ledger, paces, lies
         self._lie_to: tuple[str, ...] = ()  # in this round
         self._leaks = LeakMeter(local, learner, run=setup.run, job=job, ready=ready)
@@ -103,6 +105,7 @@ class Rounds:
             return None
         self._unreported, partners = None, averaged.gathered.summed or partners
         counter.remember_company(partners, trio.current_time() - started)
+        averaged = await self._with_completed(averaged)
         await self._evaluator.after_mixing()
         return self._result(number, done, averaged, started=started, counted=before)
 
@@ -110,6 +113,13 @@ class Rounds:
         """After the last round, complete the open exchanges. Returns whether another peer's model
         was added."""
         return await self._exchange.finish_run()
+
+    async def _with_completed(self, averaged: Averaged) -> Averaged:
+        """Add the exchanges that ended during a round, before its model is evaluated and saved."""
+        if self._spanning is None or not (added := await self._spanning.add_completed()):
+            return averaged
+        gathered = replace(averaged.gathered, exchanged=averaged.gathered.exchanged + added)
+        return replace(averaged, gathered=gathered)
 
     def _tell_spent(self, is_spent: bool) -> None:
         """Tell the neighbours whether this peer will add no more updates, when that changes."""

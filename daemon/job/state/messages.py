@@ -28,7 +28,7 @@ LENIENT = "~"
 MERGES_SINCE = 15  # the protocol version
 JOBS_SINCE = 17
 PREPARATION_SINCE = FREEZING_SINCE = SIZES_SINCE = JOINT_SINCE = 18
-STATEMENTS_SINCE = 19
+STATEMENTS_SINCE = LINES_SINCE = 19
 STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
@@ -195,7 +195,8 @@ class Announce(Packed, frozen=True, tag="round"):
     that they do not wait for each other; NOTHING if the receiver is no partner in this round.
     `degree` is the sender's number of partners, and `epoch` a digest of the participating peers.
     `around`: in a job that weighs records, those of the sender and its partners
-    (`learner.job.sizes`).
+    (`learner.job.sizes`). `line_s`: how long a message takes over the sender's line, 0 if unknown
+    (`exchange.line_speeds`).
     """
 
     run: str
@@ -204,9 +205,12 @@ class Announce(Packed, frozen=True, tag="round"):
     degree: int
     epoch: int = 0
     around: Annotated[float, since(SIZES_SINCE)] = 0.0
+    line_s: Annotated[float, since(LINES_SINCE)] = 0.0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)
+        if not 0 <= self.line_s < math.inf:  # also refuses NaN
+            raise ValueError("out of range")
         if self.pair not in (MIX, SLOW, NOTHING):
             raise ValueError("unknown kind of pair")
         if not 0 <= self.degree < 2**32 or not 0 <= self.epoch < 2**53:

@@ -106,7 +106,7 @@ class CatchUp:
     def _rejoin(self, leaders: tuple[str, ...]) -> None:
         """Jump to the round of the `leaders` with this peer's own model."""
         before = self._local.progress.round
-        self._counter.continue_at(self._bootstrapper.take_up_round(leaders))
+        self._counter.end_round(self._bootstrapper.take_up_round(leaders), counts=True)
         self._exchange.on_rounds_skipped(self._local.progress.round - before)
         self._local.report("train.rejoined", {"round": self._local.progress.round, "from": before})
         self._local.send_state()

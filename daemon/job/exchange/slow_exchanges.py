@@ -1,0 +1,163 @@
+"""The exchanges of a lockstep run over connections that are too slow for a round (`edges`).
+
+Rules kept here:
+- once one of its connections is too slow for a round, a peer on a slow line (`line_speeds`)
+  exchanges with all its partners in this way, in turn. Until then, it mixes in every round;
+- if a partner's line is slow as well, it lets an exchange last about SPAN rounds at most. Otherwise
+  a few fast sites could end the job before the many slow ones have mixed;
+- a peer on a fast line serves two slow lines at a time. Where several lines are slow, a step is a
+  third of the difference instead of a half, so that two steps give the mean of three models.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from daemon.job.exchange.copies import Copies
+from daemon.job.exchange.edges import Edges, Exchanged
+from daemon.job.exchange.gathering import Gathering
+from daemon.job.exchange.inbox import Inbox
+from daemon.job.exchange.interface import Setup
+from daemon.job.exchange.line_speeds import LineSpeeds
+from daemon.job.exchange.slow_lines import SlowLines
+from daemon.job.state.trust import NOT_FINITE
+from learner.job.references import is_code_reference
+from learner.job.sizes import weighs_records
+from learner.protocol.messages import Meet, Met
+from overlay.transfer.data_link import Blob, FetchFailed
+
+# Rounds. With more, slow sites drift further between two exchanges; with one, all wait for them.
+SPAN = 2
+# Each open exchange holds two messages in memory.
+AT_ONCE = 2
+
+
+class SlowExchanges:
+    """Opens the exchanges over several rounds, and adds them to the model."""
+
+    def __init__(
+        self,
+        setup: Setup,
+        *,
+        inbox: Inbox,
+        slow: SlowLines,
+        gathering: Gathering,
+        copies: Copies | None,
+        newest: Callable[[str], Blob | None],
+    ) -> None:
+        """`newest(peer)`: this peer's last message for a neighbour, whole."""
+        self._local, self._job, self._learner = setup.local, setup.job, setup.learner
+        self._inbox, self._slow, self._gathering, self._copies = inbox, slow, gathering, copies
+        self._partners: Sequence[str] = ()
+        self.speeds = LineSpeeds()
+        self.edges = Edges(
+            setup.local,
+            setup.nursery,
+            run=setup.run,
+            ready=setup.ready,
+            newest=newest,
+            # After a return, a request may arrive before the announcement that says `slow`.
+            accepts=lambda peer: gathering.is_slow(peer) or bool(self.speeds.slow_ones([peer])),
+            share=self._share,
+            ratio=self._ratio,
+            at_once=lambda: AT_ONCE if self._are_several_slow and not slow.is_own_slow else 1,
+            check=None if copies is None else copies.check_whole,
+        )
+
+    async def provide(self, peer: str, stream: str) -> Blob:
+        """See `Edges.provide`."""
+        if not self._job.exchanges_over_rounds:
+            raise FetchFailed("this job has no exchanges over several rounds")
+        if self._copies is not None and not self.edges.is_busy:
+            await self._copies.take()
+        return self.edges.provide(peer, stream)
+
+    # The steps of a round.
+
+    def judge_own_line(self, number: int) -> None:
+        """Round `number` begins: decide whether all connections are slow in it."""
+        is_left_out = self._slow.is_own_slow or any(map(self._gathering.is_slow, self._partners))
+        self._slow.is_own_slow = is_left_out and self.speeds.is_slow(self.speeds.own_s)
+        if self._slow.is_own_slow:
+            for peer in self._inbox.peers():
+                self._inbox.cancel(peer, number)
+
+    async def begin(self, partners: Sequence[str]) -> None:
+        """After the round's message was made available: ask the partners on slow connections."""
+        if not self._job.exchanges_over_rounds:
+            return
+        self._partners = partners
+        slow_ones = [peer for peer in partners if self._gathering.is_slow(peer)]
+        if slow_ones and self._copies is not None and not self.edges.is_busy:
+            with suppress(FetchFailed):
+                await self._copies.take()
+        self.edges.begin(slow_ones)
+
+    async def keep_pace(self, began_s: float) -> None:
+        """Extend a round whose training `began_s`, if exchanges would take over SPAN rounds."""
+        if self._slow.is_own_slow and self._are_several_slow:
+            with trio.move_on_at(began_s + self.speeds.own_s / SPAN):
+                while not self.edges.has_completed:
+                    await self._local.changed()
+
+    def measure(self, local_s: float) -> None:
+        """Measure this peer's line by the last transfer from each partner."""
+        # Changes of copies differ in size, a class from outside may only know how to add half of a
+        # difference, and a pair of a changing graph does not stay together for an exchange.
+        is_plain = self._copies is None and not is_code_reference(self._job.algorithm.name)
+        if not is_plain or not self._partners or self._local.overlay.graph.topology.period > 1:
+            return
+        transfers = []
+        for peer in self._partners:
+            both = self._inbox.transfer(peer), self.edges.last_transfer(peer)
+            transfers += sorted(filter(None, both), key=lambda one: one.began_s)[-1:]
+        self.speeds.measure(transfers, work_s=local_s / len(self._partners))
+
+    async def add(self, completed: Sequence[Exchanged]) -> tuple[str, ...]:
+        """Add completed exchanges to the model. Returns the peers of those that the learner
+        accepted."""
+        for exchanged in completed:
+            self._on_completed(exchanged)
+        added = []
+        for exchanged in completed:
+            command = Meet(exchanged.peer, exchanged.offer.version, exchanged.weight)
+            reply, _ = await self._learner.call(command, Met, [exchanged.mine, exchanged.theirs])
+            if reply.rejected:
+                detail = "in an exchange over several rounds"
+                self._local.trust.refuse(exchanged.peer, NOT_FINITE, detail)
+            else:
+                added.append(exchanged.peer)
+        return tuple(added)
+
+    # Internals.
+
+    def _on_completed(self, exchanged: Exchanged) -> None:
+        """An exchange is complete; its connection may be fast enough for a round again."""
+        # In a round all partners share the connection, so it must be fast enough for all of them.
+        neighbours = len(self._local.view.states())
+        duration_s = exchanged.duration_s * neighbours
+        if self._copies is not None:  # from now on only changes are sent
+            round = self._local.progress.round + 1
+            duration_s = self._copies.on_exchanged(exchanged, round, neighbours)
+            if exchanged.peer not in self._local.overlay.links:
+                self._copies.forget(exchanged.peer)
+        if duration_s <= self._gathering.max_duration_s:
+            self._slow.forget(exchanged.peer)
+
+    @property
+    def _are_several_slow(self) -> bool:
+        """Whether several of the lines of this peer and its partners are slow."""
+        return self._slow.is_own_slow + self.speeds.slow_ones(self._partners) > 1
+
+    def _share(self, peer: str) -> float:
+        """Earlier versions, which tell no time of their line, always take the mean of two."""
+        of_two = self._ratio(peer) / (1 + self._ratio(peer))
+        is_less = self._are_several_slow and self.speeds.of(peer)
+        return of_two * 2 / (1 + AT_ONCE) if is_less else of_two
+
+    def _ratio(self, peer: str) -> float:
+        """How many times as much as this peer a neighbour counts."""
+        return self._local.sizes.ratio(peer) if weighs_records(self._job) else 1.0
