@@ -11,7 +11,7 @@ from typing import Any
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
-from learner.job.analysis import KINDS
+from learner.job.analysis import KINDS, without_complete_rows
 from learner.job.columns import group_column
 
 Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is not shown
@@ -198,7 +198,7 @@ def lacking(answer: dict[str, Any]) -> str | None:
     if not (names := [n for n in answer.get("unmeasured", ()) if n in inputs or n in terms]):
         return None
     is_out = asked.get("regression", "none") != "none" and not {*names}.isdisjoint(terms)
-    follows = ", so your whole site is left out of the regression" * is_out
+    follows = f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}" * is_out
     return f"{', '.join(names)}: not measured here{follows}"
 
 

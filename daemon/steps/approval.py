@@ -72,7 +72,8 @@ def _changes(answer: View) -> Iterator[str]:
 
 def _risks(answer: View) -> Iterator[str]:
     job = answer["job"]
-    yield "Your file stays on this computer."
+    if not answer.get("code"):
+        yield "Your file stays on this computer."
     if job["privacy"]["mechanism"] != "none":
         yield NOISE.format(job["privacy"]["epsilon"])
     elif not job["statistics"]["only"]:

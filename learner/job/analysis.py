@@ -20,6 +20,13 @@ TIME_STEPS = 500
 Mistake = tuple[str, str, str]  # the key, what is wrong, and what would be right
 
 
+def without_complete_rows(*, is_secure: bool) -> str:
+    """What follows for the regression if each row of a site lacks one of its columns."""
+    if is_secure:
+        return "the whole study gets no regression, because it has secure aggregation"
+    return "your whole site is left out of the regression"
+
+
 @dataclass(frozen=True, slots=True)
 class Analysis:
     """A job's section [statistics], with the defaults that follow from its `columns`."""

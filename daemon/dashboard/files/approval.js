@@ -3,7 +3,7 @@
 
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
-import { facts, h, list, notes } from "./elements.js";
+import { $, facts, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { capital } from "./words.js";
 
@@ -13,7 +13,7 @@ export function terms({ summary, warnings, parts, code }) {
     ".stack.terms",
     summary.length > 0 && h(".note.stack.close", h("h2", "In short"), list(summary)),
     notes(warnings, "attention"),
-    h(".row.apart", h("h2", "In full"), h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
+    h(".row.apart", h("h2", summary.length ? "In full" : "Who takes part"), h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
     parts.map(part),
     code && h("pre", { tabIndex: 0 }, code),
   );
@@ -21,7 +21,7 @@ export function terms({ summary, warnings, parts, code }) {
 
 // The `content` to read, and the `act` that approves it.
 export function approvalForm(approval) {
-  const later = h("input", { id: "later", type: "checkbox" });
+  const later = h("input", { id: "later", type: "checkbox", checked: $("later")?.checked });
   const act = async () => {
     const { warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });

@@ -39,7 +39,7 @@ from learner.drafts.proposals.candidates import MOST_VALUES, shares_in
 from learner.drafts.proposals.doubts import doubts_about
 from learner.drafts.shares import far_shares
 from learner.errors import LearnerError
-from learner.job.analysis import Analysis
+from learner.job.analysis import Analysis, without_complete_rows
 from learner.job.choices import CODES
 from learner.job.columns import ALL_COLUMNS, YES_OR_NO, Column, OwnTable, read
 from learner.job.proposal import matching_of, merged
@@ -50,7 +50,6 @@ from learner.questions import ShowData, ShowDraft, Shown
 SHOWN_ROWS, LONGEST_CELL = 5, 200  # characters
 # The lines of a check that describe the samples, and ask nothing of the owner.
 ROUTINE = re.compile(r"each has |classes: |fits the job|.* features of each$")
-NO_REGRESSION = "your whole site is left out of the study's regression"
 
 View = dict[str, Any]
 
@@ -205,13 +204,14 @@ def _on_regression(found: Fit, job: Job) -> list[str]:
     """Notes on the rows that it leaves out, because they lack one of its columns."""
     terms = Analysis.of(job).terms if job.statistics.regression != "none" else []
     gaps = {name: numpy.isnan(found.values[name]) for name in terms if name in found.values}
+    follows = without_complete_rows(is_secure=job.privacy.secure_aggregation)
     if empty := [name for name, rows in gaps.items() if rows.all()]:
-        rest = "the model still learns from your other columns. " * job.trains
-        ask = f"{rest.capitalize()}Tell the study's contact before you go on"
-        return [f"{name}: without this column, {NO_REGRESSION}. {ask}" for name in empty]
+        rest = "The model still learns from your other columns. " * job.trains
+        ask = f"{rest}Tell the study's contact before you go on"
+        return [f"{name}: without this column, {follows}. {ask}" for name in empty]
     lacking = numpy.any([*gaps.values()], axis=0)
     if lacking.all():
-        return [f"every row lacks a value, so {NO_REGRESSION}"]
+        return [f"every row lacks a value, so {follows}"]
     return [f"rows that lack a value ({lacking.sum():,}) are left out of the regression"] * bool(
         lacking.any()
     )

@@ -296,15 +296,16 @@ async def test_a_partner_answers_all_doubts_for_each_file(peers):
 @pytest.mark.parametrize("is_marked", [True, False])
 async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out(peers, is_marked):
     async with peers(certified=True) as start:
-        await founder(start, statistics=True)
+        await founder(start, statistics=True, secure_aggregation=is_marked)
+        follows = "study gets no regression" if is_marked else "whole site is left out"
         b = await start("b", site="South")
         await b.until(lambda: b.job.posted)
         await choose(b, ward() if is_marked else re.sub(r"\n\d+", "\n", ward()))
         found = await b.call("steps.match", columns={"age": {"unmeasured": is_marked}})
-        assert "whole site is left out" in found["match"]["columns"][0]["notes"][-1]
+        assert follows in found["match"]["columns"][0]["notes"][-1]
         await b.call("steps.use")
         found = await b.call("steps.approval", again=True)
-        assert re.match("age: .* left out of the regression", found["warnings"][0])
+        assert re.match(f"age: .* {follows}", found["warnings"][0])
         assert {"label": "from", "text": "chol, sex"} in found["parts"][1]["lines"]
         b.job.study.answer = {"notes": ["The regression learns nothing from South."]}
         assert beside_answer(b.job)["warnings"] == b.job.study.answer["notes"]
