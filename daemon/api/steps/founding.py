@@ -14,6 +14,7 @@ import trio
 
 from daemon.advice.secure_sums import promises
 from daemon.api.job.posting import checked_job, post
+from daemon.api.steps.approval import view_of
 from daemon.api.steps.data import (
     check_answered,
     chosen_data,
@@ -29,7 +30,6 @@ from daemon.config.remembered import remember_also
 from daemon.control.declaring import method
 from daemon.job.bases.job_base import described
 from daemon.node import Node
-from daemon.steps.approval import view_of
 from daemon.steps.state import Form, View
 from gossipd.inputs.columns import one_line
 from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, sites_needed

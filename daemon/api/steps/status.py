@@ -13,6 +13,7 @@ from typing import Any
 from daemon.advice import consent, roster, secure_sums
 from daemon.advice.headline import Headline, headline
 from daemon.api.job.posting import show
+from daemon.api.steps.approval import view_of
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.control.errors import refused
@@ -21,7 +22,6 @@ from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
 from daemon.steps import doubts
 from daemon.steps.answer import beside_answer
-from daemon.steps.approval import view_of
 from daemon.steps.state import Chosen, View
 from daemon.steps.wording import OPTIONS, for_page
 from learner.job.choices import KINDS
@@ -137,6 +137,9 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
         return Headline("quiet", OWN_TURN[step])
     if step == "approve":
         return Headline("attention", "The study waits for your approval.", _why_again(job))
+    own = [site.state for site in job.local.progress.roster if site.peer == node.overlay.my_id]
+    if state == "stopped" and own == [Standing.NOT_APPROVED] and job.board.approval.run == job.run:
+        return Headline("quiet", "You have approved the study.")  # its session has yet to notice
     found, awaited = headline(node, job), roster.awaited_sites(job)
     if job.posted is None and found.tone == "quiet":
         return Headline("quiet", "This site waits for the study to arrive from the others.")
