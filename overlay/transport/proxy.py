@@ -35,7 +35,7 @@ MAX_ANSWER_BYTES = 16 * 1024
 # How long to wait for a direct connection before the proxy is asked.
 DIRECT_S = 1.0
 REFUSED_S = 3600.0  # directories usually count wrong passwords for half an hour
-FIRST_ANSWER_S = 2.0  # a proxy that takes longer has accepted the password, and is connecting
+FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
 PORTS = {"http": 80, "https": 443}
 FORM = "set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT, with special characters as in URLs"
 UNUSABLE = f"the proxy is not used, because its address is no valid http:// or https:// URL; {FORM}"
@@ -59,7 +59,8 @@ class _Experience:
     failure: str = ""
     refusal: str = ""
     refused_at: float = -math.inf
-    first_answer: trio.Event | None = None
+    accepts_password: bool = False
+    turn: trio.Lock = field(default_factory=trio.Lock)
     reaches: set[tuple[str, int]] = field(default_factory=set)
 
 
@@ -130,14 +131,20 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     """A stream to host:port. Raises ProxyFailed."""
     if (parts := _parts(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
+    known = _known()
+    async with known.turn:
+        if trio.current_time() < known.refused_at + REFUSED_S:
+            raise ProxyFailed(known.refusal)
+        if parts.username and not known.accepts_password:
+            # A dial that gave up earlier would miss the refusal.
+            with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
+                return await _tunnel(parts, host, port)
+            known.accepts_password = True
+    return await _tunnel(parts, host, port)
+
+
+async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
     known, name = _known(), parts.hostname or ""
-    if known.first_answer is not None:
-        with trio.move_on_after(FIRST_ANSWER_S):
-            await known.first_answer.wait()
-    if trio.current_time() < known.refused_at + REFUSED_S:
-        raise ProxyFailed(known.refusal)
-    if (answered := known.first_answer) is None:
-        answered = known.first_answer = trio.Event()
     async with contextlib.AsyncExitStack() as unless_open:
         try:
             stream: trio.abc.Stream = await trio.open_tcp_stream(
@@ -158,15 +165,14 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
                 else "it has closed"
             )
             raise ProxyFailed(f"the connection to the proxy {name} has failed: {why}") from None
-        finally:
-            answered.set()
+        known.accepts_password = not status.startswith("407")
         if status.startswith("2"):
             unless_open.pop_all()
             return stream
         said = f"the proxy {name} refused the connection: {status}"
         said += f"; {REMEDIES[status[:3]]}" if status[:3] in REMEDIES else ""
         if status.startswith("407") and parts.username:
-            known.refusal, known.refused_at, known.first_answer = said, trio.current_time(), None
+            known.refusal, known.refused_at = said, trio.current_time()
             log.warning("%s. This password is not sent again for an hour", said)
         raise ProxyFailed(said)
 

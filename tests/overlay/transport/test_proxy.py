@@ -138,12 +138,15 @@ def test_a_proxy_that_cannot_be_used_is_named(run, environment, direct, url):
     assert "secret" not in str(raised.value)
 
 
-def test_a_wrong_password_is_named_and_sent_once(run, environment, direct, monkeypatch):
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_a_wrong_password_is_named_and_sent_once(run, environment, direct, monkeypatch, gives_up):
     monkeypatch.setattr(proxy, "FIRST_ANSWER_S", 60)
     direct.error, asked = OSError("Network is unreachable"), []
+    impatient = trio.CancelScope()
 
     async def refuse(stream):
         asked.append(stream)
+        impatient.cancel()
         await a_proxy([], b"HTTP/1.1 407 Who are you\r\n\r\n", stream)
 
     async def dial():
@@ -155,6 +158,9 @@ def test_a_wrong_password_is_named_and_sent_once(run, environment, direct, monke
         async with trio.open_nursery() as nursery:
             (listener,) = await nursery.start(partial(trio.serve_tcp, refuse, 0, host="127.0.0.1"))
             environment(https_proxy=f"bob:wrong@127.0.0.1:{listener.socket.getsockname()[1]}")
+            if gives_up:
+                with impatient:
+                    await dial()
             async with trio.open_nursery() as dials:
                 for _ in range(4):
                     dials.start_soon(dial)
