@@ -29,6 +29,7 @@ from daemon.advice.identity_watch import watch_identity
 from daemon.api.service import ControlApi
 from daemon.catalogue import LEFT
 from daemon.config.settings import DEFAULT_PORT, Config
+from daemon.control.auditing import note_policy
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
@@ -93,10 +94,8 @@ async def run_node(
     _allow_many_files()
     with _own(config.data_dir):
         store = _open_store(config.data_dir)
-        given = {"data": config.data.source, "submits": job.name if job else ""}
-        audit.note(
-            config.data_dir, "start", version=VERSION, joins=bool(config.overlay.join), **given
-        )
+        given = {"joins": bool(config.overlay.join), "submits": job.name if job else ""}
+        audit.note(config.data_dir, "start", version=VERSION, **given)
         try:
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
@@ -107,6 +106,7 @@ async def run_node(
                 while previous is None or previous.wants_restart:
                     # Keep the settings that were reloaded.
                     config = config if previous is None else previous.config
+                    note_policy(config, Config())
                     async with _open_node(config, store, credentials, control, read_config) as node:
                         await _serve_control(control, node)
                         if previous is None:

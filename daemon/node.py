@@ -13,6 +13,7 @@ import trio
 from daemon.catalogue import Catalogue
 from daemon.config.loading import reloaded
 from daemon.config.settings import Config, OverlaySettings
+from daemon.control.auditing import note_policy
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
@@ -177,7 +178,9 @@ class Node:
             self.events.add("config.rejected", {"reason": reason})
             log.error("the configuration is not reloaded: %s", reason)
             return
-        self.config, waits = reloaded(self.config, config)
+        config, waits = reloaded(self.config, config)
+        note_policy(config, self.config)
+        self.config = config
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
         _limit(self.overlay, self.config.overlay)

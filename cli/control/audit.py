@@ -85,7 +85,8 @@ def _entries(entries: list[dict[str, Any]]) -> str:
     for one in entries:
         action = str(one["action"])
         what = f"{WORDS[action]} ({action})" if action in WORDS else action
-        details = ", ".join(f"{key}={value}" for key, value in one["details"].items() if value)
+        given = (pair for pair in one["details"].items() if pair[1] or action == "settings")
+        details = ", ".join(f"{key}={value}" for key, value in given)
         rows.append((one["number"], one["time"], one["who"], what, one["job"], details))
     return table(("ENTRY", "WHEN", "WHO", "WHAT", "JOB", "DETAILS"), rows)
 

@@ -66,7 +66,8 @@ def add_flags(parser: Any) -> None:
         "--data-dir", help="folder for keys, state and checkpoints; default: $XDG_DATA_HOME/gossipd"
     )
     add("--forget", action="store_true", help="start without what the data directory remembers of"
-        " earlier starts: data, column settings, privacy limits and --config")  # fmt: skip
+        " earlier starts: data, column settings, privacy limits, --outbound-only"
+        " and --config")  # fmt: skip
     add("--listen", metavar="HOST:PORT", help="address for other peers; port 0: any free port")
     add(
         "--outbound-only",

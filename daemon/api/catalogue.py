@@ -7,6 +7,7 @@ from typing import Any
 from daemon.advice.secure_sums import LEAVING
 from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
 from daemon.catalogue import Terms, has_revoked_author
+from daemon.control.auditing import note_run
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
@@ -48,6 +49,7 @@ async def add(
         added = await node.catalogue.add(parsed, Terms(True, data, script, priority))
     except (NotAnAuthor, JobRejected) as error:
         raise refused(str(error)) from None
+    note_run(node.config.data_dir, added.name, added.run)
     return _answer(added)
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from daemon import api
 from daemon.api.dashboard import Dashboard
 from daemon.control.auditing import Auditor
-from daemon.control.declaring import DECLARED, about, method
+from daemon.control.declaring import DECLARED, about, method, subjects_of
 from daemon.control.jsonrpc import Method, document
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
@@ -35,7 +35,8 @@ def table(
     if auditor is None:
         return found
     meant = f"{job.name} {job.run}" if job.posted else ""
-    return {name: auditor.around(one, meant) for name, one in found.items()}
+    of_job = {name for name, one in declared().items() if LocalJob in subjects_of(one.handler)}
+    return {name: auditor.around(one, meant * (name in of_job)) for name, one in found.items()}
 
 
 @method("rpc.discover", read_only=True)

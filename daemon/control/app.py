@@ -93,10 +93,16 @@ class ControlApp:
     async def _http(
         self, scope: dict[str, Any], receive: Receive, send: Send, right: Right
     ) -> None:
+        async def receive_if_admitted() -> Any:
+            message = await receive()
+            if message["type"] == "http.request" and message.get("body"):
+                self._access.admit(scope)  # its token may have been revoked meanwhile
+            return message
+
         path, job = _split(scope["path"])
         match scope["method"], path:
             case "POST", "/rpc":
-                if (body := await read_body(receive)) is None:
+                if (body := await read_body(receive_if_admitted)) is None:
                     return
                 methods = await self._methods(job)
                 text = await answer(body, methods, read_only=right is Right.READ_ONLY)
@@ -109,8 +115,9 @@ class ControlApp:
                 await reply(send, 405, "POST a JSON-RPC request, or open a websocket\n")
             case _ if path in PATHS and self._transfers is not None:
                 methods = await self._methods(job)
+                source = receive_if_admitted if scope["method"] == "PUT" else receive
                 await self._transfers.serve(
-                    scope, receive, send, path=path, methods=methods, right=right
+                    scope, source, send, path=path, methods=methods, right=right
                 )
             case _:
                 await reply(

@@ -15,11 +15,13 @@ import logging
 from collections.abc import AsyncIterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from daemon.config.settings import Config
 from daemon.control.errors import Code, RpcError
 from daemon.control.jsonrpc import Method
 from daemon.storage import audit
@@ -32,7 +34,14 @@ SHOWN = {
     *("run", "runs", "name", "names", "peer", "members", "site", "without", "role", "uses"),
     *("path", "folder", "data", "upload", "kind", "best", "later", "code", "unseen", "fresh"),
     *("continues", "epsilon", "version", "shown", "read_only", "number", "ttl_s", "remote"),
+    "address",
 }
+# The settings that decide what others may do with this site's data.
+POLICY = (
+    *("learner.approve", "learner.allow", "learner.code", "learner.jobs_from"),
+    *("share.metrics", "share.least_records", "overlay.outbound_only", "control.tcp"),
+    *("privacy.require", "privacy.epsilon", "privacy.secure_aggregation", "data.source"),
+)
 MAX_CHARACTERS, MAX_ITEMS = 200, 64
 ALWAYS_POSSIBLE = (
     *("node.stop", "overlay.leave", "job.leave", "train.stop", "train.pause", "train.block"),
@@ -102,8 +111,20 @@ class Auditor:
             ) from None
 
 
+def note_run(data_dir: Path, name: str, run: str) -> None:
+    """Record the run that a call has made; its own entry was written before that was known."""
+    audit.note(data_dir, "submitted", who=WHO.get(), job=f"{name} {run}")
+
+
+def note_policy(config: Config, before: Config) -> None:
+    """Record the settings of POLICY that differ from those `before`."""
+    values = {key: attrgetter(key)(config) for key in POLICY}
+    if changed := {k: _shown(v) for k, v in values.items() if v != attrgetter(k)(before)}:
+        audit.note(config.data_dir, "settings", **changed)
+
+
 def _shown(value: object) -> object:
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):
         return [_shown(str(one)) for one in value[:MAX_ITEMS]]
     if value is None or isinstance(value, int | float):
         return value

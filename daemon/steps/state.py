@@ -18,8 +18,9 @@ from typing import Any, Literal
 import msgspec
 import trio
 
+from daemon.storage import audit
 from daemon.storage.uploads import ID, Uploads
-from learner.job.data_sources import path_of, upload_with
+from learner.job.data_sources import missing_path, path_of, upload_with
 from learner.questions import DraftJob
 from overlay.identity.keys import write_secret
 
@@ -133,9 +134,10 @@ class Steps:
         self.state = state
 
     def tidy(self, source: str) -> None:
-        """At a start with these data, when no upload is arriving: delete all that are unused."""
+        """At a start with these data, when no upload is arriving: delete all that are unused.
+        The one in use goes only if other data have replaced it, not after a typing error."""
         in_use = upload.name if (upload := upload_with(path_of(source))) else ""
-        if in_use != self.state.in_use:
+        if in_use != self.state.in_use and path_of(source) and not missing_path(source):
             self.state = replace(self.state, in_use=in_use, empty=[])
         self.delete_unused({folder.name for folder in self.uploads.folder.glob("*")})
 
@@ -145,4 +147,5 @@ class Steps:
             if ID.fullmatch(folder.name) and folder.name not in self.state.uploads:
                 with suppress(FileNotFoundError):  # a download has deleted it meanwhile
                     if folder.name in before or time.time() - folder.stat().st_mtime > UNCLAIMED_S:
+                        audit.note(self.uploads.folder.parent, "upload.delete", upload=folder.name)
                         self.uploads.remove(folder.name)

@@ -27,6 +27,7 @@ from typing import Any
 log = logging.getLogger("gossipd")
 
 FILE, HEAD = "audit.jsonl", "audit.head"
+NO_HEAD = "head_was_missing"  # in the details of the next entry
 VERSION = 1
 KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
 TAIL_BYTES = 1 << 20  # more than two entries
@@ -51,6 +52,8 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         *lines, torn = file.read().split(b"\n")
         number, previous = _head(data_dir)
         if lines and (last := _entry(lines[-1])) and last["number"] > number:
+            if not number:
+                details = {**details, NO_HEAD: True}
             number, previous = last["number"], last["hash"]
         entry = {
             "version": VERSION,
@@ -70,14 +73,16 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         with open(_opened(data_dir / HEAD), "r+b") as head:  # in place, which a full disk allows
             head.write(f"{number + 1:12} {entry['hash']}\n".encode())
             head.truncate()
+            if not number:  # an old one does no harm after a crash, but a missing one does
+                os.fsync(head.fileno())
     return number + 1
 
 
-def note(data_dir: Path, action: str, **details: Any) -> None:
-    """Add an entry of this process's user, who has the directory anyway. If that fails, warn: a
+def note(data_dir: Path, action: str, *, who: str = "", job: str = "", **details: Any) -> None:
+    """Add an entry, by default of this process's user. If that fails, warn: a
     failing disk must not prevent a backup."""
     try:
-        append(data_dir, user(), action, "", details)
+        append(data_dir, who or user(), action, job, details)
     except OSError as error:
         log.warning("the audit log lacks this %s: %s", action, error.strerror or error)
 
@@ -100,6 +105,8 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
             problems.append(f"entry {entry['number']} was changed")
         elif entry["previous"] != (entries[-1]["hash"] if entries else ""):
             problems.append(f"entries before {entry['number']} were removed or changed")
+        elif NO_HEAD in entry["details"]:
+            problems.append(f"{HEAD} was missing, so entries before {entry['number']} may be too")
         entries.append(entry)
     if head[0] and not any((one["number"], one["hash"]) == head for one in entries):
         problems.append(f"entry {head[0]}, the newest, was removed or changed")

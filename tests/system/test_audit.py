@@ -23,6 +23,7 @@ def test_the_log_names_each_person_and_outlasts_a_backup(tmp_path_factory, capsy
         as_ann = ("--url", peer.call("node.info")["control"][1], "--token-file", token)
         assert ctl(*as_ann, "invite")[0] == 0
         assert ctl(*as_ann, "token", "issue", "bob")[0] == 4
+        run = peer.call("job.submit", job={"name": "ward"})["run"]
         peer.call("token.revoke", name="ann")
         assert ctl(*as_ann, "status")[0] == 4
         back_up(peer.data_dir, folder / "copy.tar")
@@ -35,7 +36,11 @@ def test_the_log_names_each_person_and_outlasts_a_backup(tmp_path_factory, capsy
         for who in (audit.user(), "token ann")
     }
     assert code == 0
-    assert by[audit.user()] == ["start", "token.issue", "token.revoke", "backup", "restore"]
+    assert by[audit.user()] == [
+        *("start", "settings", "token.issue", "job.submit", "submitted"),
+        *("token.revoke", "backup", "restore"),
+    ]
     assert by["token ann"] == ["network.invite", "token.issue", "failed"]
+    assert [e["job"] for e in entries if e["action"] == "submitted"] == [f"ward {run}"]
     assert token.read_text().strip() not in lines
     assert ctl("--data-dir", folder / "p", "audit", "--has", entries[-1]["hash"])[0] == 1

@@ -13,6 +13,7 @@ import trio
 from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
 from daemon.config.settings import Config
+from daemon.control.auditing import note_run
 from daemon.control.declaring import method
 from daemon.control.errors import job_invalid, refused
 from daemon.job.bases.job_base import described
@@ -221,6 +222,7 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
         posted = await job.submit(settings)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(str(error)) from None
+    note_run(job.config.peer_dir, settings.name, posted.run)
     answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"

@@ -236,9 +236,9 @@ async def unused_invitations(node: Node) -> dict[str, View]:
 
 @method("steps.approval", read_only=True)
 async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[str, Any] | None:
-    """What `gossipctl job approve` shows, in titled `parts`, after a `summary` and `warnings`. Null
-    if nothing is to be approved, unless the owner wants to read it `again`.
+    """What `gossipctl job approve` shows, in titled `parts`, after a `summary` and `warnings`.
 
+    Null if nothing is to be approved, unless the owner wants to read it `again`.
     `params` are those of job.approve for an owner who has read the parts and the `code`."""
     answer = await show(node, job)
     if not (answer["job"] if again else consent.waits_for_owner(answer)):

@@ -348,7 +348,9 @@ async def test_a_start_deletes_the_uploads_that_are_neither_in_use_nor_chosen(pe
         await choose(a, ward())
         place(a, "left behind.csv")[1].touch()
         state, folder = a.node.steps.state, a.node.steps.uploads.folder
-        for source, kept in (a.node.config.data.source, state.uploads), ("", {state.chosen.upload}):
+        (other := folder.parent / "other.csv").touch()
+        for source in a.node.config.data.source, "", "csv:typo.csv", f"csv:{other}":
+            kept = {state.chosen.upload} if other.name in source else state.uploads
             Steps(a.config.data_dir).tidy(source)
             assert {file.parent.name for file in folder.glob("*/*")} == kept
 

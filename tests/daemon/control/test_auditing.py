@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.api import methods
-from daemon.control.auditing import WHO, Auditor
+from daemon.config.settings import Config, NodeSettings
+from daemon.control.auditing import WHO, Auditor, note_policy
 from daemon.control.errors import RpcError
 from daemon.storage import audit
 
@@ -30,9 +31,11 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     job, seen = SimpleNamespace(posted=True, name="ward", run="1-a"), []
     WHO.set("token ann")
     for name, one in methods.table(None, job, None, Auditor(tmp_path)).items():
-        seen += [("token ann", name, "ward 1-a")] * (not one.read_only)
+        seen += [("token ann", name)] * (not one.read_only)
         found = await one.handler(text="secret", peer="gossipd-ticket-secret")
-        assert [(e["who"], e["action"], e["job"]) for e in found] == seen
+        assert [(e["who"], e["action"]) for e in found] == seen
+    jobs = {entry["action"]: entry["job"] for entry in found}
+    assert (jobs["job.approve"], jobs["token.issue"]) == ("ward 1-a", "")
     assert len(seen) > 40
     assert "secret" not in (tmp_path / audit.FILE).read_text()
 
@@ -68,3 +71,18 @@ async def test_without_an_entry_nothing_leaves_but_the_owner_can_stop(tmp_path, 
             pytest.fail("it was exported")
     async with Auditor(tmp_path).recorded("node.stop", "", {}):
         assert "node.stop" in caplog.text
+
+
+def test_an_end_that_was_removed_with_the_head_stays_noticed(log):
+    log.write_text(log.read_text().splitlines(keepends=True)[0])
+    (log.parent / audit.HEAD).unlink()
+    for _ in range(3):
+        assert "missing" in audit.read(log.parent)[1][0]
+        audit.note(log.parent, "start")
+
+
+def test_turning_the_approval_off_is_recorded(tmp_path):
+    before = Config(node=NodeSettings(data_dir=str(tmp_path)))
+    note_policy(before, before)
+    note_policy(replace(before, learner=replace(before.learner, approve="never")), before)
+    assert [one["details"] for one in audit.read(tmp_path)[0]] == [{"learner.approve": "never"}]
