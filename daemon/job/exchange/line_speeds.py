@@ -8,14 +8,15 @@ Without I/O. Rules kept here:
 - a line's time is what one message would take with the whole line for itself;
 - the best of the last measurements counts: a busy machine or a slow sender only adds time;
 - times are kept while a peer is away, so that a return does not begin with a full line. The first
-  faster transfer corrects them;
+  faster transfer corrects them. A neighbour's time ends when this peer has measured
+  KEPT_MEASUREMENTS rounds without it, or blocks it;
 - a neighbour that tells no time, as in earlier versions, is neither slow nor fast.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Collection, Iterable
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable
 
 from daemon.job.state.waiting import Transfer, max_duration_s
 
@@ -45,9 +46,11 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
 class LineSpeeds:
     """The times of this peer's line and of its neighbours' lines in one run; 0 if unknown."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_blocked: Callable[[str], bool] = lambda peer: False) -> None:
+        self._is_blocked = is_blocked
         self._measured_s: deque[float] = deque(maxlen=KEPT_MEASUREMENTS)
         self._told_s: dict[str, float] = {}
+        self._ages = Counter[str]()  # of the neighbours' times, in measured rounds
         self._work_s = 0.0
 
     @property
@@ -64,11 +67,15 @@ class LineSpeeds:
         self._work_s = work_s
         if time_s := line_time_s(transfers):
             self._measured_s.append(time_s)
+        for peer in list(self._told_s):
+            self._ages[peer] += 1
+            if self._ages[peer] > KEPT_MEASUREMENTS or self._is_blocked(peer):
+                del self._told_s[peer], self._ages[peer]
 
     def on_told(self, peer: str, time_s: float) -> None:
         """A neighbour has announced a round."""
         if time_s:
-            self._told_s[peer] = time_s
+            self._told_s[peer], self._ages[peer] = time_s, 0
 
     def is_slow(self, time_s: float) -> bool:
         """Whether a line is much slower than the fastest neighbour's. A median would not do,

@@ -51,8 +51,8 @@ class SlowExchanges:
         """`newest(peer)`: this peer's last message for a neighbour, whole."""
         self._local, self._job, self._learner = setup.local, setup.job, setup.learner
         self._inbox, self._slow, self._gathering, self._copies = inbox, slow, gathering, copies
-        self._partners: Sequence[str] = ()
-        self.speeds = LineSpeeds()
+        self._partners: Sequence[str] = ()  # none in a job without such exchanges
+        self.speeds = LineSpeeds(setup.local.view.is_blocked)
         self.edges = Edges(
             setup.local,
             setup.nursery,
@@ -97,7 +97,8 @@ class SlowExchanges:
         self.edges.begin(slow_ones)
 
     async def keep_pace(self, began_s: float) -> None:
-        """Extend a round whose training `began_s`, if exchanges would take over SPAN rounds."""
+        """Extend a round whose training `began_s`, if exchanges would take over SPAN rounds. Also
+        while all partners refuse, or the job's rounds would pass without any exchange."""
         if self._slow.is_own_slow and self._are_several_slow:
             with trio.move_on_at(began_s + self.speeds.own_s / SPAN):
                 while not self.edges.has_completed:

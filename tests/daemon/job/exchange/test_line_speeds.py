@@ -56,6 +56,17 @@ def test_a_line_becomes_slower_only_after_many_measurements():
     assert seen_s == [*[1] * KEPT_MEASUREMENTS, 10, 2]
 
 
+@pytest.mark.parametrize(("is_blocked", "rounds"), [(True, 0), (False, KEPT_MEASUREMENTS)])
+def test_the_time_of_a_neighbour_ends_when_it_is_blocked_or_long_gone(is_blocked, rounds):
+    speeds, slow = LineSpeeds(lambda peer: is_blocked and peer == "gone"), []
+    speeds.on_told("gone", 1e-9)
+    for _ in range(rounds + 1):
+        speeds.on_told("here", 10)
+        speeds.measure([transfer(0, 10)], work_s=0)
+        slow.append(speeds.is_slow(speeds.own_s))
+    assert slow == [*[True] * rounds, False]
+
+
 @pytest.mark.parametrize("line_s", [-1.0, math.nan, math.inf])
 def test_an_impossible_time_is_refused(line_s):
     with pytest.raises(ValueError, match="out of range"):

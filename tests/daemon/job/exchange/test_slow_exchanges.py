@@ -11,7 +11,7 @@ from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.exchange.slow_exchanges import SPAN
 from daemon.job.state.messages import MIX, SLOW, Announce, Have, TrainState
-from learner.job.settings import Job
+from learner.job.settings import Gossip, Job, Robust
 from learner.protocol.messages import Met
 from tests.daemon.job.exchange.test_rounds import LAYOUT, PEERS, RUN, VALUES, Local, gathered_in
 
@@ -21,12 +21,12 @@ FAST_S, SLOW_S = 1.0, 10.0
 class Site:
     """Its neighbours tell the times in `told_s`, and accept every exchange."""
 
-    def __init__(self, nursery, own_s, told_s):
+    def __init__(self, nursery, own_s, told_s, job):
         self.own_s, self.told_s = own_s, dict(zip(PEERS, told_s, strict=True))
         self.local, self.number, self.shares = Local(), 0, []
         self.local.overlay.fetch = self.fetch
         ready = SimpleNamespace(layout=LAYOUT, message_bytes=4 * VALUES, samples=1, keeps_sum=False)
-        self.exchange = RoundExchange(Setup(self.local, self, nursery, RUN, Job(), ready, None))
+        self.exchange = RoundExchange(Setup(self.local, self, nursery, RUN, job, ready, None))
 
     async def call(self, command, answer, payload):
         self.shares.append(command.share)
@@ -55,9 +55,9 @@ class Site:
 
 
 @contextlib.asynccontextmanager
-async def after_one_round(own_s=SLOW_S, told_s=(FAST_S, FAST_S, SLOW_S, SLOW_S), slow=""):
+async def after_one_round(own_s=SLOW_S, told_s=(FAST_S, FAST_S, SLOW_S, SLOW_S), slow="", **job):
     async with trio.open_nursery() as nursery:
-        site = Site(nursery, own_s, told_s)
+        site = Site(nursery, own_s, told_s, Job(**job))
         await site.play(slow)
         yield site
         nursery.cancel_scope.cancel()
@@ -74,6 +74,13 @@ async def test_a_slow_site_that_one_partner_leaves_out_exchanges_with_all_in_tur
         assert not any(one.received for one in rounds)
         assert max(one.waited_s for one in rounds) == pytest.approx(SLOW_S / SPAN, rel=0.1)
         assert [peer for one in rounds for peer in one.exchanged][:4] == PEERS
+
+
+@pytest.mark.parametrize("job", [{"robust": Robust(liars=1)}, {"gossip": Gossip(fragments=2)}])
+async def test_a_slow_site_goes_on_mixing_in_a_job_without_such_exchanges(clock, job):
+    async with after_one_round(**job) as site:
+        for _ in range(3):
+            assert list((await site.play(slow="a")).received) == PEERS[1:]
 
 
 async def test_the_only_slow_site_does_not_extend_its_rounds(clock):
