@@ -51,7 +51,7 @@ class LineSpeeds:
         self._measured_s: deque[float] = deque(maxlen=KEPT_MEASUREMENTS)
         self._told_s: dict[str, float] = {}
         self._ages = Counter[str]()  # of the neighbours' times, in measured rounds
-        self._work_s = 0.0
+        self._work_s: deque[float] = deque(maxlen=KEPT_MEASUREMENTS)
 
     @property
     def own_s(self) -> float:
@@ -64,7 +64,7 @@ class LineSpeeds:
 
     def measure(self, transfers: Iterable[Transfer], *, work_s: float) -> None:
         """After a round. `work_s`: its local work, divided by the number of partners."""
-        self._work_s = work_s
+        self._work_s.append(work_s)
         if time_s := line_time_s(transfers):
             self._measured_s.append(time_s)
         for peer in list(self._told_s):
@@ -81,7 +81,7 @@ class LineSpeeds:
         """Whether a line is much slower than the fastest neighbour's. A median would not do,
         because a fast line seems slow while its senders are slow or busy."""
         fastest_s = min(self._told_s.values(), default=time_s)
-        return time_s > max_duration_s([fastest_s], self._work_s)
+        return time_s > max_duration_s([fastest_s], min(self._work_s, default=0.0))
 
     def slow_ones(self, peers: Collection[str]) -> int:
         """How many of these neighbours have slow lines."""

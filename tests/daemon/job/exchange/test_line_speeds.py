@@ -48,6 +48,14 @@ def test_a_line_is_slow_only_if_it_costs_a_round_much_time(own_s, told_s, work_s
     assert speeds.is_slow(speeds.own_s) == is_slow
 
 
+def test_a_line_stays_slow_after_a_round_with_long_work_or_few_partners():
+    speeds = LineSpeeds()
+    speeds.on_told("fast", 1)
+    for work_s in (1, 9):
+        speeds.measure([transfer(0, 10)], work_s=work_s)
+        assert speeds.is_slow(speeds.own_s)
+
+
 def test_a_line_becomes_slower_only_after_many_measurements():
     speeds, seen_s = LineSpeeds(), []
     for time_s in [1, *[10] * KEPT_MEASUREMENTS, 2]:
