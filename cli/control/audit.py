@@ -16,6 +16,7 @@ WORDS = {
     "job.approve": "approved the job",
     "job.submit": "submitted a job",
     "steps.submit": "submitted a job",
+    "submitted": "this is its new run",
     "steps.use": "chose data",
     "steps.state": "opened the chosen data",
     "model.export": "exported the model",
@@ -82,9 +83,12 @@ def _audit(target: Target, arguments: Arguments) -> None:
 
 def _entries(entries: list[dict[str, Any]]) -> str:
     rows = []
+    failed = {str(one["details"].get("entry")) for one in entries if one["action"] == "failed"}
     for one in entries:
         action = str(one["action"])
         what = f"{WORDS[action]} ({action})" if action in WORDS else action
+        if str(one["number"]) in failed:
+            what = f"tried {action}, which failed"
         given = (pair for pair in one["details"].items() if pair[1] or action == "settings")
         details = ", ".join(f"{key}={value}" for key, value in given)
         rows.append((one["number"], one["time"], one["who"], what, one["job"], details))

@@ -35,6 +35,11 @@ WHAT = (
     "A model is the weights at the moment of a member's request: they may have the steps of a round"
     "\nthat is not mixed yet. gossipd manual privacy explains the other kinds."
 )
+KINDS = {
+    "records": "how many records this site has, not the records themselves",
+    "statement": "this site's signed account of its part in the run",
+    "sketch": "a few numbers that tell whether two models are equal",
+}
 WHAT_IS_SUMMED = (
     "A share is a masked slice of your update, a slice the sum of all members' shares, and\n"
     "joint is the model of the last sum."
@@ -212,6 +217,7 @@ def sent(answer: dict[str, Any]) -> str:
     text = table(("HOUR", "TO", "JOB", "WHAT", "ROUNDS", "MESSAGES", "SIZE"), rows)
     kinds = {row["what"] for row in answer["sent"]}
     notes = [WHAT] * ("model" in kinds) + [WHAT_IS_SUMMED] * bool(kinds & {"share", "joint"})
+    notes += [f"{kind}: {meaning}." for kind, meaning in KINDS.items() if kind in kinds]
     return "\n\n".join([text, *notes])
 
 

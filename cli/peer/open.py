@@ -108,9 +108,15 @@ def _start_daemon(config: Config, flags: list[str]) -> None:
         message = f"cannot write {file}: {error.strerror}; name another folder with --data-dir"
         raise ControlError(REFUSED, message) from None
     print(f"starting gossipd; its log is {file}", file=sys.stderr)
+    shown = 0
     while not _answers(Target(config.control_socket)):
-        if daemon.poll() is not None:
-            lines = file.read_bytes()[begins_at:].decode(errors="replace").splitlines()
+        has_ended = daemon.poll() is not None
+        lines = file.read_bytes()[begins_at:].decode(errors="replace").splitlines()
+        if has_ended:
             said = "\n".join(line.removeprefix("gossipd: ") for line in lines[-SHOWN_LINES:])
             raise ControlError(max(daemon.returncode, REFUSED), said or "the daemon has ended")
+        for line in lines[shown:]:  # joining may be tried for a minute
+            if warning := line.partition(" WARNING ")[2]:
+                print(printable_lines(warning), file=sys.stderr)
+        shown = len(lines)
         time.sleep(POLL_S)

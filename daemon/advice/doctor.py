@@ -292,7 +292,8 @@ def _members(node: Node) -> Finding:
         )
     if missing:
         found = f"{others} other members; links to {missing} of them are missing"
-        return Finding("members", "problem", found, f"wait a minute; {SEE_REACH}")
+        hint = "" if overlay.links else "behind a proxy, set HTTPS_PROXY at every start; "
+        return Finding("members", "problem", found, f"wait a minute; {hint}{SEE_REACH}")
     return Finding("members", "ok", f"{others} other members, {len(overlay.links)} links")
 
 

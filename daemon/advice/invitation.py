@@ -22,6 +22,7 @@ These can reveal something about your records; you read what this job does about
        pip install gossipd-{version}-py3-none-any.whl --extra-index-url {cpu}
    That address avoids gigabytes of CUDA; leave the option out to use an NVIDIA GPU.
    Answers for your IT department and ethics board: gossipd manual it
+   gossipd needs an outgoing connection to {addresses}.
 2. Open its page in your browser, and paste this whole mail there:
        gossipd open
    To return later, also after a restart of the computer: ~/gossipd-env/bin/gossipd open
@@ -46,6 +47,7 @@ def mail(answer: dict[str, Any], job: dict[str, Any] | None) -> str:
     return MAIL.format(
         study=about and "\n" + about.replace("\\n", "\n"),
         version=VERSION,
+        addresses=" or ".join(answer["addresses"]),
         cpu=CPU_BUILDS,
         place=place,
         data=data,

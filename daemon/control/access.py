@@ -97,6 +97,8 @@ class Access:
         caller = self.tokens.caller(headers.get(b"authorization", b""))
         if caller is None:
             hint = "send the header 'Authorization: Bearer TOKEN' (see control.token)\n"
+            if b"authorization" in headers:
+                hint = f"this token is wrong or revoked; {hint}"
             raise NotAdmitted(401, hint)
         if scope["type"] == "http" and scope["method"] == "POST":
             media_type = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()

@@ -12,6 +12,7 @@ import contextlib
 import errno
 import functools
 import logging
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
@@ -39,7 +40,8 @@ SHOWN = {
 # The settings that decide what others may do with this site's data.
 POLICY = (
     *("learner.approve", "learner.allow", "learner.code", "learner.jobs_from"),
-    *("share.metrics", "share.least_records", "overlay.outbound_only", "control.tcp"),
+    *("share.metrics", "share.least_records", "control.tcp"),
+    *("overlay.outbound_only", "overlay.listen"),
     *("privacy.require", "privacy.epsilon", "privacy.secure_aggregation", "data.source"),
 )
 MAX_CHARACTERS, MAX_ITEMS = 200, 64
@@ -66,7 +68,9 @@ class Auditor:
 
         @functools.wraps(method.handler)
         async def handler(**arguments: Any) -> Any:
-            async with self.recorded(method.name, job, arguments):
+            run = arguments.get("run")  # it may be an earlier one
+            meant = f"{job.rpartition(' ')[0]} {_shown(run)}" if job and run else job
+            async with self.recorded(method.name, meant, arguments):
                 return await method.handler(**arguments)
 
         return replace(method, handler=handler)
@@ -85,10 +89,12 @@ class Auditor:
             self._last[who, action] = (job, details), now
         try:
             yield
-        except Exception:
+        except Exception as error:
             self._last.pop((who, action), None)
             if number:
-                await self._append("failed", job, {"entry": number}, is_needed=False)
+                # Its message may quote records.
+                kind = error.data["kind"] if isinstance(error, RpcError) else type(error).__name__
+                await self._append("failed", job, {"entry": number, "error": kind}, is_needed=False)
             raise
 
     async def _append(
@@ -128,4 +134,6 @@ def _shown(value: object) -> object:
         return [_shown(str(one)) for one in value[:MAX_ITEMS]]
     if value is None or isinstance(value, int | float):
         return value
+    if re.search(r"/transfer-[0-9a-f]+\.part(/|$)", str(value)):
+        return "a file of the client"  # the daemon does not learn its path
     return "a ticket" if is_ticket(str(value)) else str(value)[:MAX_CHARACTERS]

@@ -28,6 +28,7 @@ from overlay.enrolment.tickets import Ticket, is_ticket, read_ticket
 from overlay.identity.ids import new_id, short
 from overlay.identity.keys import new_key
 from overlay.membership.revocations import Revocations
+from overlay.transport import proxy
 from overlay.transport.websocket import Tcp
 
 log = logging.getLogger("gossipd")
@@ -35,6 +36,7 @@ log = logging.getLogger("gossipd")
 # The ticket's issuer may start later than this peer, for example after a power failure.
 ISSUER_TIMEOUT_S = 60.0
 RETRY_S = 1.0
+PROXY_RETRY_S = 10.0  # each refusal is a line in the log of the site's IT
 ANOTHER = "use another --data-dir"
 # What a running peer needs whose certificate has expired.
 NEW_TICKET = "ask an issuer for a ticket (gossipctl invite), then: gossipctl join TICKET"
@@ -178,4 +180,4 @@ async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tc
                 raise CannotJoin(str(error)) from None
             if str(error) != said:
                 log.warning("%s; trying again", said := str(error))
-            await trio.sleep(RETRY_S)
+            await trio.sleep(PROXY_RETRY_S if proxy.last_failure() else RETRY_S)

@@ -17,7 +17,7 @@ MEANINGS = {
 }
 GAIN = (
     "“Joint minus own model” is what a site gains over training on its own records alone. If the"
-    " interval includes 0, no difference is shown."
+    " interval includes 0, the difference may be chance."
 )
 ELSEWHERE = "“At a new site” is how a model does at a site whose records it has never seen."
 ALL_DONE = "All sites have the answer. You can stop gossipd and switch this computer off."

@@ -10,8 +10,9 @@ import re
 
 OPTIONS = {
     "protection": "Records never leave a site, but what a model learns from them does. With three"
-    " or more sites, choose secure aggregation. Add differential privacy if the model will be"
-    " published or the sites do not trust each other; it costs accuracy, most with few records."
+    " or more sites, tick secure aggregation; it hides much only from five on. Differential"
+    " privacy also protects a published model, but costs accuracy, the joint evaluation and the"
+    " statistics."
     " With neither, the sites have to trust each other.",
     "secure_aggregation": "The sites see only the sum of all updates, not what a single site has"
     " learned. It needs 3 to 16 sites, and all must be there while the model trains.",

@@ -108,7 +108,9 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
         elif NO_HEAD in entry["details"]:
             problems.append(f"{HEAD} was missing, so entries before {entry['number']} may be too")
         entries.append(entry)
-    if head[0] and not any((one["number"], one["hash"]) == head for one in entries):
+    if head[0] and not lines:
+        problems.append(f"{FILE} is missing or empty; it had {head[0]} entries")
+    elif head[0] and not any((one["number"], one["hash"]) == head for one in entries):
         problems.append(f"entry {head[0]}, the newest, was removed or changed")
     elif entries and not head[0]:
         problems.append(f"{HEAD} is missing, so the newest entries may have been removed")

@@ -42,7 +42,7 @@ UNUSABLE = f"the proxy is not used, because its address is no valid http:// or h
 NO_TLS = "write http:// if it has no TLS, or name its certificate authority in SSL_CERT_FILE"
 REMEDIES = {
     "407": f"it wants another user or password (Basic authentication): {FORM}, and start again",
-    "403": "ask its administrator to allow CONNECT to this address; most allow port 443 only",
+    "403": "ask its administrator to allow CONNECT to this host and port",
 }
 
 

@@ -42,5 +42,6 @@ def test_the_log_names_each_person_and_outlasts_a_backup(tmp_path_factory, capsy
     ]
     assert by["token ann"] == ["network.invite", "token.issue", "failed"]
     assert [e["job"] for e in entries if e["action"] == "submitted"] == [f"ward {run}"]
+    assert "tried token.issue, which failed" in ctl("--data-dir", folder / "new", "audit")[1]
     assert token.read_text().strip() not in lines
     assert ctl("--data-dir", folder / "p", "audit", "--has", entries[-1]["hash"])[0] == 1

@@ -7,6 +7,8 @@ import { $, facts, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { capital } from "./words.js";
 
+const TO_DECLINE = "To decline, do not approve, and tell the site that asks. It can go on without you.";
+
 export function terms({ summary, warnings, parts, code }) {
   const part = ({ title, lines }) => h("section.stack.close", h("h3", title), facts(lines.map(({ label, text }) => [capital(label), text])));
   return h(
@@ -26,7 +28,7 @@ export function approvalForm(approval) {
     const { warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });
   };
-  return { content: [terms(approval), approval.later && field(approval.later, later)], act };
+  return { content: [terms(approval), h("p", TO_DECLINE), approval.later && field(approval.later, later)], act };
 }
 
 export async function approve() {

@@ -13,7 +13,7 @@ export const invitationOf = (site) => study.state?.invitations.find((invitation)
 export function showInvitation(site) {
   const { text, warning } = invitationOf(site);
   const hint = `Send this to your contact at ${site}, and to nobody else: its ticket lets one computer join as that site. ` +
-    "Attach the file from which you installed gossipd.";
+    "Attach gossipd's installation file, whose name ends in .whl; the person who installed gossipd for you can provide it.";
   offerCopy({ title: `Invitation for ${site}`, hint, warning: warning && asSentence(warning), label: "Invitation", text });
 }
 

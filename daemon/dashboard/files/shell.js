@@ -11,7 +11,7 @@ const SOON_MS = 200;
 const LONGEST_PAUSE_MS = 5000;
 const LATE_MS = 10_000;
 const LATE = "gossipd has not answered for a while, so this page is out of date. If that lasts, tell your IT department.";
-const STOPPED = "gossipd has stopped, and you can close this page. When you open gossipd again, your study goes on where it was.";
+const STOPPED = "gossipd has stopped, and you can close this page. When you open gossipd again as you did at first (see your invitation or the tutorial), your study goes on where it was.";
 const VIEWS = { Study: "./", Operations: "operations.html" };
 
 let isStopped = false;

@@ -65,7 +65,7 @@ function predictions(needs) {
   const isFolder = needs === "pictures";
   return card(
     "Predict for new records",
-    h("p", isFolder ? "Choose a folder of pictures." : "Choose a table like yours; it needs no outcome.", " It stays on this computer, and you get a table of predictions."),
+    h("p", isFolder ? "Choose a folder of pictures." : "Choose a table like yours; it needs no outcome.", " It stays on this computer, and you get a table of predictions. They are for research, not for decisions about patients."),
     choice,
     !isFolder && field("Column to copy beside the predictions", keep, "Optional: the name of a column such as your case number"),
     activity.footer(chooser(activity, "Choose new records", predict, { id: "predictions", isFolder, doing: "Predicting …" })),
