@@ -94,8 +94,8 @@ async def run_node(
     _allow_many_files()
     with _own(config.data_dir):
         store = _open_store(config.data_dir)
-        given = {"joins": bool(config.overlay.join), "submits": job.name if job else ""}
-        audit.note(config.data_dir, "start", version=VERSION, **given)
+        joins, submits = bool(config.overlay.join), job.name if job else ""
+        audit.note(config.data_dir, "start", version=VERSION, joins=joins, submits=submits)
         try:
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
@@ -111,6 +111,7 @@ async def run_node(
                         await _serve_control(control, node)
                         if previous is None:
                             await _start(node, job)
+                            node.steps.tidy(config.data.source)
                             ready(node)
                             notify("READY=1")
                         else:

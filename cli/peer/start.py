@@ -219,7 +219,6 @@ def _remember(start: Start) -> None:
 def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
     def ready(node: Node) -> None:
         _remember(start)
-        node.steps.tidy(node.config.data.source)
         overlay = node.overlay
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:

@@ -125,7 +125,10 @@ def note_run(data_dir: Path, name: str, run: str) -> None:
 def note_policy(config: Config, before: Config) -> None:
     """Record the settings of POLICY that differ from those `before`."""
     values = {key: attrgetter(key)(config) for key in POLICY}
-    if changed := {k: _shown(v) for k, v in values.items() if v != attrgetter(k)(before)}:
+    changed: dict[str, Any] = {
+        key: _shown(value) for key, value in values.items() if value != attrgetter(key)(before)
+    }
+    if changed:
         audit.note(config.data_dir, "settings", **changed)
 
 
