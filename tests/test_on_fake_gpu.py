@@ -1,0 +1,27 @@
+"""The tests of all files named gpu_*.py, in a process that has the device of tests/fake_gpu.py."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+
+TESTS = Path(__file__).parent
+
+
+@pytest.mark.long
+@pytest.mark.cold
+@pytest.mark.skipif(not hasattr(torch._C, "_acc"), reason="this PyTorch has no backends in Python")
+def test_all_pass_on_the_fake_gpu(tmp_path):
+    files = sorted(TESTS.rglob("gpu_*.py"))
+    assert files
+    options = ["-p", "tests.fake_gpu", "-p", "no:cacheprovider", "-m", "", f"--basetemp={tmp_path}"]
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *options, *files],
+        cwd=TESTS.parent,
+        capture_output=True,
+        text=True,
+        timeout=900,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
