@@ -97,10 +97,6 @@ def _answers(one: LocalPeer, other: LocalPeer, root: Path) -> Iterator[tuple[str
         ("model.delete", {"runs": [finished]}),
         ("job.pause", {}), ("job.stop", {}), ("job.resume", {}),
         ("train.pause", {}), ("train.resume", {}), ("train.stop", {}),
-    )  # fmt: skip
-    _wait(one, lambda train: train["learner_pid"] is None)
-    yield from _called(
-        one,
         ("train.prepare", {"version": 2}),
         ("privacy.confirm", {"epsilon": 0.0}), ("privacy.reset", {}), ("train.start", {}),
         ("train.block", {"peer": other.peer_id}), ("train.unblock", {"peer": other.peer_id}),

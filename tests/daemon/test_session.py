@@ -315,10 +315,10 @@ async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_j
         one = await start("a", job=training(small_job, rounds=200, checkpoint_every=1000))
         await one.until(lambda: one.progress.round >= 3)
         await one.job.stop(True)
+        assert one.progress.learner_pid is None  # at once: privacy.reset may be the next call
         await one.until_state("stopped")
         kept = one.progress.checkpoint_round
         assert kept >= 3
-        assert one.progress.learner_pid is None
         assert one.store.get("stopped") == "yes"
         with pytest.raises(NotTraining, match="stopped: by this peer's owner"):
             one.job.running()

@@ -101,6 +101,7 @@ class Supervisor:
         self._failing_run = ""  # a run that the learner could not load, while it is retried
         self._failures = Failures(local, config.data_dir / "learner.log")
         self._job_scope: trio.CancelScope | None = None
+        self._learner_ended: trio.Event | None = None  # of the last learner that was started
 
     async def restore(self) -> None:
         """Restore whether the owner stopped training."""
@@ -108,7 +109,7 @@ class Supervisor:
 
     async def stop(self, stopped: bool) -> None:
         """Save a checkpoint and end the learner, or start it again. The choice is stored for the
-        next start of the daemon. Raises StoreFailed."""
+        next start of the daemon. A stop returns when the learner has ended. Raises StoreFailed."""
         await self._store.in_thread(self._store.put, {"stopped": "yes" if stopped else ""})
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             if stopped:
@@ -118,6 +119,8 @@ class Supervisor:
                 self._rests = ""
             self._stopped = stopped
             self.restart()
+        if stopped and self._learner_ended is not None:
+            await self._learner_ended.wait()
 
     async def obey(self) -> None:
         """End the learner when the job is stopped at all peers or another job has its turn, and
@@ -281,11 +284,14 @@ class Supervisor:
         """Run a learner; returns the LearnerDied, LearnerFailed or PartImpossible that ended it, or
         None if the run begins anew."""
         error: BaseException = LearnerDied("it ended by itself")
+        self._learner_ended = trio.Event()
         try:
             await (self._run_learner if posted.job.trains else self._run_without_model)(posted)
             return None
         except* (LearnerDied, LearnerFailed, PartImpossible) as group:
             error = _first(group)
+        finally:
+            self._learner_ended.set()
         if isinstance(error, LearnerFailed) and error.kind == "anew":
             return None
         if self._is_permanent(error):
