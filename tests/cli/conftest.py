@@ -5,16 +5,10 @@ import json
 import socketserver
 import threading
 import time
-import warnings
 
 import pytest
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, CloseConnection, Ping, Request, TextMessage
-
-with warnings.catch_warnings():
-    # It reads its schema in a way that Python 3.11 and 3.12 call deprecated.
-    warnings.simplefilter("ignore", DeprecationWarning)
-    import jsonrpcserver  # noqa: F401
 
 from cli import gossipctl
 

@@ -10,21 +10,14 @@ import contextlib
 import dataclasses
 import inspect
 import random
-import warnings
 from math import ceil
 
 import msgspec
 import pytest
 import torch
 import trio
-import trio.testing
-
-with warnings.catch_warnings():
-    # It reads its schema in a way that Python 3.11 and 3.12 call deprecated.
-    warnings.simplefilter("ignore", DeprecationWarning)
-    import jsonrpcserver  # noqa: F401
-
 import trio.lowlevel
+import trio.testing
 
 from daemon.api.methods import table
 from daemon.config.settings import Config

@@ -1,6 +1,8 @@
 import json
 import math
 import re
+import subprocess
+import sys
 from functools import partial
 
 import pytest
@@ -336,3 +338,10 @@ def test_any_bytes_get_a_valid_answer(body):
 @given(JSON | NEARLY | st.lists(NEARLY | JSON, max_size=4))
 def test_any_json_gets_a_valid_answer(value):
     check_responses(trio.run(answer, json.dumps(value), METHODS))
+
+
+def test_a_slow_checker_of_formats_is_not_loaded_but_stays_importable(tmp_path):
+    (tmp_path / "rfc3987_syntax.py").write_text("print('loaded')\nis_valid_syntax = None")
+    code = "import daemon.control.jsonrpc; print('started'); import rfc3987_syntax"
+    printed = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, text=True)
+    assert printed.split() == ["started", "loaded"]
