@@ -24,6 +24,11 @@ class Question(Generic[Answer]):
     answered_by: ClassVar[str]
     tells_progress: ClassVar[bool] = False
 
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        """The open files that `learner.programs.ask` passes on to the child."""
+        return ()
+
 
 # Data. `source` is as in `data.source`, `own` as `learner.job.columns.OwnTable`, and `least` is the
 # owner's `share.least_records`.
