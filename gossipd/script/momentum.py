@@ -5,7 +5,7 @@ optimizer's momentum is replaced: m ← (1−μ)m + μ(x − x⁺)/Ση, where x
 beginnings of two rounds, and Ση is the sum of the learning rates between them. So momentum follows
 the change of the mixed model, not the script's own data (Lin et al., ICML 2021).
 
-It needs memory for two more copies of the trained weights.
+x and m are used once a round, so they stay on the CPU: a GPU holds no more than without gossipd.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.speaking import say
+from gossipd.script.tensors import local_part
 
 if TYPE_CHECKING:
     import torch
@@ -26,6 +27,7 @@ class QuasiGlobalMomentum:
     def __init__(self, optimizers: Optimizers) -> None:
         self._given = optimizers
         self._hooks: list[Any] = []
+        self._waiting: set[int] = set()  # the indices of optimizers without a step in this round
         self._begin()
 
     def _begin(self) -> None:
@@ -62,6 +64,7 @@ class QuasiGlobalMomentum:
             self._begin()
         if not self._fits:
             return
+        self._waiting = set(range(len(self._optimizers)))
         with torch.no_grad():
             for optimizer, rates in zip(self._optimizers, self._rates, strict=True):
                 for index, group in enumerate(optimizer.param_groups):
@@ -72,26 +75,35 @@ class QuasiGlobalMomentum:
 
     def _replace(self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float) -> None:
         momentum, before = self._momentum.get(weight), self._before.get(weight)
+        now = local_part(weight).to("cpu", copy=True)
         if momentum is None or before is None:
-            before = weight.detach().clone()
-            momentum = before * 0
+            momentum, before = now * 0, now
         elif rate:
-            momentum.mul_(1 - mu).add_(before.sub_(weight), alpha=mu / rate)
-            before.copy_(weight)
+            momentum.mul_(1 - mu).add_(before.sub_(now), alpha=mu / rate)
+            before = now
         self._momentum[weight], self._before[weight] = momentum, before
         if state.get("momentum_buffer") is None:
-            state["momentum_buffer"] = momentum.clone()
-        else:
-            state["momentum_buffer"].copy_(momentum)
+            state["momentum_buffer"] = weight.detach().clone()
+        local_part(state["momentum_buffer"]).copy_(momentum)
 
     def _adder(self, index: int) -> Any:
         def add(optimizer: torch.optim.Optimizer, *_: Any) -> None:
+            if index in self._waiting:
+                self._waiting.remove(index)
+                _move_momentum(optimizer)
             rates, groups = self._rates[index], optimizer.param_groups
             rates += [0.0] * (len(groups) - len(rates))
             for number, group in enumerate(groups):
                 rates[number] = rates[number] + group["lr"]
 
         return add
+
+
+def _move_momentum(optimizer: torch.optim.Optimizer) -> None:
+    """Follow a `model.to(…)` after `attach`, which does not move an optimizer's state."""
+    for weight, state in optimizer.state.items():
+        if state.get("momentum_buffer") is not None:
+            state["momentum_buffer"] = state["momentum_buffer"].to(weight.device, weight.dtype)
 
 
 def has_nesterov_momentum(optimizers: Optimizers | None) -> bool:

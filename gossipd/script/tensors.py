@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.protocol import Refused
@@ -88,9 +88,10 @@ class Tensors:
         model: torch.nn.Module | Mapping[str, torch.Tensor],
         ranks: Ranks,
         say: Say = warnings.warn,
+        shared: Container[int] = (),
     ) -> None:
-        """`say` tells the script's owner of a tensor that is left out. Raises Refused if they
-        cannot be averaged."""
+        """`say` tells the script's owner of a tensor that is left out. Frozen parameters with
+        `shared` ids count as buffers. Raises Refused if the tensors cannot be averaged."""
         self._ranks, self._say = ranks, say
         self._model = model
         self._said: set[str] = set()
@@ -103,7 +104,9 @@ class Tensors:
             trained = ((n, p) for n, p in model.named_parameters() if p.requires_grad)
             self._parameters = own_names(model, trained)
             ranks.check(self._parameters.values())
-            self._buffers = own_names(model, _averaged_buffers(model))
+            frozen = ((n, p) for n, p in model.named_parameters() if not p.requires_grad)
+            more = [(n, p) for n, p in frozen if id(p) in shared and p.is_floating_point()]
+            self._buffers = own_names(model, [*_averaged_buffers(model), *more])
             self.rest = _rest(model, {**self._parameters, **self._buffers})
             self._find_paths(model)
             self._seen_buffers = {name for name, _ in model.named_buffers()}
@@ -161,18 +164,21 @@ class Tensors:
 
     def are_finite(self, *, buffers: bool) -> bool:
         for tensor, _ in self._parts(None, buffers):
-            whole = tensor.detach()
-            local = whole.to_local() if hasattr(whole, "to_local") else whole
+            local = local_part(tensor)
             # The sum needs no memory, but it can overflow without an infinite value.
             if not (bool(local.sum().isfinite()) or bool(local.isfinite().all())):
                 return False
         return True
 
     def sample(self) -> list[float]:
-        tensor = max(self._trained(), key=lambda tensor: tensor.numel()).detach()
-        local = tensor.to_local() if hasattr(tensor, "to_local") else tensor
+        local = local_part(max(self._trained(), key=lambda tensor: tensor.numel()))
         values: list[float] = local.flatten()[:64].float().tolist()
         return values
+
+    def tensors(self) -> list[torch.Tensor]:
+        """The parameters and buffers that the model still has."""
+        known = {**self._parameters, **self._buffers}
+        return [now for name in known if (now := self._current(name, known[name])) is not None]
 
     def _trained(self) -> list[torch.Tensor]:
         """The parameters as the model has them now. Raises Refused if one no longer fits."""
@@ -257,6 +263,12 @@ class Tensors:
                 yield tensor, None if flat is None else flat[start:at].view(tensor.shape)
 
 
+def local_part(tensor: torch.Tensor) -> torch.Tensor:
+    """The values that this process has of a tensor, without a copy."""
+    whole = tensor.detach()
+    return whole.to_local() if hasattr(whole, "to_local") else whole
+
+
 def _for_rounding(value: torch.Tensor, to: torch.Tensor) -> torch.Tensor:
     """A mean of 16-bit numbers often lies halfway between two of them. Without its unsure bits, it
     is rounded in the same direction at all peers."""
@@ -311,12 +323,12 @@ def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tenso
     So are sparse ones, and quantized weights of 8 bits or less."""
     kept = model.state_dict().keys()
     for name, buffer in model.named_buffers():
-        is_float = buffer.dtype.is_floating_point and _is_ordinary(buffer)
+        is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)
         if name in kept and is_float and bool(buffer.isfinite().all()):
             yield name, buffer
 
 
-def _is_ordinary(tensor: torch.Tensor) -> bool:
+def is_ordinary(tensor: torch.Tensor) -> bool:
     """Whether a tensor is dense, with real numbers that torch computes with."""
     import torch
 
@@ -325,7 +337,7 @@ def _is_ordinary(tensor: torch.Tensor) -> bool:
 
 def _rest(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> Rest:
     first = {id(tensor): name for name, tensor in exchanged.items()}
-    buffers = {id(b) for b in model.buffers() if b.numel() <= MAX_CONSTANT and _is_ordinary(b)}
+    buffers = {id(b) for b in model.buffers() if b.numel() <= MAX_CONSTANT and is_ordinary(b)}
     rest: Rest = {"tied": {}, "constants": {}}
     for name, tensor in model.state_dict(keep_vars=True).items():
         own = own_name(model, name)
