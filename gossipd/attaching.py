@@ -43,6 +43,8 @@ def attach(
     batch_size: int = 0,
     evaluate: Callable[[], Figures] | None = None,
     agree: Mapping[str, Any] | None = None,
+    shared: Any = (),
+    personal: Any = (),
     tokenizer: Any = None,
     data_dir: str | os.PathLike[str] | None = None,
     alone: bool = False,
@@ -71,12 +73,21 @@ def attach(
     `in_trainer` for the callbacks of trainers. `has_trained`: the weights were trained on this
     owner's records, so a run with secure aggregation must not start from them.
 
+    Tensors that training changes and that are not exchanged are reported. `shared` adds them to the
+    exchange, `personal` says that they may differ between owners. Both list modules (a loss with
+    weights), parameters, or names in the model ("*moving_mean"), the same at all peers. A shared
+    module outside the model is attached as in `[model, module]`.
+
     With torch.distributed, every process calls this after its model was wrapped.
 
     Raises NotRunning without a daemon, and Refused if the network trains another model.
     """
     ranks = current_ranks()
-    trained = Trained(model, ranks)
+    trained = Trained(model, ranks, shared=shared, personal=personal)
+    declared = trained.declared
+    if privately is not None and (declared.model is not model or declared.shared()):
+        raise Refused("`shared` tensors would get no noise: in a private script, leave it out")
+    model = declared.model
     optimizers = None if optimizer is None else Optimizers(optimizer)
     figures = None if evaluate is None else _in_evaluation_mode(model, evaluate)
     if alone or is_alone():
@@ -90,6 +101,7 @@ def attach(
     trained.has_stepped = has_trained or _shows_steps(trained, optimizers)
 
     def connect() -> Attachment:
+        changing = declared.shared() | declared.personal()
         hello = {
             "version": VERSION,
             "parameters": trained.weights.parameters,
@@ -105,8 +117,8 @@ def attach(
             "pid": os.getpid(),
             "rate": privately.rate if privately is not None else 0.0,
             "real_steps": optimizers is not None,
-            "facts": facts_of(model, agree, ranks),
-            "frozen": marks_of(model, ranks),
+            "facts": facts_of(model, agree, ranks, but=changing),
+            "frozen": marks_of(model, ranks, but=changing),
             "meaning": told_by(model, tokenizer),
             "nesterov": has_nesterov_momentum(optimizers),
         }

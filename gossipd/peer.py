@@ -43,6 +43,10 @@ REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
     " models, attach them together: gossipd.attach([a, b])"
 )
+TRAINS_ON = (
+    "this script trains on after the job's end, so its model is no longer the joint one. Leave the"
+    " loop when peer.finished is true, or use gossipctl model export"
+)
 # Between two looks for messages: each costs several microseconds.
 LOOK_S = 0.001
 
@@ -127,6 +131,7 @@ class Peer:
         self._check_place()
         if self._optimizers is None:
             self._steps += 1
+            self._warn_if_finished()
         if self.finished or self._connection.attach is None:
             return False
         if loss is not None:
@@ -161,6 +166,7 @@ class Peer:
     def _on_optimizer_step(self, steps: int) -> None:
         self._check_place()
         self._steps, self._idle_calls = self._steps + steps, 0
+        self._warn_if_finished()
         if self.finished or self._connection.attach is None:
             return
         if not self._was_called:
@@ -190,6 +196,11 @@ class Peer:
     def _check_place(self) -> None:
         if self._is_replaced:
             raise Refused(REPLACED)
+
+    def _warn_if_finished(self) -> None:
+        if self.finished and self._advises:
+            self._advises = False
+            say(TRAINS_ON)
 
     def _go_on(self) -> None:
         """After a step: answer the learner, and hand in the weights at the end of a turn."""
@@ -275,6 +286,7 @@ class Peer:
         self._connection.attach = None
         self._disconnect()
         forget(self)
+        self._handover.leave()
 
     def state_dict(self) -> dict[str, int]:
         """For frameworks that save everything with the model. The network keeps a peer's round and

@@ -28,21 +28,23 @@ COMPARED_VALUES = 4096
 MAX_WORDS, MAX_WORD = 2000, 80
 
 
-def facts_of(model: Any, agree: Mapping[str, Any] | None, ranks: Ranks) -> Facts:
+def facts_of(
+    model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, but: Container[int] = ()
+) -> Facts:
     """The facts on a script's model, and those that it states. Raises TypeError for what cannot be
-    compared."""
+    compared. `but`: the ids of frozen weights that may differ."""
     found = {name: _words(name, value) for name, value in (agree or {}).items()}
     samples = [
         f"{name} {_mark(weight)}"
-        for name, weight in _frozen(model, ranks)
+        for name, weight in _frozen(model, ranks, but)
         if weight.is_floating_point()
     ]
     return found | ({frozen.SAMPLES: _shortened(samples)} if samples else {})
 
 
-def marks_of(model: Any, ranks: Ranks) -> list[str]:
-    """The marks of all frozen weights of a script's model that are in use."""
-    unused = _replaced_by_peft(model)
+def marks_of(model: Any, ranks: Ranks, but: Iterable[int] = ()) -> list[str]:
+    """The marks of all frozen weights of a script's model that are in use, `but` of these ids."""
+    unused = _replaced_by_peft(model).union(but)
     return [frozen.mark(name, weight) for name, weight in _frozen(model, ranks, but=unused)]
 
 

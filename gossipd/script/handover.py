@@ -2,7 +2,7 @@
 
 Mistakes of a script show here, and are told to its owner: steps that change no weight, weights that
 change without a step, new tensors that no optimizer has, and an optimizer that overwrites the mixed
-weights.
+weights. `gossipd.script.unshared` finds what is trained and not exchanged.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from gossipd.script.optimizers import Optimizers, weights_in
 from gossipd.script.speaking import say
 from gossipd.script.tensors import Ranges, Weights
 from gossipd.script.unfreezing import Trained
+from gossipd.script.unshared import Unshared
 
 # Calls of `peer.step` without a counted step, between two looks at the weights: each waits for the
 # device.
@@ -29,6 +30,7 @@ class Handover:
         self._has_told_of_idling = False
         self._mixed: tuple[list[float], list[float]] | None = None  # values before and after
         self._has_moved = False  # whether the script's steps have changed the weights yet
+        self._unshared: Unshared | None = None  # in the first process, while the script trains
         self._check_replaced()
 
     @property
@@ -39,6 +41,8 @@ class Handover:
         """A learner has welcomed the script."""
         if to.facts.get("joint"):
             self._trained.keep_originals()
+        if self._unshared is None and to.line is not None and self._trained.exchanged():
+            self._unshared = Unshared(self._trained, self._optimizers)
 
     def after_turn(self) -> None:
         """The script has trained a whole turn at once."""
@@ -71,6 +75,8 @@ class Handover:
         has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
         if segments is None:
             return
+        if self._unshared is not None:
+            self._unshared.after_turn()
         if segments.sent is not None:
             segments.sent[:] = segments.model
         if not has_moved and not self._has_moved:
@@ -101,6 +107,13 @@ class Handover:
     def finish(self) -> None:
         """The weights are the job's last ones."""
         make_equal(self._optimizers)
+        self.leave()
+
+    def leave(self) -> None:
+        """The script's steps no longer reach the network."""
+        unshared, self._unshared = self._unshared, None
+        if unshared is not None:
+            unshared.finish()
 
     def check_idling(self, calls: int) -> None:
         """After so many `calls` of `peer.step` since the last counted step: warn if the script

@@ -20,7 +20,7 @@ import functools
 import types
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from gossipd.script.speaking import say
 
@@ -102,8 +102,7 @@ class Optimizers:
     def follow(self, weights: Callable[[], Iterable[torch.Tensor]]) -> None:
         """From now on, notice new optimizers for the model that has these `weights`."""
         self._weights = weights
-        following = _following()
-        following[:] = [*(one for one in following if one() is not None), weakref.ref(self)]
+        listen_to_steps(self)
 
     def overlap(self, other: object) -> bool:
         """Whether others are partly the same ones."""
@@ -121,7 +120,7 @@ class Optimizers:
         skipped, self._skipped = self._skipped, None
         return 0 if skipped is None else int(skipped)
 
-    def notice(self, optimizer: torch.optim.Optimizer) -> None:
+    def before_step(self, optimizer: torch.optim.Optimizer) -> None:
         """Some optimizer of this process begins a step. A new one is recognised at its second in a
         row: one that takes turns with the counted one does not replace it."""
         if optimizer in self._known:
@@ -157,10 +156,10 @@ class Optimizers:
         for one in nest:
             after = self._after_real_step if one is nest[-1] else self._after_step
             if _runs_hooks(one):
-                self.hooks.append(one.register_step_pre_hook(self._before_step))
+                self.hooks.append(one.register_step_pre_hook(self._open_step))
                 self.hooks.append(one.register_step_post_hook(after))
             elif hasattr(one, "step"):
-                _surround(one, "step", self._before_step, after)
+                _surround(one, "step", self._open_step, after)
             for name in PERTURBING:
                 if one is not nest[-1] and hasattr(one, name):
                     _surround(one, name, self._perturb, lambda _: None)
@@ -168,7 +167,7 @@ class Optimizers:
     def _perturb(self, _: Any) -> None:
         self._is_perturbed = True
 
-    def _before_step(self, optimizer: Any, *_: Any) -> None:
+    def _open_step(self, optimizer: Any, *_: Any) -> None:
         self._open.add(id(optimizer))
 
     def _after_real_step(self, optimizer: Any, *_: Any) -> None:
@@ -246,18 +245,31 @@ def _surround(
     setattr(optimizer, name, types.MethodType(surrounded, optimizer))
 
 
+class StepListener(Protocol):
+    """Hears of all optimizers of the process."""
+
+    def before_step(self, optimizer: torch.optim.Optimizer) -> None:
+        """One of them begins a step."""
+
+
+_listeners: dict[int, weakref.ref[StepListener]] = {}
+
+
+def listen_to_steps(listener: StepListener) -> None:
+    """Tell `listener` of each step, for as long as it lives."""
+    _hook_all_optimizers()
+    key, remove = id(listener), _listeners.pop
+    _listeners[key] = weakref.ref(listener, lambda _: remove(key, None))
+
+
 @functools.cache
-def _following() -> list[weakref.ref[Optimizers]]:
-    """Those that hear of all optimizers of the process. torch's hook is never removed: it fails if
-    its hooks change while another thread takes a step."""
+def _hook_all_optimizers() -> None:
+    """The hook is never removed: torch fails if its hooks change while another thread steps."""
     from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-    following: list[weakref.ref[Optimizers]] = []
-
     def tell(optimizer: torch.optim.Optimizer, *_: Any) -> None:
-        for reference in following:
-            if (optimizers := reference()) is not None:
-                optimizers.notice(optimizer)
+        for reference in _listeners.copy().values():
+            if (listener := reference()) is not None:
+                listener.before_step(optimizer)
 
     register_optimizer_step_pre_hook(tell)
-    return following

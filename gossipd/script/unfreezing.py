@@ -10,11 +10,12 @@ must not see these steps, so it takes part with the values that it had before th
 
 from __future__ import annotations
 
-import functools
-import weakref
 from typing import TYPE_CHECKING, Any
 
+from gossipd.script.declared import Declared
+from gossipd.script.optimizers import listen_to_steps
 from gossipd.script.speaking import say
+from gossipd.script.tensors import Tensors
 from gossipd.script.weights import modules_of, weights_of
 
 if TYPE_CHECKING:
@@ -27,11 +28,13 @@ if TYPE_CHECKING:
 class Trained:
     """What a script trains of its model."""
 
-    def __init__(self, model: Any, ranks: Ranks) -> None:
-        """Raises Refused if there is nothing to train."""
-        self._model, self._ranks = model, ranks
-        self.weights: Weights = weights_of(model, ranks, say)
-        self.modules = modules_of(model)
+    def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
+        """Raises Refused if there is nothing to train, or what is declared does not fit."""
+        self.declared = Declared(model, shared=shared, personal=personal)
+        self._model, self._ranks = self.declared.model, ranks
+        self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
+        self.declared.check(self.exchanged())
+        self.modules = modules_of(self._model)
         self.has_grown_before = False
         self.has_stepped = False
         """Whether the weights are known to have steps on this owner's records."""
@@ -44,9 +47,9 @@ class Trained:
     def keep_originals(self) -> None:
         """From now on, copy each new layer before an optimizer changes it."""
         if self.parameters():
-            _keeping().add(self)
+            listen_to_steps(self)
 
-    def before_step(self) -> None:
+    def before_step(self, optimizer: Any) -> None:
         """Some optimizer of this process begins a step."""
         self._sees_steps = True
         for name, weight in self._known_and_more()[1].items():
@@ -65,6 +68,8 @@ class Trained:
     def has_grown(self) -> bool:
         """Whether the script trains more than before. Then `weights` are new."""
         known, more = self._known_and_more()
+        if more:
+            self.declared.check([*self.exchanged(), *more.values()])
         self._known = known | more
         if not more:
             return False
@@ -79,7 +84,7 @@ class Trained:
         for weight in frozen:
             weight.requires_grad_(True)
         try:
-            self.weights = weights_of(self._model, self._ranks, say)
+            self.weights = weights_of(self._model, self._ranks, say, self.declared.shared())
         finally:
             for weight in frozen:
                 weight.requires_grad_(False)
@@ -99,18 +104,6 @@ class Trained:
         """Those that an optimizer of this model can have."""
         return list((self.parameters() or self._model).values())
 
-
-@functools.cache
-def _keeping() -> weakref.WeakSet[Trained]:
-    """Those that hear of all optimizers of the process. torch's hook is never removed: it fails if
-    its hooks change while another thread takes a step."""
-    from torch.optim.optimizer import register_optimizer_step_pre_hook
-
-    keeping: weakref.WeakSet[Trained] = weakref.WeakSet()
-
-    def tell(*_: Any) -> None:
-        for trained in list(keeping):
-            trained.before_step()
-
-    register_optimizer_step_pre_hook(tell)
-    return keeping
+    def exchanged(self) -> list[torch.Tensor]:
+        """The torch tensors of `weights`."""
+        return self.weights.tensors() if isinstance(self.weights, Tensors) else []

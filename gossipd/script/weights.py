@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from gossipd.script.protocol import Refused
@@ -16,9 +16,11 @@ ACCEPTED = (
 )
 
 
-def weights_of(model: Any, ranks: Ranks, say: Say = warnings.warn) -> Weights:
+def weights_of(
+    model: Any, ranks: Ranks, say: Say = warnings.warn, shared: Container[int] = ()
+) -> Weights:
     """The weights of a torch module, of several, or of a dictionary of tensors or arrays. Raises
-    Refused if there is nothing to train."""
+    Refused if there is nothing to train. `shared`: see `Tensors`."""
     modules = modules_of(model)
     if not modules and isinstance(model, Mapping):
         if any(_is_torch(value) for value in model.values()):
@@ -36,7 +38,7 @@ def weights_of(model: Any, ranks: Ranks, say: Say = warnings.warn) -> Weights:
             raise Refused(
                 "this model is an average of the one that you train; attach both: [model, average]"
             )
-        return Tensors(model, ranks, say)
+        return Tensors(model, ranks, say, shared)
     names = [*model] if isinstance(model, Mapping) else [*range(len(model))]
     for name, module in zip(names, modules, strict=True):
         if not any(weight.requires_grad for weight in module.parameters()):
@@ -44,7 +46,7 @@ def weights_of(model: Any, ranks: Ranks, say: Say = warnings.warn) -> Weights:
                 f"model {name} has no trainable tensors; leave it out. If it is an average that all"
                 " peers shall share, call its requires_grad_(True)"
             )
-    return Tensors(_together(model), ranks, say)
+    return Tensors(_together(model), ranks, say, shared)
 
 
 def modules_of(model: Any) -> list[Any]:
