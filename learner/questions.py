@@ -269,3 +269,16 @@ class AffordableRounds(Question[list[tuple[float, int]]]):
     delta: float
     batch_size: int
     steps: int
+
+
+# Devices.
+
+
+@dataclass(frozen=True)
+class TryGpu(Question[Checked]):
+    """Whether small jobs work on a `device`, as in `learner.device`. With `is_brief`, only one."""
+
+    answered_by = "learner.gpu_trial:answer"
+
+    device: str
+    is_brief: bool = False
