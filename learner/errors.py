@@ -3,6 +3,7 @@
 Rules kept here:
 - the message says what was wrong, where, and what to do about it; users see it unchanged;
 - `kind` is one of `KINDS`, and becomes the `kind` of a `Failed` reply to the daemon;
+- a GPU that runs out of memory is such a mistake (`explaining_gpu_memory`);
 - any other exception is a bug in gossipd and is reported as one, with its traceback.
 """
 
@@ -14,6 +15,9 @@ from typing import Literal, get_args
 
 Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
+# In the errors of PyTorch's allocators and of drivers, and in those of cuBLAS and cuDNN. Only some
+# of them have a type of their own.
+NO_MEMORY = ("out of memory", "_STATUS_ALLOC_FAILED")
 
 
 class LearnerError(Exception):
@@ -29,6 +33,27 @@ class LearnerError(Exception):
 
     def __reduce__(self) -> tuple[type[LearnerError], tuple[Kind, str, str]]:
         return LearnerError, (self.kind, self.message, self.told)  # for pickle, between processes
+
+
+def is_out_of_memory(error: BaseException | None) -> bool:
+    """Whether a GPU's lack of memory is this error, or has caused it."""
+    if error is None:
+        return False
+    is_said = isinstance(error, RuntimeError) and any(words in str(error) for words in NO_MEMORY)
+    return is_said or is_out_of_memory(error.__cause__)
+
+
+@contextmanager
+def explaining_gpu_memory(remedy: str) -> Iterator[None]:
+    """Raises LearnerError (model) with the `remedy` if the block runs out of a GPU's memory. For
+    whole commands: a search or an experiment would take this kind for training that diverged."""
+    try:
+        yield
+    except Exception as error:
+        if not is_out_of_memory(error):
+            raise
+        text = f"the GPU has too little free memory; end other programs that use it, {remedy}"
+        raise LearnerError("model", text) from error
 
 
 @contextmanager

@@ -30,13 +30,17 @@ from typing import Any, get_args, get_type_hints
 
 import msgspec
 
-from learner.errors import LearnerError
+from learner.errors import LearnerError, explaining_gpu_memory
 from learner.questions import Answer, Question
 from learner.sandbox.confinement import Reach, environment, program, with_home
 from learner.schema import SchemaError
 
 DIED = "died"
 LOWEST_PRIORITY = 19  # nice(2)
+WITHOUT_GPU = (
+    'or use the CPU: set learner.device = "cpu" for a peer\'s models, and CUDA_VISIBLE_DEVICES=""'
+    " for an exported file"
+)
 
 
 class ProgramFailed(Exception):
@@ -67,6 +71,7 @@ def ask(
             input=call.stdin,
             stdout=subprocess.PIPE,
             stderr=None if question.tells_progress else subprocess.PIPE,
+            pass_fds=question.descriptors,
             check=False,
         )
     return answer_in(done, question)
@@ -124,7 +129,8 @@ def reply(function: Callable[[Any], object], asked: bytes) -> bytes:
     """What the child prints for a question. An exception that it lets pass is a bug."""
     question = msgspec.convert(json.loads(asked), get_type_hints(function)["question"])
     try:
-        return _encoded({"answer": function(question)})
+        with explaining_gpu_memory(WITHOUT_GPU):
+            return _encoded({"answer": function(question)})
     except LearnerError as error:
         return _encoded({"kind": error.kind, "message": error.message})
     except (SchemaError, OSError) as error:

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from learner.errors import LearnerError
+from learner.errors import LearnerError, explaining_gpu_memory
 from learner.protocol import messages
 from learner.protocol.channel import ChannelClosed, Received
 
@@ -18,6 +18,11 @@ if TYPE_CHECKING:
     from learner.session import Answer
 
 logger = logging.getLogger("learner")
+
+LESS_MEMORY = (
+    'set learner.device = "cpu", or submit the job with a smaller training.batch_size, with'
+    ' training.precision = "bf16" or with a smaller model'
+)
 
 
 def reply_to(
@@ -27,7 +32,8 @@ def reply_to(
 ) -> Answer:
     """What `carry_out` returns, or Failed."""
     try:
-        return carry_out(command, payload)
+        with explaining_gpu_memory(LESS_MEMORY):
+            return carry_out(command, payload)
     except ChannelClosed:  # the daemon went away during a pause
         raise
     except LearnerError as error:
