@@ -219,6 +219,12 @@ class Predict(Question[Table]):
     event: str
     base: str
     site: str = ""
+    most_rows: int | None = None
+    descriptor: int | None = None
+
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        return () if self.descriptor is None else (self.descriptor,)
 
 
 @dataclass(frozen=True)

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-import csv
 import functools
-import io
 import os
-import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
 from cli.peer.data import add_notation, next_start, own_table
-from cli.printable import printable
 from cli.tables import number, pairs, percent, table
-from cli.whole_files import written
 from gossipd.client import REFUSED, USAGE, ControlError, Target
-from gossipd.inputs.columns import NUMBER, UNSEEN
+from gossipd.inputs.columns import UNSEEN
 from gossipd.inputs.preparation import WHOLE
 from gossipd.inputs.value_labels import class_labels, with_label
 from gossipd.tasks import Task, task_named
@@ -28,10 +23,6 @@ if TYPE_CHECKING:
 
 SHOWN = 50  # records; a file has them all
 SEEN_BEFORE = "if the model was trained on some of these records, it does worse on new ones"
-FORMULAS = ("=", "+", "-", "@", "\t", "\r")
-# What a terminal obeys, apart from tabs and line ends; what reverses the direction of text; and the
-# bytes of file names that are no UTF-8.
-CONTROLS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202d\u202e\ud800-\udfff]|\r(?!\n)")
 
 
 def add_commands(commands: Commands) -> None:
@@ -165,7 +156,10 @@ def _answers(
     arguments: Arguments, own: dict[str, Any], network: Network, base: str
 ) -> dict[str, Any]:
     """What the model says. Raises ControlError."""
-    from cli.programs import ask  # imported here: few commands need them
+    from dataclasses import replace  # imported here: few commands need them
+
+    from cli.programs import ask
+    from cli.results.answer_file import unnamed_file, write_csv
     from learner.questions import Predict
 
     question = Predict(
@@ -180,48 +174,18 @@ def _answers(
         event=arguments.event,
         base=base,
         site=arguments.site,
+        most_rows=None if arguments.json else SHOWN,
     )
-    found = ask(question, reach=network.reach)
-    if arguments.output is not None and arguments.records:
-        try:
-            write_csv(found, arguments.output)
-        except OSError as error:
-            raise ControlError(USAGE, f"the answers were not written: {error}") from None
-        found["written"] = str(arguments.output)
-    return found
-
-
-def write_csv(found: dict[str, Any], path: Path) -> None:
-    """One line a record, with all probabilities or numbers. Raises OSError."""
-    rows = found["rows"]
-    first = rows[0]
-    is_class = task_named(found["target"]).has_classes
-    truth = next((row["right"] for row in rows if row["right"]), None)
-    names = [*first["values"]]
-    head = ["record", *first["kept"]]
-    head += ["answer", *(f"probability of {name}" for name in names)] if is_class else names
-    head += ["labels"] * _has_labels(first)
-    if isinstance(truth, dict):
-        head += [f"right {name}" for name in truth]
-    elif truth:
-        head += ["right answer"]
-    text = io.StringIO(newline="")
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(map(as_text, head))
-    for row in rows:
-        cells = [row["record"], *row["kept"].values()]
-        cells += [row["answer"]] if is_class else []
-        cells += (round(value, 6) if is_class else value for value in row["values"].values())
-        cells += [", ".join(row["answer"])] if _has_labels(row) else []
-        if isinstance(truth, dict):
-            cells += [(row["right"] or {}).get(name, "") for name in truth]
-        elif truth:
-            cells += [row["right"] or ""]
-        writer.writerow(map(as_text, cells))
-    whole = text.getvalue()
-    # Without a mark, Excel takes the letters of UTF-8 for others.
-    with written(path) as file:
-        file.write(whole.encode("utf-8" if whole.isascii() else "utf-8-sig"))
+    if arguments.output is None or not arguments.records:
+        return ask(question, reach=network.reach)
+    try:
+        with unnamed_file(arguments.output) as lines:
+            found = ask(replace(question, descriptor=lines.fileno()), reach=network.reach)
+            lines.seek(0)
+            write_csv(found, arguments.output, lines)
+    except (OSError, ValueError) as error:
+        raise ControlError(USAGE, f"the answers were not written: {error}") from None
+    return found | {"written": str(arguments.output)}
 
 
 def _has_labels(row: dict[str, Any]) -> bool:
@@ -229,20 +193,13 @@ def _has_labels(row: dict[str, Any]) -> bool:
     return isinstance(row["answer"], list)
 
 
-def as_text(cell: Any) -> Any:
-    """Text that a spreadsheet would compute, or a terminal obey, stays text."""
-    if not isinstance(cell, str):
-        return cell
-    plain = CONTROLS.sub(lambda found: printable(found[0]), cell)
-    return f"'{plain}" if cell.startswith(FORMULAS) and not NUMBER.fullmatch(cell) else plain
-
-
 def answers(found: dict[str, Any]) -> str:
     """`gossipctl predict`."""
     if "facts" in found:
         return about(found["facts"])
     rows, task = found["rows"], task_named(found["target"])
-    first, has_right = rows[0], any(row["right"] for row in rows)
+    first, count = rows[0], found.get("count", len(rows))
+    has_right = bool(found.get("first_right")) or any(row["right"] for row in rows)
     head = ["RECORD", *(name.upper() for name in first["kept"])]
     event, labels = found.get("event", ""), found.get("labels", {})
     if task.has_classes:
@@ -254,14 +211,14 @@ def answers(found: dict[str, Any]) -> str:
     head += ["OBSERVED"] if has_right else []
     lines = [_line(row, task, event, labels, has_right=has_right) for row in rows[:SHOWN]]
     text = table(head, lines)
-    if len(rows) > SHOWN:
-        text += f"\n… and {len(rows) - SHOWN} more"
+    if count > SHOWN:
+        text += f"\n… and {count - SHOWN} more"
         text += "" if "written" in found else "; --output FILE writes them all"
     good = [_figure(figure, found["units"]) for figure in found["figures"]]
     said = [*task.meaning([*first["values"]]), *found["notes"], *_cut_off(found), *good]
     said += [SEEN_BEFORE] if good or found.get("metrics") else []
     if "written" in found:
-        said.append(f"written to {found['written']}: {len(rows)} answers")
+        said.append(f"written to {found['written']}: {count} answers")
     return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(said)]))
 
 

@@ -259,6 +259,12 @@ class Model:
         label, the predicted numbers in their units, or a hazard ratio and the risks by some times.
         Of a script's model, the outputs. Raises ValueError if this version does not know the
         model's task."""
+        columns = self.answer_columns(outputs)
+        rows = torch.stack([*columns.values()], 1).tolist()
+        return [dict(zip(columns, row, strict=True)) for row in rows]
+
+    def answer_columns(self, outputs: Tensor) -> dict[str, Tensor]:
+        """The same as float64 [n] for each name."""
         found = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
         if "target" in self.facts:
@@ -268,7 +274,7 @@ class Model:
             found = task.answers(found, [*predicted.values()])
             names = task.answer_names(names, [*predicted] or self.facts.get("predicts") or ())
         names = names or [str(number) for number in range(found.shape[1])]
-        return [dict(zip(names, row, strict=True)) for row in found.tolist()]
+        return dict(zip(names, found.double().unbind(1), strict=True))
 
     def answer(self, outputs: Tensor) -> dict[str, float]:
         """The same for the outputs of one record."""
@@ -291,9 +297,11 @@ class Model:
         job's) if the probability of that is above the `threshold` (0.5). For a DataFrame, a list
         of them. Raises ValueError."""
         scoring = self.scoring(threshold=threshold, event=event)
-        answers = self.predict(given) if self._is_table(given) else [self.predict(given)]
-        found = [scoring.task.decision_at(answer, scoring) for answer in answers]
-        if None in found:
+        if not len(x := self.inputs(given)):
+            return []
+        with torch.no_grad():
+            answers = self.answer_columns(self._outputs(x).reshape(len(x), -1))
+        if (found := scoring.task.decisions(answers, scoring)) is None:
             raise ValueError("the model predicts numbers, and decides nothing: use predict")
         return found if self._is_table(given) else found[0]
 

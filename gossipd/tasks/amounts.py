@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from gossipd.tasks.regression import Regression
-from gossipd.tasks.task import Answer
+from gossipd.tasks.task import Answers
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -63,7 +63,7 @@ class Amounts(Regression):
         return super().answers(_amounts(outputs), [{**one, "typical": 0.0} for one in columns])
 
     def compared(
-        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+        self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
         said, right = super().compared(outputs, answers, truths)
         return _outputs(said), right

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from gossipd.tasks.task import Answer, Task
+from gossipd.tasks.task import Answers, Task
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -100,29 +101,29 @@ class Classification(Task):
     def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
         return classes
 
-    def decision(self, answer: Answer) -> str:
-        return max(answer, key=lambda name: answer[name])
+    def decisions(self, answers: Answers, scoring: Scoring) -> list[str]:
+        import torch
 
-    def decision_at(self, answer: Answer, scoring: Scoring) -> str:
-        if len(answer) != 2 or scoring.threshold == 0.5:
-            return self.decision(answer)
-        event, other = [*answer][scoring.event], [*answer][1 - scoring.event]
-        return event if answer[event] > scoring.threshold else other
+        names = [*answers]
+        if len(names) != 2 or scoring.threshold == 0.5:
+            chosen = torch.stack([*answers.values()], 1).argmax(1)
+        else:
+            is_event = answers[names[scoring.event]] > scoring.threshold
+            chosen = torch.where(is_event, scoring.event, 1 - scoring.event)
+        return [names[number] for number in chosen.tolist()]
 
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
         return [names[label] if label < len(names) else str(label) for label in y.tolist()]
 
     def compared(
-        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+        self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor] | None:
-        numbers = {name: number for number, name in enumerate(answers[0])}
+        numbers = {name: number for number, name in enumerate(answers)}
         if not numbers.keys() >= set(truths):  # a class that the model does not have
             return None
         return outputs, outputs.new_tensor([numbers[truth] for truth in truths]).long()
 
     def agreement(
-        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
-    ) -> list[dict[str, Any]]:
-        pairs = zip(answers, truths, strict=True)
-        right = sum(self.decision_at(answer, scoring) == truth for answer, truth in pairs)
-        return [{"name": "", "accuracy": right / len(truths)}]
+        self, answers: Answers, truths: Sequence[Any], scoring: Scoring
+    ) -> dict[tuple[str, str], float]:
+        return {("", "accuracy"): sum(map(operator.eq, self.decisions(answers, scoring), truths))}

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import compress
 from typing import TYPE_CHECKING, Any
 
-from gossipd.tasks.task import Answer, Task
+from gossipd.tasks.task import Answers, Task
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -52,26 +53,25 @@ class MultiLabel(Task):
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
         return outputs.sigmoid()
 
-    def decision_at(self, answer: Answer, scoring: Scoring) -> list[str]:
-        return [name for name, probability in answer.items() if probability > scoring.threshold]
+    def decisions(self, answers: Answers, scoring: Scoring) -> list[list[str]]:
+        applies = ((values > scoring.threshold).tolist() for values in answers.values())
+        return [[*compress(answers, row)] for row in zip(*applies, strict=True)]
 
     def truth_text(self, truth: Mapping[str, float]) -> str:
         return ", ".join(name for name, value in truth.items() if value > 0) or "none"
 
     def compared(
-        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+        self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        rows = [[truth[name] > 0 for name in answers[0]] for truth in truths]
+        rows = [[truth[name] > 0 for name in answers] for truth in truths]
         return outputs, outputs.new_tensor(rows)
 
     def agreement(
-        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
-    ) -> list[dict[str, Any]]:
-        pairs, figures = list(zip(answers, truths, strict=True)), []
+        self, answers: Answers, truths: Sequence[Any], scoring: Scoring
+    ) -> dict[tuple[str, str], float]:
+        sums = {}
         for name in truths[0]:
-            right = sum(
-                (answer[name] > scoring.threshold) == (truth[name] > 0)  # in a table, no is −1
-                for answer, truth in pairs
-            )
-            figures.append({"name": name, "accuracy": right / len(pairs)})
-        return figures
+            said = answers[name] > scoring.threshold
+            right = said.new_tensor([truth[name] > 0 for truth in truths])  # in a table, no is −1
+            sums[name, "accuracy"] = float((said == right).sum())
+        return sums

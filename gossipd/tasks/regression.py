@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from gossipd.tasks.task import Answer, Task
+from gossipd.tasks.task import Answers, Task
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -56,19 +56,18 @@ class Regression(Task):
         return scaled * spread + typical
 
     def compared(
-        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+        self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        said, right = (
-            outputs.double().new_tensor([[row[name] for name in answers[0]] for row in rows])
-            for rows in (answers, truths)
-        )
-        return said, right
+        import torch
+
+        said = torch.stack([*answers.values()], 1)
+        return said, said.new_tensor([[truth[name] for truth in truths] for name in answers]).T
 
     def agreement(
-        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
-    ) -> list[dict[str, Any]]:
-        pairs, figures = list(zip(answers, truths, strict=True)), []
+        self, answers: Answers, truths: Sequence[Any], scoring: Scoring
+    ) -> dict[tuple[str, str], float]:
+        sums = {}
         for name in truths[0]:
-            total = sum(abs(answer[name] - truth[name]) for answer, truth in pairs)
-            figures.append({"name": name, "error": total / len(pairs)})
-        return figures
+            right = answers[name].new_tensor([truth[name] for truth in truths])
+            sums[name, "error"] = float((answers[name] - right).abs().sum())
+        return sums

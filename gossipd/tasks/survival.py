@@ -12,7 +12,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from gossipd.tasks.baseline import Baseline, unit_of
-from gossipd.tasks.task import Answer, Task
+from gossipd.tasks.task import Answers, Task
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -137,7 +137,7 @@ class Survival(Task):
         return f"{'event at' if event else 'none until'} {time:g}"
 
     def compared(
-        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+        self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
         return outputs, outputs.new_tensor([[*truth.values()] for truth in truths])
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from gossipd.tasks.scoring import Predictions, Scoring
 
 # What a model says of one record: a number for each output, by its name.
-Answer = Mapping[str, float]
+Answers = Mapping[str, "Tensor"]  # of n records: float64 [n] by the name of each answer
 CONSTANT_STEPS = 100  # of the search for the best constant answer
 
 
@@ -178,13 +178,10 @@ class Task(ABC):
         """Lines that explain the answers with these names, where the names are not enough."""
         return []
 
-    def decision(self, answer: Answer) -> str | None:
-        """The class that `gossipctl predict` names for a record; None without classes."""
+    def decisions(self, answers: Answers, scoring: Scoring) -> list[Any] | None:
+        """What follows for each record at the threshold: a class, or the labels that apply. None
+        if the task decides nothing."""
         return None
-
-    def decision_at(self, answer: Answer, scoring: Scoring) -> str | list[str] | None:
-        """What follows from an answer at the threshold: a class, or the labels that apply."""
-        return self.decision(answer)
 
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
         """Each record's target as `gossipctl predict` shows it: a word, or numbers by name. `names`
@@ -196,15 +193,15 @@ class Task(ABC):
         return ""
 
     def compared(
-        self, outputs: Tensor, answers: Sequence[Answer], truths: Sequence[Any]
+        self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor] | None:
         """Outputs and targets for the metrics of `gossipctl predict`, of one or more records whose
         `truths` are known. Numbers have their own unit. None if there are no such metrics."""
         return None
 
     def agreement(
-        self, answers: Sequence[Answer], truths: Sequence[Any], scoring: Scoring
-    ) -> list[dict[str, Any]]:
-        """How good the answers for one or more records are, for `gossipctl predict`. Each figure
-        has the `name` of an answer or '', and an `accuracy` or a mean absolute `error`."""
-        return []
+        self, answers: Answers, truths: Sequence[Any], scoring: Scoring
+    ) -> dict[tuple[str, str], float]:
+        """How good the answers for one or more records are, for `gossipctl predict`: sums over the
+        records, by the name of an answer or '', and "accuracy" or (absolute) "error"."""
+        return {}

@@ -4,15 +4,15 @@ Rules kept here:
 - a table is compared with the model's columns as in training, but a few odd rows do not make it
   another owner's table: what is odd is named, and counts as missing. Empty cells are named too;
 - a record without anything that the model reads gets no answer;
-- right answers are optional, and compared where they are.
+- right answers are optional, and compared where they are;
+- a long text file is read in parts. Its notation and units are judged on a sample of all its rows.
 """
 
 from __future__ import annotations
 
 import unicodedata
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Generator, Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +22,7 @@ from torch import Tensor
 
 from gossipd import Model
 from gossipd.exports.with_base import ModelWithBase
-from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns, usual
+from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns
 from gossipd.inputs.preparation import AS_SEEN, WHOLE
 from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays, brightness
@@ -33,22 +33,23 @@ from learner.data.tables import picture_inputs
 from learner.data.tables.converting import Problem
 from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.events import happened, time_and_event
-from learner.data.tables.files.cells import Mask
-from learner.data.tables.files.notation import named
+from learner.data.tables.files.cells import Mask, Places, of_texts
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.matching import Fit, fit, inputs
-from learner.data.tables.source import OWN_SETTINGS, opened
+from learner.data.tables.source import OWN_SETTINGS, opened, parts_of
 from learner.data.tables.suspicions import FEWEST
 from learner.errors import LearnerError
 from learner.job import columns as meaning
 from learner.job import reasons
-from learner.job.columns import Column, OwnTable
+from learner.job.columns import OwnTable
+from learner.results.row_notes import RowNotes
 from learner.schema import suggestion
 
 PORTION = 64  # records that are answered at a time
 TEXTS_AT_ONCE = 1024
 MOST_PROBLEMS = 4
-MOST_EMPTY = 5  # columns whose empty cells are named with their lines
+# The rows of a portion: about so many inputs, but enough rows to pay for the work on each column.
+INPUTS_AT_ONCE, FEWEST_ROWS, MOST_ROWS = 1 << 20, 1024, 16_384
 
 
 @dataclass(slots=True)
@@ -60,13 +61,13 @@ class Portion:
     names: list[str]
     x: Tensor
     right: list[Any]
-    kept: list[dict[str, str]]
+    kept: dict[str, list[str]]
 
 
 def portions(
     model: Model, records: str, own: OwnTable, keep: Sequence[str], notes: list[str]
-) -> Iterator[Portion]:
-    """The records in a file or a folder. What cannot be read is added to `notes`. Raises
+) -> Generator[Portion]:
+    """The records in a file or a folder. After the last, `notes` say what cannot be read. Raises
     LearnerError, SchemaError, OSError."""
     path = Path(records).expanduser()
     if path.is_dir() or is_picture(path):
@@ -77,7 +78,7 @@ def portions(
         return _arrays(model, path)
     if not (model.facts.get("columns") or model.facts.get("inputs")):
         raise LearnerError("data", f"the model does not read tables; give {_wanted(model)}")
-    table = opened(records, own, preparation=model.preparation)
+    table = opened(records, own, preparation=model.preparation, in_parts=True)
     return _table(model, table, records, own, keep, notes)
 
 
@@ -94,7 +95,7 @@ def _wanted(model: Model) -> str:
     return f"{pictures}an .npz file with an array x [n, {shape}]"
 
 
-def _pictures(model: Model, path: Path, notes: list[str]) -> Iterator[Portion]:
+def _pictures(model: Model, path: Path, notes: list[str]) -> Generator[Portion]:
     columns = model.facts.get("columns") or {}
     if not model.facts.get("images"):
         raise LearnerError("data", f"the model does not read pictures; give {_wanted(model)}")
@@ -107,7 +108,7 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Iterator[Portion]:
         x, damaged = model.picture_inputs(some)
         if any(columns[name].get("flag") for name in picture_columns(columns)):
             x = torch.nn.functional.pad(x, (0, 1))  # no picture is missing
-        portion = Portion([], x, [], [])
+        portion = Portion([], x, [], {})
         for place, file in enumerate(some):
             name = str(file.relative_to(path)) if path.is_dir() else file.name
             if place in damaged:
@@ -115,7 +116,6 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Iterator[Portion]:
                 continue
             portion.names.append(name)
             portion.right.append(_class_of(name, model.classes))
-            portion.kept.append({})
         if portion.names:
             yield portion
 
@@ -153,7 +153,7 @@ def _class_of(name: str, classes: Sequence[str]) -> str | None:
     return found[0] if len(found) == 1 else None
 
 
-def _arrays(model: Model, path: Path) -> Iterator[Portion]:
+def _arrays(model: Model, path: Path) -> Generator[Portion]:
     found = archives.read(path)
     if "x" not in found:
         raise LearnerError("data", f"{path} has no array x")
@@ -175,44 +175,130 @@ def _arrays(model: Model, path: Path) -> Iterator[Portion]:
             [f"x[{place}]" for place in chosen.tolist()],
             some if isinstance(some, Tensor) else some.read(torch.arange(len(chosen)), 0),
             right,
-            [{} for _ in chosen],
+            {},
         )
 
 
 def _table(
     model: Model, table: Table, source: str, own: OwnTable, keep: Sequence[str], notes: list[str]
-) -> Iterator[Portion]:
+) -> Generator[Portion]:
     for name in keep:
         if name not in table.columns:
             hint = suggestion(name, table.columns)
             raise LearnerError("data", f"{source} has no column {name!r} ({hint})")
-    kept = {name: [*table.columns[name].written] for name in keep}
-    notes += table.notes
-    table = table.with_known_lines()
-    if columns := model.facts.get("columns"):
-        found, usable, right = _by_columns(meaning.read(columns), table, source, own, notes)
-        encoding: CellEncoding | None = None
-        if isinstance(model, ModelWithBase) and picture_columns(columns):
-            encoding, is_damaged = _table_pictures(model, found, notes)
+    reader = _TableReader(model, source, own, keep)
+    if table.parts is not None:
+        reader.judge(table)
+    for part in parts_of(table, source, own):
+        yield from reader.portions(part)
+        part.columns.clear()  # before the next part takes its memory
+    notes += reader.notes.said(reader.columns)
+
+
+class _TableReader:
+    """Makes portions of a table, or of each of its parts."""
+
+    def __init__(self, model: Model, source: str, own: OwnTable, keep: Sequence[str]) -> None:
+        self._model, self._source, self._own, self._keep = model, source, own, keep
+        self.columns = meaning.read(columns) if (columns := model.facts.get("columns")) else {}
+        self.notes = RowNotes()
+        self._guesses: list[Problem] | None = None  # of the sample
+
+    def judge(self, sample: Table) -> None:
+        """Guess units and codes from the sample, because the parts of a sorted table are far from
+        typical. Raises LearnerError."""
+        if self.columns and len(sample) >= FEWEST:
+            found = fit(sample, self.columns, self._own, is_split=False)
+            self._refuse(_sorted_out(found, len(sample))[0])
+            self._guesses = [problem for problem in found.problems if problem.is_guess]
+        sample.columns.clear()
+
+    def portions(self, table: Table) -> Iterator[Portion]:
+        """Raises LearnerError."""
+        table, lines = table.with_known_lines()
+        self.notes.begin(lines, table.notes)
+        if not len(table):
+            return
+        kept = {name: table.columns[name].written for name in self._keep if name in table.columns}
+        if self.columns:
+            found, usable, right = self._by_columns(table)
+            x = self._by_base(found, usable)
+        else:
+            x, usable, right = _by_names(self._model, table, self._source)
+        self.notes.unread.add(lines[~usable])
+        places = numpy.flatnonzero(usable)
+        step = min(MOST_ROWS, max(FEWEST_ROWS, INPUTS_AT_ONCE // self._model.facts["shape"][0]))
+        for start in range(0, len(places), step):
+            chosen = places[start : start + step]
+            some = _inputs(found, chosen) if x is None else x[start : start + step]
+            yield Portion(
+                [f"line {line}" for line in lines[chosen].tolist()],
+                torch.from_numpy(numpy.ascontiguousarray(some)).float(),
+                [right[place] for place in chosen.tolist()],
+                {  # a part lacks a column that has neither a name nor cells there
+                    name: [*kept[name].only(chosen)] if name in kept else [""] * len(chosen)
+                    for name in self._keep
+                },
+            )
+
+    def _by_columns(self, table: Table) -> tuple[Fit, Mask, list[Any]]:
+        """The values of the columns, which rows are usable, and the right answers of all rows."""
+        count, columns, notes = len(table), self.columns, self.notes
+        renamed = self._own.for_table(table.columns).names
+        here = matched([name for name in columns if name not in renamed], table.columns)
+        cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
+        found = fit(table, columns, self._own, is_split=False)
+        if self._guesses is not None:
+            found.problems = [one for one in found.problems if not one.is_guess] + self._guesses
+        fatal, odd = _sorted_out(found, count)
+        self._refuse(fatal)
+        notes.of_table += [*found.notes, *odd]
+        right = _right(found, count)
+        names = read_columns({name: as_rule(column) for name, column in columns.items()})
+        usable = numpy.zeros(count, numpy.bool_)
+        for name in names:
+            usable |= ~numpy.isnan(found.values[name])
+            notes.far[name].add(notes.lines[unusual(columns[name], found.values[name])])
+        # Other cells without a value, and columns without any, are named above.
+        empty = {
+            name: usable & numpy.isnan(found.values[name]) & missing(some)
+            for name in names
+            if 0 < found.missing.get(name, 0) < count and (some := cells[name]) is not None
+        }
+        notes.add_empty(empty)
+        return found, usable, right
+
+    def _by_base(self, found: Fit, usable: Mask) -> Any:
+        """The inputs of all usable rows, so that equal cells are encoded once; None without a base.
+        It takes rows with a damaged picture out of `usable`."""
+        if not isinstance(model := self._model, ModelWithBase):
+            return None
+        if picture_columns(model.facts["columns"]):
+            encoding, is_damaged = _table_pictures(model, found, self.notes.of_base)
             usable &= ~is_damaged
-        elif isinstance(model, ModelWithBase):
-            encoding = _Texts(model)
-            cuts = {name: model.cut(texts) for name, texts in found.texts.items()}
-            notes += [f"{name}: {cut}" for name, cut in cuts.items() if cut.texts]
-        x = inputs(found, usable, encoding)
-    else:
-        x, usable, right = _by_names(model, table, source)
-    if not usable.all():
-        notes.append(f"{table.places(~usable)}: there is nothing that the model can read")
-    places, lines = numpy.flatnonzero(usable).tolist(), table.lines
-    for start in range(0, len(places), PORTION):
-        chosen = places[start : start + PORTION]
-        yield Portion(
-            [f"line {lines[place]}" for place in chosen],
-            torch.from_numpy(numpy.ascontiguousarray(x[start : start + PORTION])).float(),
-            [right[place] for place in chosen],
-            [{name: texts[place] for name, texts in kept.items()} for place in chosen],
-        )
+            return inputs(found, usable, encoding)
+        cuts = {name: model.cut(texts) for name, texts in found.texts.items()}
+        self.notes.of_base += [f"{name}: {cut}" for name, cut in cuts.items() if cut.texts]
+        return inputs(found, usable, _Texts(model))
+
+    def _refuse(self, problems: Sequence[Problem]) -> None:
+        """Raises LearnerError if there are any."""
+        if not problems:
+            return
+        more = len(problems) - MOST_PROBLEMS
+        shown = "; ".join(map(str, problems[:MOST_PROBLEMS])) + f"; and {more} more" * (more > 0)
+        if OWN_SETTINGS in shown:
+            shown += f" (in {self._own.file}, and name it with --config)"
+        if any(problem.code == reasons.NO_COLUMN for problem in problems):
+            shown += "; what was not measured may be an empty column"
+        raise LearnerError("data", f"{self._source} does not fit the model. {shown}")
+
+
+def _inputs(found: Fit, rows: Places) -> Any:
+    """Those of some rows, float32 [n, inputs]."""
+    values = {name: column[rows] for name, column in found.values.items()}
+    texts = {name: of_texts([*cells.only(rows)]) for name, cells in found.texts.items()}
+    return inputs(replace(found, values=values, texts=texts), numpy.ones(len(rows), numpy.bool_))
 
 
 def _table_pictures(
@@ -239,65 +325,6 @@ class _Texts:
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         for start in range(0, len(texts), TEXTS_AT_ONCE):
             yield from self._model.encoded(texts[start : start + TEXTS_AT_ONCE]).numpy()
-
-
-def _by_columns(
-    columns: Mapping[str, Column], table: Table, source: str, own: OwnTable, notes: list[str]
-) -> tuple[Fit, Any, list[Any]]:
-    """The values of the columns, which rows are usable, and the right answers of all rows."""
-    count = len(table)
-    renamed = own.for_table(table.columns).names
-    here = matched([name for name in columns if name not in renamed], table.columns)
-    cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
-    found = fit(table, columns, own, is_split=False)
-    found.problems, odd = _sorted_out(found, count)
-    notes += [*found.notes, *odd]
-    if found.problems:
-        more = len(found.problems) - MOST_PROBLEMS
-        shown = "; ".join(map(str, found.problems[:MOST_PROBLEMS])) + f"; and {more} more" * (
-            more > 0
-        )
-        if OWN_SETTINGS in shown:
-            shown += f" (in {own.file}, and name it with --config)"
-        if any(problem.code == reasons.NO_COLUMN for problem in found.problems):
-            shown += "; what was not measured may be an empty column"
-        raise LearnerError("data", f"{source} does not fit the model. {shown}")
-    right = _right(found, count)
-    names = read_columns({name: as_rule(column) for name, column in columns.items()})
-    usable = numpy.zeros(count, numpy.bool_)
-    for name in names:
-        column, values = columns[name], found.values[name]
-        usable |= ~numpy.isnan(values)
-        if (far := unusual(column, values)).any():
-            notes.append(
-                f"{name} is far from {usual(as_rule(column))} ({table.places(far)}); these answers"
-                " may be wrong"
-            )
-    # Other cells without a value, and columns without any, are named above.
-    empty = {
-        name: usable & numpy.isnan(found.values[name]) & missing(some)
-        for name in names
-        if 0 < found.missing.get(name, 0) < count and (some := cells[name]) is not None
-    }
-    notes += _on_empty_cells(table, {name: rows for name, rows in empty.items() if rows.any()})
-    return found, usable, right
-
-
-def _on_empty_cells(table: Table, empty: Mapping[str, Mask]) -> list[str]:
-    """A line for each of the columns that have the most, and one for all records."""
-    if not empty:
-        return []
-    counts = Counter({name: int(rows.sum()) for name, rows in empty.items()})
-    notes = [
-        f"{name}: {count:,} cell{'s are' if count > 1 else ' is'} empty"
-        f" ({table.places(empty[name])})"
-        for name, count in counts.most_common(MOST_EMPTY)
-    ]
-    if others := [name for name, _ in counts.most_common()[MOST_EMPTY:]]:
-        notes.append(f"there are also empty cells in {named(others)}")
-    records = int(numpy.logical_or.reduce([*empty.values()]).sum())
-    answers = f"{records:,} answers were" if records > 1 else "1 answer was"
-    return [*notes, f"{answers} given without the values of empty cells, and may be less exact"]
 
 
 def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[str]]:
@@ -327,9 +354,10 @@ def _right(found: Fit, count: int) -> list[Any]:
     values = {name: found.values.pop(name).tolist() for name in targets}
     first, column = next(iter(targets.items()))
     if len(targets) == 1 and column.kind != "number":
+        classes = column.classes
         if column.kind == "yes/no":
-            return [None if v != v else column.classes[v > 0] for v in values[first]]
-        return [None if not v >= 0 else column.classes[int(v)] for v in values[first]]
+            return [None if v != v else classes[v > 0] for v in values[first]]
+        return [None if not v >= 0 else classes[int(v)] for v in values[first]]
     rows = zip(*values.values(), strict=True)
     return [
         None if any(v != v for v in row) else dict(zip(targets, map(float, row), strict=True))

@@ -8,8 +8,8 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
@@ -17,17 +17,22 @@ import torch
 from torch import Tensor
 
 import gossipd
+from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.bare_weights import BareModel
 from gossipd.inputs.value_labels import class_labels
-from gossipd.tasks.scoring import Predictions, Scoring
 from learner import imports
 from learner.errors import LearnerError
 from learner.job import references
 from learner.job.brought_code import is_brought
 from learner.job.columns import OwnTable
+from learner.protocol.answers import Answered
 from learner.questions import Predict
 from learner.results.bare_weights import complete
-from learner.results.new_records import portions
+from learner.results.new_records import PORTION, Portion, portions
+from learner.results.right_answers import RightAnswers
+from learner.training.device import choose
+
+SMALL_BATCH = 512  # rows in one pass through a built-in network: they fit the processor's cache
 
 
 def answer(question: Predict) -> dict[str, Any]:
@@ -50,13 +55,18 @@ def answered(
     event: str = "",
     base: str = "",
     site: str = "",
+    most_rows: int | None = None,
+    descriptor: int | None = None,
 ) -> dict[str, Any]:
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
     of the table; `keep`: the columns to show beside the answers; `network`: the function that makes
     a network of own code; `code`: the text of its file, for `net.py:function`; `trained_by`: the
     job's file, for a model with weights only; `threshold`, `event`: see `Model.decide`; `base`: the
-    folder of the model's base; `site`: see `Model.assume_site`. Raises LearnerError, SchemaError,
+    folder of the model's base; `site`: see `Model.assume_site`.
+
+    Of more records than `most_rows`, the answer has the first, their `count`, and the `first_right`
+    answer. The open file `descriptor` gets all (`Answered.line`). Raises LearnerError, SchemaError,
     ValueError, OSError."""
     model = gossipd.load(file, base=base, download=False)
     if not records:
@@ -78,37 +88,72 @@ def answered(
             " says, use --config with an empty file"
         )
     scoring = model.scoring(threshold=threshold, event=event)
-    task = scoring.task
-    rows: list[dict[str, Any]] = []
-    outputs = []
-    for portion in portions(model, records, OwnTable(**own), keep, notes):
-        with torch.no_grad(), _failures_of(network):
-            outputs.append(model.network()(portion.x).float())
-            found = model.answers(outputs[-1])
-        for name, values, right, kept in zip(
-            portion.names, found, portion.right, portion.kept, strict=True
-        ):
-            answer = (
-                task.decision(values) if threshold is None else task.decision_at(values, scoring)
-            )
-            rows.append(
-                {"record": name, "kept": kept, "answer": answer, "values": values, "right": right}
-            )
-    if not rows:
+    run, known = _failures_of(network)(_runner(model, network)), RightAnswers(scoring)
+    decides = scoring.task.has_classes or threshold is not None
+
+    def for_portion(portion: Portion) -> Answered:
+        outputs = run(portion.x)
+        with _failures_of(network):
+            answers = model.answer_columns(outputs)
+        known.add(outputs, answers, portion.right)
+        decided = scoring.task.decisions(answers, scoring) if decides else None
+        values = {name: column.tolist() for name, column in answers.items()}
+        return Answered(
+            portion.names, portion.kept, decided or [None] * len(outputs), values, portion.right
+        )
+
+    with closing(portions(model, records, OwnTable(**own), keep, notes)) as read:
+        found = _rows(map(for_portion, read), most_rows, descriptor)
+    if not found["rows"]:
         raise LearnerError("data", f"{records}: no record can be read. {'; '.join(notes)}")
     columns = model.facts.get("columns") or {}
     return {
-        "target": task.name,
-        "rows": rows,
-        "notes": notes,
-        "figures": _figures(scoring, rows),
-        "metrics": _metrics(scoring, rows, torch.cat(outputs)),
+        "target": scoring.task.name,
+        **found,
+        "notes": notes + known.notes(),
+        "figures": known.figures(),
+        "metrics": known.metrics(),
         "event": scoring.event_name,
         "threshold": threshold,
         "units": {name: column.get("unit", "") for name, column in columns.items()},
         **({"labels": labels} if (labels := class_labels(columns)) else {}),
         **({"site": model.site or None} if model.sites else {}),
     }
+
+
+def _runner(model: gossipd.Model, own_network: str) -> Callable[[Tensor], Tensor]:
+    """Move the model to the GPU, if there is one. Returns what gives the outputs float32 [n, k] for
+    inputs [n, …], both on the CPU."""
+    device = choose("auto")
+    network = model.network().to(device)
+    if isinstance(model, ModelWithBase):
+        model.encoder.body.to(device)
+    is_small = not (own_network or isinstance(model, ModelWithBase))
+
+    @torch.no_grad()
+    def run(x: Tensor) -> Tensor:
+        batches = torch.split(x, SMALL_BATCH if is_small else PORTION)
+        outputs = torch.cat([network(one.to(device)).float() for one in batches])
+        if len(outputs) != len(x):
+            raise ValueError(f"the network gives {len(outputs)} answers for {len(x)} records")
+        return outputs.cpu()
+
+    return run
+
+
+def _rows(answers: Iterable[Answered], most: int | None, descriptor: int | None) -> dict[str, Any]:
+    """The part of `answered` that is about single records. Raises LearnerError."""
+    rows, count, right = list[dict[str, Any]](), 0, None
+    for some in answers:
+        rows += some.rows(None if most is None else most - len(rows))
+        count, right = count + len(some.record), right or next(filter(None, some.right), None)
+        if descriptor is not None:
+            try:
+                with open(descriptor, "wb", closefd=False) as file:
+                    file.write(some.line())
+            except OSError as error:
+                raise LearnerError("disk", f"the answers were not written: {error}") from None
+    return {"rows": rows, **({"count": count, "first_right": right} if count > len(rows) else {})}
 
 
 def _assumed_site(model: gossipd.Model) -> str:
@@ -126,7 +171,7 @@ def _failures_of(network: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        if not network or isinstance(error, LearnerError):
+        if not network or isinstance(error, LearnerError | torch.OutOfMemoryError):
             raise
         raise LearnerError("model", f"{network} fails: {type(error).__name__}: {error}") from error
 
@@ -153,34 +198,3 @@ def _build(model: gossipd.Model, network: str, code: str) -> None:
     if name.startswith("torchvision:"):
         imports.torchvision()
     model.network()
-
-
-def _figures(scoring: Scoring, rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """How good the answers are, on the records whose right answers are known."""
-    known = [row for row in rows if row["right"] is not None]
-    if not known:
-        return []
-    answers, truths = ([row[key] for row in known] for key in ("values", "right"))
-    found = scoring.task.agreement(answers, truths, scoring)
-    return [{**figure, "records": len(known)} for figure in found]
-
-
-def _metrics(
-    scoring: Scoring, rows: Sequence[Mapping[str, Any]], outputs: Tensor
-) -> dict[str, dict[str, float]]:
-    """Each metric of the `model` and of the `constant` answer on the same records. A model's file
-    does not tell its training targets, so the constant answer is the best one for these records."""
-    known = [place for place, row in enumerate(rows) if row["right"] is not None]
-    if len(known) < 2:
-        return {}
-    answers, truths = ([rows[place][key] for place in known] for key in ("values", "right"))
-    if (compared := scoring.task.compared(outputs[known], answers, truths)) is None:
-        return {}
-    seen = Predictions(*compared)
-    model, constant = scoring.figures(seen), scoring.figures(scoring.constant(seen, seen.y))
-    names = sorted(model, key=lambda name: name != scoring.task.main_figure(seen.width))
-    return {
-        name: {"model": model[name], "constant": constant[name]}
-        for name in names
-        if name != "loss" and name in constant
-    }

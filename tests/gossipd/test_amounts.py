@@ -43,7 +43,7 @@ def test_training_and_predict_show_the_figures_of_the_answers():
         "mean_absolute_error": float((said - 20 * y).abs().mean()),
     }
     held_out = Scoring.of(TASK, columns={"y": column}).metrics(Predictions(outputs, y))
-    new = TASK.compared(outputs, TASK.truths(said, ["y"]), TASK.truths(20 * y, ["y"]))
+    new = TASK.compared(outputs, {"y": said[:, 0]}, TASK.truths(20 * y, ["y"]))
     assert held_out == pytest.approx(right, rel=1e-5)
     assert Scoring.of(TASK).metrics(Predictions(*new)) == pytest.approx(right, rel=1e-5)
 

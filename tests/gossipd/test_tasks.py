@@ -12,7 +12,8 @@ from safetensors.torch import save_file
 from torch import nn
 
 import gossipd
-from cli.results.prediction import answers, write_csv
+from cli.results.answer_file import write_csv
+from cli.results.prediction import answers
 from cli.results.verdict import comparison
 from gossipd import tasks
 from gossipd.tasks import metrics

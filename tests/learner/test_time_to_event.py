@@ -10,7 +10,8 @@ import torch
 from torch import nn
 
 import gossipd
-from cli.results.prediction import answers, write_csv
+from cli.results.answer_file import write_csv
+from cli.results.prediction import answers
 from cli.results.verdict import comparison
 from gossipd.script.evaluations import packed
 from gossipd.tasks.scoring import Predictions

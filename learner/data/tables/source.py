@@ -3,7 +3,8 @@ none."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -92,10 +93,24 @@ def _notes(table: Table, found: Fit) -> tuple[str, ...]:
     return (*table.notes, *found.notes)
 
 
-def opened(source: str, own: OwnTable, *, preparation: int = NEWEST) -> Table:
-    """The table in a file. Raises LearnerError (data)."""
+def opened(
+    source: str, own: OwnTable, *, preparation: int = NEWEST, in_parts: bool = False
+) -> Table:
+    """The table in a file; see `read`. Raises LearnerError (data)."""
+    with _errors_of(source, own):
+        return read(source, own, preparation=preparation, in_parts=in_parts)
+
+
+def parts_of(table: Table, source: str, own: OwnTable) -> Iterator[Table]:
+    """The table itself, or the parts of which it is a sample. Raises LearnerError (data)."""
+    with _errors_of(source, own):
+        yield from [table] if table.parts is None else table.parts()
+
+
+@contextmanager
+def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
     try:
-        return read(source, own, preparation=preparation)
+        yield
     except FileNotFoundError:
         message = f"{source}: there is no such file; check the path"
         raise LearnerError("data", message, UNREADABLE) from None

@@ -6,10 +6,13 @@ import torch
 from PIL import Image
 
 import gossipd
+from cli.results.answer_file import unnamed_file, write_csv
 from cli.results.prediction import answers as shown_answers
+from learner.data.tables.files import reading, sizes, text_form
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
+from learner.results import right_answers
 from learner.results.prediction import answered
 from learner.session import Session
 
@@ -308,3 +311,103 @@ def test_the_jobs_event_is_in_the_file(ward, exported, tmp_path):
     data = {"columns": COLUMNS | {"outcome": OUTCOME}, "event": "home"}
     file, _ = exported({"data": data}, f"csv:{tmp_path}/ward.csv")
     assert gossipd.load(file).scoring().event_name == "home"
+
+
+@pytest.fixture
+def in_parts(monkeypatch):
+    """Call it, and a table of more than 100 rows is read in parts, from blocks of 64 lines."""
+
+    def begin():
+        monkeypatch.setattr(sizes, "MOST_PART_ROWS", 100)
+        monkeypatch.setattr(text_form, "BLOCK_BYTES", 1)
+
+    return begin
+
+
+def long_table(**lines):
+    rows = [
+        f"{n:05},{str(20 + n % 70) * (n % 45 > 0)},{('no', 'yes')[n % 2]},"
+        + ("home", "transfer")[n % 3 // 2]
+        for n in range(500)
+    ]
+    rows = [lines.get(f"line_{line}", row) for line, row in enumerate(rows, 2)]
+    return "\n".join(["patient,age,smoker,outcome", *rows])
+
+
+def assert_same_rows(found, expected):
+    for one, other in zip(found["rows"], expected["rows"], strict=True):
+        assert one == other | {"values": pytest.approx(other["values"], abs=1e-6)}
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        {},
+        {"line_9": "", "line_150": "a remark", "line_300": "1,900,no,", "line_400": "2,,,home"},
+        {"line_120": '"two\nlines",50,no,home', "line_480": "x,50 years,no,home"},
+        {"line_101": "Total,50,no,home"},
+        {f"line_{n}": f"{n},{n},no,home" for n in range(400, 502)},  # no other unit
+    ],
+)
+def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_parts, lines):
+    whole = ask(ward, tmp_path / "new.csv", long_table(**lines), keep=["patient"])
+    in_parts()
+    assert len([*reading.read(str(tmp_path / "new.csv"), in_parts=True).parts()]) == 5
+    found = ask(ward, tmp_path / "new.csv", keep=["patient"])
+    assert_same_rows(found, whole)
+    assert (found["notes"], found["figures"]) == (whole["notes"], whole["figures"])
+    assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"])
+
+
+def test_a_note_on_one_part_names_its_lines(ward, tmp_path, in_parts):
+    in_parts()
+    text = long_table(line_250="1,old,no,home") + "\n,,," * 200
+    found = ask(ward, tmp_path / "new.csv", text)
+    assert len(found["rows"]) == 500
+    assert found["notes"][0].startswith(
+        "lines 202 to 301: age: 1 cell is no number: old (line 250)"
+    )
+
+
+def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
+    in_parts()
+    text = "age,smoker\n" + "".join(f"{365 * (20 + n % 70)},no\n" for n in range(500))
+    with pytest.raises(LearnerError, match="another unit"):
+        ask(ward, tmp_path / "new.csv", text)
+
+
+def test_all_parts_read_dates_in_the_same_order(tmp_path, in_parts):
+    in_parts()
+    (tmp_path / "a.csv").write_text("day,n\n" + "01/02/2024,1\n" * 100 + "13/02/2024,1\n" * 100)
+    first, _ = reading.read(str(tmp_path / "a.csv"), in_parts=True).parts()
+    assert (first.unclear, first.columns["day"].counts) == ({}, {"2024-02-01": 100})
+
+
+def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_parts, monkeypatch):
+    whole = ask(ward, tmp_path / "new.csv", long_table())
+    in_parts()
+    monkeypatch.setattr(right_answers, "MOST_OUTPUTS", 0)
+    monkeypatch.setattr(right_answers, "LEAST_LIMIT", 300)
+    found = ask(ward, tmp_path / "new.csv")
+    assert re.search(r"random sample: 2\d\d of the 500 records", found["notes"][-1])
+    assert found["figures"] == whole["figures"]
+    assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"], abs=0.05)
+
+
+def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
+    in_parts()
+    unknown = {f"line_{n}": f"{n},50,no," for n in range(2, 200)}
+    text, output = long_table(**unknown, line_450="=Jörg,50,no,home"), tmp_path / "answers.csv"
+    whole = ask(ward, tmp_path / "new.csv", text, keep=["patient"])
+    write_csv(whole, tmp_path / "expected.csv")
+    with unnamed_file(output) as file:
+        more = {"keep": ["patient"], "most_rows": 50, "descriptor": file.fileno()}
+        found = ask(ward, tmp_path / "new.csv", **more)
+        file.seek(0)
+        lines = [*file]
+    assert (len(found["rows"]), shown_answers(found)) == (50, shown_answers(whole))
+    write_csv(found, output, lines)
+    for end in ([], [lines[-1][:-9]], [b"[1, 2]"]):
+        with pytest.raises(ValueError, match=r"400 of 500|Unterminated|items"):
+            write_csv(found, output, lines[:-1] + end)
+    assert output.read_bytes() == (tmp_path / "expected.csv").read_bytes()

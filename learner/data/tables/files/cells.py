@@ -128,7 +128,10 @@ class Contents:
 
     `separator`: that of the cells, from which the decimal mark follows if no text tells
     it; `mark`: the decimal mark if it is known. `lines`: the lines of some rows, which count from 0
-    and are sorted."""
+    and are sorted.
+
+    With `parts`, the rows are only a sample of a long file, whose parts that function reads. A part
+    has the number of the `rows_below` it."""
 
     names: list[str]
     columns: list[Cells | None]
@@ -138,6 +141,8 @@ class Contents:
     mark: str | None = None
     lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
     codebook: dict[str, Entry] = field(default_factory=dict)
+    parts: Callable[[], Iterator[Contents]] | None = None
+    rows_below: int | None = None
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
         """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""

@@ -32,6 +32,7 @@ from learner.data.tables.files import (
     sizes,
     statistics,
     text_files,
+    text_parts,
     workbooks,
 )
 from learner.data.tables.files.cells import (
@@ -73,7 +74,7 @@ NO_NAME = "has no name: left out"
 @dataclass(slots=True)
 class Table:
     """`columns` by name. `unclear`: the columns that are not usable yet, with the question to the
-    owner. `rows`: for each row its number in the file, from 0."""
+    owner. `rows`: for each row its number in the file, from 0. `parts`: see `read`."""
 
     columns: dict[str, Cells]
     notes: list[str]
@@ -82,6 +83,7 @@ class Table:
     _lines: Callable[[Sequence[int]], list[int]] = field(repr=False)
     folder: Path = Path()  # of the file
     codebook: Codebook = field(default_factory=dict)
+    parts: Callable[[], Iterator[Table]] | None = None
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -96,25 +98,36 @@ class Table:
         found = self.rows[chosen]
         return in_lines(self._lines(found[:SHOWN_LINES].tolist()), len(found))
 
-    def with_known_lines(self) -> Table:
-        """The same table for many questions about lines: its file is searched once."""
-        known = dict(zip(self.rows.tolist(), self.lines, strict=False))
-        return replace(self, _lines=lambda rows: [known[row] for row in rows])
+    def with_known_lines(self) -> tuple[Table, Places]:
+        """The same table for many questions about lines, and its `lines`: its file is searched
+        once."""
+        rows, lines = self.rows, numpy.array(self.lines, numpy.int64)
+        return replace(self, _lines=lambda some: lines[rows.searchsorted(some)].tolist()), lines
 
 
-def read(source: str, own: OwnTable | None = None, *, preparation: int = NEWEST) -> Table:
+def read(
+    source: str, own: OwnTable | None = None, *, preparation: int = NEWEST, in_parts: bool = False
+) -> Table:
     """The table in a file; PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip
-    archive. Raises Unclear, OSError."""
+    archive. `in_parts`: of a long text file, the result is an even sample, whose `parts` reads all
+    rows; the sample and a part may have none. Raises Unclear, OSError."""
     own = own or OwnTable()
+
+    def finished(contents: Contents) -> Table:
+        contents.notes[:0] = [f"{packed.member} of the archive"] * bool(packed.member)
+        table = replace(_finished(contents, own), folder=packed.path.absolute().parent)
+        if (parts := contents.parts) is not None:
+            table.parts = lambda: map(finished, parts())
+        return table
+
     try:
         packed = packing.located(source)
-        table = _finished(_contents(packed, own, preparation), own)
-        return replace(table, folder=packed.path.absolute().parent)
+        return finished(_contents(packed, own, preparation, in_parts))
     except MemoryError:
         raise Unclear(f"does not fit into the memory; {sizes.SMALLER}") from None
 
 
-def _contents(packed: packing.Packed, own: OwnTable, preparation: int) -> Contents:
+def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts: bool) -> Contents:
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
         found = _workbook(packed, preparation)
@@ -129,8 +142,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int) -> Conten
     elif other := next((text for magic, text in OTHER_FILES.items() if re.match(magic, start)), ""):
         raise Unclear(other)
     else:
-        found = text_files.read(packed, own.decimal, preparation)
-    found.notes[:0] = [f"{packed.member} of the archive"] * bool(packed.member)
+        found = (text_parts.read if in_parts else text_files.read)(packed, own.decimal, preparation)
     return found
 
 
@@ -199,8 +211,9 @@ def _finished(contents: Contents, own: OwnTable) -> Table:
         found[name] = replace(joined(plain, typed), read_again=written)
     everything = numpy.arange(len(next(iter(found.values()))))
     table = Table(found, notes, unclear, everything, contents.lines, codebook=contents.codebook)
-    is_left_out = _superfluous(table) if len(table) else numpy.empty(0, numpy.bool_)
-    if is_left_out.all():
+    goes_on = bool(contents.rows_below)
+    is_left_out = _superfluous(table, goes_on) if len(table) else numpy.empty(0, numpy.bool_)
+    if is_left_out.all() and contents.parts is None and contents.rows_below is None:
         raise Unclear("there is no row below the column names")
     if is_left_out.any():
         table.rows = numpy.flatnonzero(~is_left_out)
@@ -249,8 +262,9 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
         raise
 
 
-def _superfluous(table: Table) -> Mask:
-    """Rows without any value, repeated column names, and a last row of sums. They are noted."""
+def _superfluous(table: Table, goes_on: bool) -> Mask:
+    """Rows without any value, repeated column names, and a last row of sums. They are noted.
+    `goes_on`: another part follows."""
     columns, notes = table.columns, table.notes
     first, name = next(iter(columns.values())), next(iter(columns))
     empty = numpy.ones(len(first), numpy.bool_)
@@ -274,7 +288,7 @@ def _superfluous(table: Table) -> Mask:
     last = len(empty) - 1 - int(numpy.argmin(empty[::-1]))
     if first.numbers is None and first.places is not None and not empty.all():
         text = first.texts[first.places[last]]
-        if SUM.fullmatch(text):
+        if SUM.fullmatch(text) and (empty[-1] or not goes_on):
             line = table.places(table.rows == last)
             notes.append(f"the last row ({named([text])}) is a sum: left out ({line})")
             empty[last] = True

@@ -10,8 +10,10 @@ Every line is a row, is empty, or is named: in a note, or in the error.
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import zip_longest
@@ -41,25 +43,90 @@ NOT_A_TYPE = re.compile(
 TOO_LONG = "straddl"  # pyarrow's word for a row that is longer than a block
 NO_VALUE = sorted({form for word in {*MISSING, NONE} for form in
                    (word, word.upper(), word.capitalize())} | {"NaN"})  # fmt: skip
+THINNING = 17  # of a sample that gets too long; a prime, because rows may repeat a pattern
+ALL = slice(None)
+
+
+class TooManyRows(Exception):
+    """The reading has to begin again, and keep fewer rows."""
 
 
 @dataclass(slots=True)
 class Met:
     """What pyarrow has met: the `rejected` rows, which have another number of cells, and whether a
-    row may have several lines."""
+    row may have several lines. Of the other `rows`, one in `step` was kept."""
 
     rejected: list[str] = field(default_factory=list)
     has_long_rows: bool = False
+    rows: int = 0
+    step: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class TextFile:
+    """A file that was read to its end. `rejected`: as `text_lines.of_rows` takes it; `rows`,
+    `step`: see `Met`."""
+
+    packed: Packed
+    form: Form
+    notes: list[str]
+    rejected: list[str] | None
+    rows: int
+    step: int
+
+    def contents(self, columns: Sequence[Cells], written: Callable[[int], Cells]) -> Contents:
+        """With some or all of its rows. `written` gives the texts of the column at a place."""
+        form = self.form
+        found = Contents([*form.names], [], [*self.notes], separator=form.separator)
+        found.mark = form.decimal if "double" in form.types else None
+        found.lines = self._lines
+        for place, column in enumerate(columns):
+            numbers = column.numbers
+            is_long = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
+            again = partial(written, place)
+            are_codes = numbers is not None and (bool(is_long) or place in form.codes)
+            found.columns.append(replace(column, are_codes=are_codes, read_again=again))
+        return found
+
+    def _lines(self, kept: Sequence[int]) -> list[int]:
+        rows = [row * self.step for row in kept]
+        return text_lines.of_rows(self.packed, self.form, self.rejected, rows)
+
+    def written(self, place: int) -> Cells:
+        """The texts of one column in the kept rows. Raises LearnerError (data)."""
+        with suppress(OSError, ValueError):
+            (found,) = _read_rows(self.packed, self.form, met := Met(step=self.step), only=place)
+            if met.rows == self.rows:
+                return found
+        raise self.changed()
+
+    def changed(self) -> LearnerError:
+        """The error if a second reading differs."""
+        message = f"{self.packed.name} has changed while it was read; try again"
+        return LearnerError("data", message, UNREADABLE)
 
 
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
     """`decimal`: the decimal mark if the owner has chosen it. Raises Unclear, OSError."""
+    file, columns = read_through(packed, decimal, preparation)
+    return file.contents(columns, file.written)
+
+
+def read_through(
+    packed: Packed, decimal: str, preparation: int, *, may_sample: bool = False
+) -> tuple[TextFile, list[Cells]]:
+    """The file and its columns. If it `may_sample`, these are no longer than a part. Raises
+    Unclear, OSError."""
     form = first = find_form(packed, decimal, preparation)
-    surprises, survey = 0, None
+    surprises, survey, met = 0, None, Met()
+    most = sizes.part_rows(len(form.names)) if may_sample else math.inf
     while True:
         columns, failure = [], ""
         try:
-            columns = _read_rows(packed, form, met := Met())
+            columns = _read_rows(packed, form, met := Met(step=met.step), most=most)
+        except TooManyRows:
+            met.step *= THINNING
+            continue
         except Unclear:
             raise
         except ValueError as error:  # pyarrow.ArrowInvalid
@@ -82,34 +149,38 @@ def read(packed: Packed, decimal: str, preparation: int) -> Contents:
         notes.append("not UTF-8: read as Windows text; check its accents")
     if not len(columns[0]):
         raise Unclear("there is no row below the column names")
-    found = Contents([*form.names], [], notes, separator=form.separator)
-    found.mark = form.decimal if "double" in form.types else None
-    found.lines = partial(text_lines.of_rows, packed, form, None if survey else met.rejected)
-    for place, column in enumerate(columns):
-        numbers = column.numbers
-        is_long = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
-        again = partial(_written, packed, form, place, len(column))
-        are_codes = numbers is not None and (bool(is_long) or place in form.codes)
-        found.columns.append(replace(column, are_codes=are_codes, read_again=again))
-    return found
+    rejected = None if survey else met.rejected
+    return TextFile(packed, form, notes, rejected, met.rows, met.step), columns
 
 
-def _written(packed: Packed, form: Form, place: int, count: int) -> Cells:
-    """The texts of one column, which has `count` rows. Raises LearnerError (data)."""
-    try:
-        (found,) = _read_rows(packed, form, Met(), only=place)
-        if len(found) == count:
-            return found
-    except (OSError, ValueError):
-        pass
-    raise LearnerError(
-        "data", f"{packed.name} has changed while it was read; try again", UNREADABLE
-    )
+def _read_rows(
+    packed: Packed, form: Form, met: Met, only: int | None = None, most: float = math.inf
+) -> list[Cells]:
+    """The columns, or `only` one of them with its texts as they are. Raises TooManyRows if it would
+    keep more than `most`; ArrowInvalid, Unclear, OSError."""
+    types = dict(enumerate(form.types)) if only is None else {only: "text"}
+    cleaned = tidy if only is None else str.strip
+    room = int(min(most, form.expected_rows * 5 // 4 // met.step))
+    columns = [
+        Texts(room, cleaned, met) if kind == "text" else Numbers(room) for kind in types.values()
+    ]
+    with open_blocks(packed, form, types, met) as blocks:
+        for number, block in enumerate(blocks):
+            kept = slice(-met.rows % met.step, None, met.step)
+            met.rows += block.num_rows
+            if met.rows > most * met.step:
+                raise TooManyRows
+            sizes.check_unpacked(number * form.block_bytes, packed.size_bytes)
+            sizes.check_cells(met.rows // met.step * len(columns))
+            for column, cells in zip(columns, block.columns, strict=True):
+                column.add(cells, kept)
+    return [column.cells() for column in columns]
 
 
-def _read_rows(packed: Packed, form: Form, met: Met, only: int | None = None) -> list[Cells]:
-    """The columns, or `only` one of them with its texts as they are. Raises ArrowInvalid, Unclear,
-    OSError."""
+@contextmanager
+def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) -> Iterator[Any]:
+    """pyarrow's record batches with the columns at these places, of these types. Raises
+    ArrowInvalid, Unclear, OSError."""
     import pyarrow
     from pyarrow import csv as arrow
 
@@ -119,16 +190,11 @@ def _read_rows(packed: Packed, form: Form, met: Met, only: int | None = None) ->
         return "skip" if len(met.rejected) < MOST_REJECTED else "error"
 
     known = {
-        "int64": pyarrow.int64(), "double": pyarrow.float64(),
+        "int64": pyarrow.int64(), "double": pyarrow.float64(), "string": pyarrow.string(),
         "text": pyarrow.dictionary(pyarrow.int32(), pyarrow.string()),
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
-    types = dict(zip(names, form.types, strict=True)) if only is None else {names[only]: "text"}
-    cleaned = tidy if only is None else str.strip
-    room = form.expected_rows * 5 // 4
-    columns = [
-        Texts(room, cleaned, met) if kind == "text" else Numbers(room) for kind in types.values()
-    ]
+    types = {names[place]: kind for place, kind in kinds.items()}
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
@@ -147,21 +213,14 @@ def _read_rows(packed: Packed, form: Form, met: Met, only: int | None = None) ->
             ),
             arrow.ConvertOptions(
                 column_types={name: known[kind] for name, kind in types.items()},
-                include_columns=[] if only is None else [*types],
+                include_columns=[] if len(types) == len(names) else [*types],
                 null_values=NO_VALUE,
                 strings_can_be_null=False,
                 decimal_point=form.decimal or ".",
             ),
         ) as blocks,
     ):
-        rows = 0
-        for number, block in enumerate(blocks):
-            rows += block.num_rows
-            sizes.check_unpacked(number * form.block_bytes, packed.size_bytes)
-            sizes.check_cells(rows * len(columns))
-            for column, cells in zip(columns, block.columns, strict=True):
-                column.add(cells)
-    return [column.cells() for column in columns]
+        yield blocks
 
 
 def numbers_of(block: Any) -> Any:
@@ -211,9 +270,9 @@ class Numbers:
     def __init__(self, expected: int) -> None:
         self._numbers = Growing(expected, numpy.float64)
 
-    def add(self, block: Any) -> None:
-        """Append a pyarrow array."""
-        self._numbers.add(numbers_of(block))
+    def add(self, block: Any, rows: slice = ALL) -> None:
+        """Append these rows of a pyarrow array."""
+        self._numbers.add(numbers_of(block)[rows])
 
     def cells(self) -> Cells:
         """The whole column."""
@@ -228,12 +287,15 @@ class Texts:
         self._known: dict[str, int] = {}
         self._places = Growing(expected, numpy.int64)
 
-    def add(self, block: Any) -> None:
-        """Append a pyarrow DictionaryArray."""
+    def add(self, block: Any, rows: slice = ALL) -> None:
+        """Append these rows of a pyarrow DictionaryArray."""
         known, texts = self._known, block.dictionary.to_pylist()
         self._met.has_long_rows |= "\n" in (all_texts := "".join(texts)) or "\r" in all_texts
+        places: Any = numpy.from_dlpack(block.indices)[rows]
+        if len(places) < len(block):
+            used, places = numpy.unique(places, return_inverse=True)
+            texts = [texts[place] for place in used.tolist()]
         moved = [known.setdefault(text, len(known)) for text in map(self._cleaned, texts)]
-        places: Any = numpy.from_dlpack(block.indices)
         self._places.add(numpy.array(moved, numpy.int64).take(places))
 
     def cells(self) -> Cells:

@@ -97,7 +97,7 @@ def of_rows(
     that are no rows, None if rows may have several lines."""
     found: list[int] = []
     count = 0
-    for lines in _lines_of_rows(packed, form, rejected):
+    for lines in of_all_rows(packed, form, rejected):
         wanted = rows[len(found) : bisect_left(rows, count + len(lines))]
         found += (lines[row - count] for row in wanted)
         count += len(lines)
@@ -106,9 +106,10 @@ def of_rows(
     return found
 
 
-def _lines_of_rows(
+def of_all_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None
 ) -> Iterator[Sequence[int]]:
+    """The same for all rows, some at a time."""
     if rejected is None:
         yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
         return

@@ -1,0 +1,94 @@
+"""The CSV file of `gossipctl predict --output`, of any length.
+
+Nothing is written to it before all records are answered. Until then the answers are in files
+without a name, of which nothing is left even if gossipctl is killed.
+"""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import re
+import shutil
+import tempfile
+from collections.abc import Iterable, Sequence
+from itertools import repeat
+from pathlib import Path
+from typing import IO, Any
+
+from cli.printable import printable
+from cli.whole_files import written
+from gossipd.inputs.columns import NUMBER
+from gossipd.tasks import task_named
+from learner.protocol.answers import Answered
+
+FORMULAS = ("=", "+", "-", "@", "\t", "\r")
+# What a terminal obeys, apart from tabs and line ends; what reverses the direction of text; and the
+# bytes of file names that are no UTF-8.
+CONTROLS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202d\u202e\ud800-\udfff]|\r(?!\n)")
+DIGITS = 6  # of a class's probability
+
+
+def unnamed_file(path: Path) -> IO[bytes]:
+    """On the disk of `path`, unless that is a pipe or device: /tmp may be memory, and is not where
+    the owner keeps patients' data. Raises OSError."""
+    is_file = path.is_file() or not path.exists()
+    return tempfile.TemporaryFile(dir=path.resolve().parent if is_file else None)
+
+
+def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) -> None:
+    """One line a record, with all probabilities or numbers. If `found` has only the first rows,
+    `lines` have all (`Answered.line`). Raises OSError, ValueError."""
+    rows = found["rows"]
+    portions = map(Answered.of_line, lines) if "count" in found else [Answered.of_rows(rows)]
+    is_class = task_named(found["target"]).has_classes
+    truth = next((row["right"] for row in rows if row["right"]), found.get("first_right"))
+    is_ascii, count = True, 0
+    with unnamed_file(path) as whole:
+        for portion in portions:
+            head, columns = zip(*_columns(portion, truth, is_class=is_class), strict=True)
+            writer = csv.writer(text := io.StringIO(newline=""), lineterminator="\n")
+            if not count:
+                writer.writerow(map(as_text, head))
+            writer.writerows(zip(*columns, strict=True))
+            whole.write(encoded := text.getvalue().encode())
+            is_ascii, count = is_ascii and encoded.isascii(), count + len(portion.record)
+        if count != found.get("count", count):
+            raise ValueError(f"{count} of {found['count']} have arrived; try again")
+        whole.seek(0)
+        with written(path) as file:
+            # Without a mark, Excel takes the letters of UTF-8 for others.
+            file.write(b"" if is_ascii else codecs.BOM_UTF8)
+            shutil.copyfileobj(whole, file)
+
+
+def _columns(some: Answered, truth: Any, *, is_class: bool) -> list[tuple[str, Iterable[Any]]]:
+    """The names and cells. `truth`: any record's right answer, None if no record has one."""
+    texts: list[tuple[str, Any]] = [("record", some.record), *some.kept.items()]
+    texts += [("answer", some.answer)] * is_class
+    columns = [(name, _as_texts(cells)) for name, cells in texts]
+    for name, values in some.values.items():
+        rounded = map(round, values, repeat(DIGITS))
+        columns.append((f"probability of {name}", rounded) if is_class else (name, values))
+    if isinstance(some.answer[0], list):
+        columns.append(("labels", _as_texts([", ".join(one or ()) for one in some.answer])))
+    if isinstance(truth, dict):
+        known = [one if isinstance(one, dict) else {} for one in some.right]
+        columns += [(f"right {name}", [one.get(name) for one in known]) for name in truth]
+    elif truth:
+        columns.append(("right answer", _as_texts([str(one or "") for one in some.right])))
+    return columns
+
+
+def _as_texts(cells: Sequence[str]) -> Iterable[Any]:
+    """`as_text` of each. One look at all of them tells that most columns need no change."""
+    joined = " " + " ".join(cells)
+    is_plain = joined.isprintable() and not any(f" {sign}" in joined for sign in FORMULAS)
+    return cells if is_plain else map(as_text, cells)
+
+
+def as_text(cell: str) -> str:
+    """Text that a spreadsheet would compute, or a terminal obey, stays text."""
+    plain = CONTROLS.sub(lambda found: printable(found[0]), cell)
+    return f"'{plain}" if cell.startswith(FORMULAS) and not NUMBER.fullmatch(cell) else plain

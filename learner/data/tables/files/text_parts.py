@@ -1,0 +1,105 @@
+"""Read a long text file in parts, so that its length costs no memory.
+
+A first reading finds the types and the file's mistakes, and keeps an even sample of the rows. The
+second makes parts of equal length. Their columns also list texts of the sample, without rows, so
+that a part in which every date could have its day first or second is read like the others.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing
+from functools import partial
+from itertools import chain, islice
+from typing import Any
+
+from learner.data.tables.files import sizes, text_files, text_lines
+from learner.data.tables.files.cells import Cells, Contents, of_places
+from learner.data.tables.files.notation import tidy
+from learner.data.tables.files.packing import Packed
+from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
+
+SHARED_TEXTS = 1000  # of a column
+
+
+def read(packed: Packed, decimal: str, preparation: int) -> Contents:
+    """As `text_files.read`; of a long file, a sample with `parts`."""
+    file, columns = text_files.read_through(packed, decimal, preparation, may_sample=True)
+    found = file.contents(columns, file.written)
+    if file.step > 1:
+        shared = [one.texts[:: len(one.texts) // SHARED_TEXTS + 1] for one in columns]
+        found.parts = partial(_parts, file, shared)
+    return found
+
+
+def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
+    """A part's `written` cells are there until the next part is read. Raises LearnerError."""
+    types = file.form.types
+    count = math.ceil(file.rows / sizes.part_rows(len(types)))
+    ends = [file.rows * number // count for number in range(count + 1)]
+    lines = chain.from_iterable(text_lines.of_all_rows(file.packed, file.form, file.rejected))
+
+    def written(begin: int, end: int, place: int) -> Cells:
+        column = Texts(end - begin, str.strip, Met())
+        for block, rows in as_written.between(begin, end):
+            column.add(block.column(place).dictionary_encode(), rows)
+        return column.cells()
+
+    def part(begin: int, end: int) -> Contents:
+        length = end - begin
+        columns = [Texts(length, tidy, Met()) if t == "text" else Numbers(length) for t in types]
+        for block, rows in typed.between(begin, end):
+            for column, cells in zip(columns, block.columns, strict=True):
+                column.add(cells, rows)
+        typed.drop_until(end)
+        whole = [
+            _with(column.cells(), texts) for column, texts in zip(columns, shared, strict=True)
+        ]
+        found, own = file.contents(whole, partial(written, begin, end)), [*islice(lines, length)]
+        found.lines, found.rows_below = lambda rows: [own[row] for row in rows], file.rows - end
+        return found
+
+    with (
+        closing(_Blocks(file, types)) as typed,
+        closing(_Blocks(file, ["string"] * len(types))) as as_written,
+    ):
+        yield from map(part, ends, ends[1:])
+
+
+def _with(cells: Cells, texts: Sequence[str]) -> Cells:
+    return of_places([*cells.texts, *texts], cells.places) if texts else cells
+
+
+class _Blocks:
+    """Goes forward through a file, which it opens when rows are first asked for."""
+
+    def __init__(self, file: TextFile, types: Sequence[str]) -> None:
+        self._file, self._coming = file, _blocks(file, types)
+        self._held: list[tuple[int, Any]] = []  # each block with the number of its first row
+        self._rows = 0
+
+    def between(self, begin: int, end: int) -> list[tuple[Any, slice]]:
+        """The blocks with these rows, and where the rows are in each. Raises LearnerError."""
+        while self._rows < end:
+            try:
+                self._held.append((self._rows, block := next(self._coming)))
+            except (StopIteration, ValueError):
+                raise self._file.changed() from None
+            self._rows += len(block)
+            self.drop_until(begin)
+        return [(block, slice(max(0, begin - first), end - first)) for first, block in self._held]
+
+    def drop_until(self, row: int) -> None:
+        """Free the blocks that end before this row."""
+        self._held = [(first, block) for first, block in self._held if first + len(block) > row]
+
+    def close(self) -> None:
+        """Close the file."""
+        self._coming.close()
+        self._held.clear()
+
+
+def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
+    with text_files.open_blocks(file.packed, file.form, dict(enumerate(types)), Met()) as blocks:
+        yield from blocks

@@ -1,0 +1,87 @@
+"""Compare a model's answers with the right ones, portion by portion, in bounded memory.
+
+The share of right answers and the mean errors are of all records. The metrics need their records
+at once, so of very many they get a random sample, which a note says.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from gossipd.tasks.scoring import Predictions, Scoring
+from gossipd.tasks.task import Answers
+
+# The metrics take about 50 bytes for each output. A sample has at least about half of LEAST_LIMIT
+# records, however many outputs each has.
+MOST_OUTPUTS, LEAST_LIMIT = 1 << 21, 100_000
+
+
+class RightAnswers:
+    """Collects what the figures need of the records whose right answers are known."""
+
+    def __init__(self, scoring: Scoring) -> None:
+        self._scoring, self._count = scoring, 0
+        self._sums: dict[tuple[str, str], float] = {}  # by an answer's name and the figure
+        self._kept: list[Predictions] = []
+        self._kept_count, self._share, self._has_metrics = 0, 1.0, True
+        self._random = torch.Generator().manual_seed(0)
+
+    def add(self, outputs: Tensor, answers: Answers, right: Sequence[Any]) -> None:
+        """Take some records, with None for a `right` answer that is not known."""
+        if None in right:
+            if not (known := [place for place, one in enumerate(right) if one is not None]):
+                return
+            outputs, right = outputs[known], [right[place] for place in known]
+            answers = {name: values[known] for name, values in answers.items()}
+        self._count += len(right)
+        task = self._scoring.task
+        for key, total in task.agreement(answers, right, self._scoring).items():
+            self._sums[key] = self._sums.get(key, 0) + total
+        if (compared := task.compared(outputs, answers, right)) is None:
+            self._has_metrics = False
+            return
+        self._kept.append(self._sample(Predictions(*compared), self._share))
+        self._kept_count += len(self._kept[-1])
+        if self._kept_count > max(LEAST_LIMIT, MOST_OUTPUTS // outputs.shape[1]):
+            self._kept = [self._sample(self._joined(), 0.5)]
+            self._kept_count, self._share = len(self._kept[0]), self._share / 2
+
+    def figures(self) -> list[dict[str, Any]]:
+        """Each has the `name` of an answer or '', an `accuracy` or `error`, and its `records`."""
+        return [
+            {"name": name, figure: total / self._count, "records": self._count}
+            for (name, figure), total in self._sums.items()
+        ]
+
+    def notes(self) -> list[str]:
+        """What the owner has to know of the metrics."""
+        sample = f"{self._kept_count:,} of the {self._count:,} records"
+        is_sample = self._has_metrics and self._share < 1
+        return [f"the table of figures is of a random sample: {sample}"] * is_sample
+
+    def metrics(self) -> dict[str, dict[str, float]]:
+        """Each metric of the `model` and of the `constant` answer on the same records. A model's
+        file does not tell its training targets, so the constant answer is the best one for these
+        records."""
+        if self._count < 2 or not self._has_metrics:
+            return {}
+        scoring, seen = self._scoring, self._joined()
+        model, constant = scoring.figures(seen), scoring.figures(scoring.constant(seen, seen.y))
+        names = sorted(model, key=lambda name: name != scoring.task.main_figure(seen.width))
+        return {
+            name: {"model": model[name], "constant": constant[name]}
+            for name in names
+            if name != "loss" and name in constant
+        }
+
+    def _joined(self) -> Predictions:
+        outputs, y = [one.outputs for one in self._kept], [one.y for one in self._kept]
+        self._kept = [Predictions(torch.cat(outputs), torch.cat(y))]
+        return self._kept[0]
+
+    def _sample(self, seen: Predictions, share: float) -> Predictions:
+        return seen.only(torch.rand(len(seen), generator=self._random) < share)

@@ -1,0 +1,96 @@
+"""What `gossipctl predict` says of a table's rows, also if the table comes in parts.
+
+Empty cells, unusual numbers and rows without an answer are counted over all parts. Any other note
+begins with the lines of its part, unless all parts have it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+import numpy
+
+from gossipd.inputs.columns import usual
+from learner.data.tables.encoding import as_rule
+from learner.data.tables.files.cells import Mask, Places
+from learner.data.tables.files.notation import SHOWN_LINES, in_lines, named
+from learner.job.columns import Column
+
+MOST_EMPTY = 5  # columns whose empty cells are named with their lines
+
+
+@dataclass(slots=True)
+class Lines:
+    """How many rows there are of a kind, and the lines of the first."""
+
+    count: int = 0
+    first: list[int] = field(default_factory=list)
+
+    def add(self, lines: Places) -> None:
+        """Count the rows in these lines."""
+        self.count += len(lines)
+        self.first += lines[: SHOWN_LINES - len(self.first)].tolist()
+
+    def __str__(self) -> str:
+        return in_lines(self.first, self.count)
+
+
+class RowNotes:
+    """`of_table` and `of_base` take the notes of the current part, whose rows are in `lines`."""
+
+    def __init__(self) -> None:
+        self.of_table, self.of_base = list[str](), list[str]()
+        self.lines: Places = numpy.empty(0, numpy.int64)
+        self.far, self.unread = defaultdict[str, Lines](Lines), Lines()
+        self._empty, self._incomplete = defaultdict[str, Lines](Lines), 0
+        self._parts: list[tuple[str, list[str], list[str]]] = []
+
+    def begin(self, lines: Places, notes: Sequence[str]) -> None:
+        """Go on to the next part, with the notes of its reader."""
+        self.lines, self.of_table, self.of_base = lines, [*notes], []
+        where = f"lines {lines[0]} to {lines[-1]}: " if len(lines) else ""
+        self._parts.append((where, self.of_table, self.of_base))
+
+    def add_empty(self, empty: Mapping[str, Mask]) -> None:
+        """Count the part's empty cells, by their column."""
+        for name, rows in empty.items():
+            self._empty[name].add(self.lines[rows])
+        self._incomplete += int(numpy.logical_or.reduce([*empty.values()]).sum())
+
+    def said(self, columns: Mapping[str, Column]) -> list[str]:
+        """All notes, after the last part."""
+        far = [
+            f"{name} is far from {usual(as_rule(columns[name]))} ({lines}); these answers may be"
+            " wrong"
+            for name, lines in self.far.items()
+            if lines.count
+        ]
+        return [
+            *_merged([(where, notes) for where, notes, _ in self._parts]),
+            *far,
+            *self._on_empty_cells(),
+            *_merged([(where, notes) for where, _, notes in self._parts]),
+            *[f"{self.unread}: there is nothing that the model can read"] * bool(self.unread.count),
+        ]
+
+    def _on_empty_cells(self) -> list[str]:
+        """A line for each of the columns that have the most, and one for all records."""
+        if not self._incomplete:
+            return []
+        counts = +Counter({name: lines.count for name, lines in sorted(self._empty.items())})
+        notes = [
+            f"{name}: {count:,} cell{'s are' if count > 1 else ' is'} empty ({self._empty[name]})"
+            for name, count in counts.most_common(MOST_EMPTY)
+        ]
+        if others := [name for name, _ in counts.most_common()[MOST_EMPTY:]]:
+            notes.append(f"there are also empty cells in {named(others)}")
+        were = f"{self._incomplete:,} answers were" if self._incomplete > 1 else "1 answer was"
+        return [*notes, f"{were} given without the values of empty cells, and may be less exact"]
+
+
+def _merged(parts: Sequence[tuple[str, list[str]]]) -> list[str]:
+    common = set.intersection(*(set(notes) for _, notes in parts))
+    own = [where + note for where, notes in parts for note in notes if note not in common]
+    return [*(note for note in parts[0][1] if note in common), *own]
