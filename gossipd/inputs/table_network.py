@@ -44,10 +44,11 @@ class Bends(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         z = x.index_select(-1, self._numbers.to(x.device)).clamp(-LIMIT, LIMIT)
-        ramps = _offsets(z, self.ramps).clamp(-0.5, 0.5)
-        hats = (1 - _offsets(z, self.hats).abs()).relu()
+        # In place: a copy of the hats takes as long as their arithmetic.
+        ramps = _offsets(z, self.ramps).clamp(-0.5, 0.5).mul_(RAMP_SCALE)
+        hats = _offsets(z, self.hats).abs_().mul_(-HAT_SCALE).add_(HAT_SCALE).relu_()
         others = x.index_select(-1, self._others.to(x.device))
-        return torch.cat([others, NUMBER_SCALE * z, RAMP_SCALE * ramps, HAT_SCALE * hats], -1)
+        return torch.cat([others, NUMBER_SCALE * z, ramps, hats], -1)
 
 
 def _offsets(z: Tensor, count: int) -> Tensor:

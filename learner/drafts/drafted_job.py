@@ -18,14 +18,14 @@ from gossipd.tasks import Task
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.data.account import Account
 from learner.drafts import bases, study
-from learner.drafts.exchange import Exchange, exchange_for, masked_exchange, weights_for_table
+from learner.drafts.exchange import exchange_for, masked_exchange, weights_for_table
+from learner.drafts.length import length_lines
 from learner.drafts.private import PrivateDraft
 from learner.drafts.wide import Adjustment, adjustment
 from learner.errors import LearnerError
 from learner.job.choices import Choices
 from learner.job.columns import OwnTable, tasks_for
-from learner.job.round_length import round_length
-from learner.job.settings import Data, Optimizer, Training
+from learner.job.settings import Data, Optimizer
 from learner.schema import toml_value
 
 if TYPE_CHECKING:
@@ -53,8 +53,6 @@ ALL_OWNERS = """\
 # The smallest group. Name all owners if a round covers all rows of one: else the sums with and
 # without that owner would reveal its update.
 """
-# One rule for all tables, found on real ones of 150 to 75,000 rows (docs/measurements.md).
-PASSES = 30
 # A base's features and pixels tell more than a table's columns, and spread it over many inputs.
 LESS = 0.25  # of a table's penalty
 OPTIMIZER = """\
@@ -192,7 +190,9 @@ def draft_job(
     head += f"[privacy]\n{privacy}\n" * bool(privacy)
     if not trains:
         return f"{head}[data]\n{rest.data}"
-    training = _training(weights, owners, everybody, rows, private, is_secure=secure_aggregation)
+    training = _training(
+        weights, owners, everybody, rows, sum(rest.counts), private, is_secure=secure_aggregation
+    )
     return head + training + rest.text(private, sites)
 
 
@@ -220,6 +220,7 @@ def _training(
     needed: int,
     owners: int,
     rows: int,
+    own_rows: int,
     private: PrivateDraft | None,
     *,
     is_secure: bool,
@@ -229,7 +230,8 @@ def _training(
     training = TRAINING.format(owners=needed, why=ALL_OWNERS * (is_secure and not private))
     if private:
         return f"{training}{private.length()}\n{exchange.section}"
-    return f"{WEIGHTING}{training}{_length(rows, owners, exchange)}\n{exchange.section}"
+    length = length_lines(rows, own_rows, owners, exchange)
+    return f"{WEIGHTING}{training}{length}\n{exchange.section}"
 
 
 def _private(rest: Sections, path: str, epsilon: float, owners: int, rows: int) -> PrivateDraft:
@@ -248,24 +250,6 @@ def _private(rest: Sections, path: str, epsilon: float, owners: int, rows: int) 
     data, features = tomllib.loads(rest.data), rest.base.width if rest.base else 0
     data |= data.pop("data", {})  # [data.columns]
     return PrivateDraft(epsilon, max(1, owners), rows, data, features, counts)
-
-
-def _length(rows: int, owners: int, exchange: Exchange) -> str:
-    """The lines of [training] that say how long the model is trained."""
-    lines = f"passes = {PASSES}  # over all owners' rows: with more rows, a round has more steps\n"
-    least = Training(passes=PASSES, rounds=exchange.rounds, local_steps=exchange.local_steps)
-    is_usual = least == Training(passes=PASSES)
-    if not is_usual:
-        lines += f"rounds = {least.rounds}  # many short ones, because each has one partner\n"
-    if not rows:
-        return lines if is_usual else f"{lines}local_steps = {least.local_steps}  # at least\n"
-    trained = max(1, round(rows * (1 - Data().holdout)))
-    length = round_length(least, trained, max(1, owners))
-    return (
-        f"{lines}rows = {trained}  # that all owners train on; the rest of {rows} is held out\n"
-        f"local_steps = {length.steps}  # of a round; private jobs ignore passes\n"
-        f"batch_size = {length.batch}  # rows of a step\n"
-    )
 
 
 def _of_table(
