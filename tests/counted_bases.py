@@ -18,7 +18,7 @@ from tests import tiny_bases
 class Counted:
     """Features are a picture's pixels at 4 x 4, or the sum of a random vector for each word."""
 
-    kind, width = "pictures", tiny_bases.WIDTH
+    kind, width, side = "pictures", tiny_bases.WIDTH, 4
 
     def __init__(self):
         self.loads, self.records, self.body = 0, 0, torch.nn.Identity()

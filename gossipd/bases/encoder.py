@@ -59,10 +59,11 @@ class Encoder:
         self.is_whole = False
         example = Image.new("RGB", (64, 48), "grey") if kind == PICTURES else "an example"
         with torch.no_grad():
-            features = self.body(self.prepare([example]))
+            features = self.body(prepared := self.prepare([example]))
         if features.ndim != 2 or not features.isfinite().all():
             raise BaseError("it gives no finite features; its weights may be damaged")
         self.width = int(features.shape[1])
+        self.side = max(prepared.shape[2:], default=0)  # the pixels of a picture's longer side
 
     @classmethod
     def of(cls, folder: Path, *, prefix: str | None = None) -> Encoder:

@@ -22,7 +22,7 @@ from gossipd.bases.pin import PICTURES, BaseError
 from gossipd.exports.finding import Search
 from gossipd.inputs import columns as rules
 from gossipd.inputs.model_file import Model
-from gossipd.inputs.pictures import PictureDamaged, seen
+from gossipd.inputs.pictures import PictureDamaged, each_seen, least_side
 from gossipd.inputs.preparation import WHOLE
 from gossipd.inputs.rows import is_frame
 
@@ -87,13 +87,20 @@ class ModelWithBase(Model):
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
         damaged, look = {}, self.facts.get("images", {})
+        pictures = each_seen(
+            files,
+            threads=torch.get_num_threads(),
+            white=look.get("white", 0.0),
+            window=look.get("window", ()),
+            side=least_side(self.preparation, self.encoder.side),
+        )
 
         def readable() -> Iterator[Any]:
-            for place, file in enumerate(files):
-                try:
-                    yield seen(file, white=look.get("white", 0.0), window=look.get("window", ()))
-                except PictureDamaged as error:
-                    damaged[place] = PictureDamaged(str(error))  # without its frames' pixels
+            for place, picture in enumerate(pictures):
+                if isinstance(picture, PictureDamaged):
+                    damaged[place] = picture
+                else:
+                    yield picture
 
         return self.encoded(readable()), damaged
 

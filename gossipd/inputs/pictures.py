@@ -3,7 +3,8 @@
 It is turned as its EXIF data say. With more than 8 bits, the same number is white in all pictures,
 whatever the brightest pixel of a file is. Version 1 of the preparation does neither: there, Pillow
 makes everything above 255 white. Version 3 adds DICOM, HEIC, colour profiles and a ground behind
-transparent pictures, and refuses files with several pages (`picture_files`).
+transparent pictures, and refuses files with several pages (`picture_files`). Version 5 lets the
+JPEG decoder leave out the detail that resizing would remove.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import struct
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,7 +26,7 @@ from gossipd.inputs.picture_files.formats import MAX_PIXELS as MAX_PIXELS
 from gossipd.inputs.picture_files.formats import MAX_SIDE as MAX_SIDE
 from gossipd.inputs.picture_files.formats import PictureDamaged as PictureDamaged
 from gossipd.inputs.picture_files.formats import PictureRefused as PictureRefused
-from gossipd.inputs.preparation import AS_SEEN, BY_RECORD, NEWEST
+from gossipd.inputs.preparation import AS_SEEN, BY_RECORD, NEWEST, REDUCED
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -33,26 +35,65 @@ Pixels = numpy.ndarray[tuple[int, ...], numpy.dtype[numpy.uint8]]
 MODES = {"rgb": "RGB", "grey": "L"}
 ORIENTATION = 0x0112  # the EXIF tag
 LARGE_PIXELS = 1 << 24
+LEAST_SIDE = 256  # of a reduced JPEG; part of version 5
 # What Pillow and its plugins raise for damaged files.
 DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, IndexError, KeyError)
 TOO_OLD = "{form} is read only with data.preparation = 3; for this model, save it as PNG"
 
 
-def seen(file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = ()) -> Image:
-    """A file, or an opened Pillow image, as people see it: RGB or L, at full size, upright, and on
-    a ground if it is transparent. Raises PictureDamaged."""
+def least_side(preparation: int, needed: int = 0) -> int:
+    """The `side` for `seen`, for a model that takes so many pixels a side."""
+    return max(LEAST_SIDE, needed) if preparation >= REDUCED else 0
+
+
+def seen(
+    file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = (), side: int = 0
+) -> Image:
+    """A file, or an opened Pillow image, as people see it: RGB or L, upright, and on a ground if it
+    is transparent. It has its full size, unless it is a JPEG file that keeps `side` pixels in both
+    directions at a smaller one. Raises PictureDamaged."""
+    with opened(file, white=white, window=window, side=side) as image:
+        return _shown(image, white)
+
+
+def each_seen(
+    files: Sequence[Any], *, threads: int, white: float, window: Sequence[float], side: int
+) -> Iterator[Image | PictureDamaged]:
+    """`seen` of each file, or what is wrong with it. So many `threads` read one each, and rest
+    while the caller works. Large pictures are read one at a time, because of their memory."""
+
+    def read(file: Any, is_alone: bool = False) -> Image | PictureDamaged | None:
+        if not is_alone and not isinstance(file, (str, Path)):
+            return None  # the same opened image may be given twice
+        try:
+            with opened(file, white=white, window=window, side=side) as image:
+                is_small = image.width * image.height <= LARGE_PIXELS
+                return _shown(image, white) if is_alone or is_small else None
+        except PictureDamaged as error:
+            return PictureDamaged(str(error))  # without its frames' pixels
+
+    with ThreadPoolExecutor(threads) as pool:
+        for start in range(0, len(files), threads):
+            some = files[start : start + threads]
+            ready = [*pool.map(read, some)] if len(some) > 1 else [None]
+            for file in some:
+                found = ready.pop(0) or read(file, is_alone=True)
+                assert found is not None
+                yield found
+
+
+def _shown(image: Image, white: float) -> Image:
     from PIL import Image
 
-    with opened(file, white=white, window=window) as image:
-        upright = _upright(image)
-        colours = Colours.of(image, white)
-        if upright.width * upright.height <= LARGE_PIXELS:
-            shown = colours.shown(upright)
-            return shown.copy() if shown is image else shown  # which is closed with its file
-        whole = Image.new("L" if upright.mode in GREY else "RGB", upright.size)
-        for top, strip in strips(upright):
-            whole.paste(colours.shown(strip), (0, top))
-        return whole
+    upright = _upright(image)
+    colours = Colours.of(image, white)
+    if upright.width * upright.height <= LARGE_PIXELS:
+        shown = colours.shown(upright)
+        return shown.copy() if shown is image else shown  # which is closed with its file
+    whole = Image.new("L" if upright.mode in GREY else "RGB", upright.size)
+    for top, strip in strips(upright):
+        whole.paste(colours.shown(strip), (0, top))
+    return whole
 
 
 def pixels(
@@ -67,7 +108,8 @@ def pixels(
     """uint8 [channels, size, size] of a file, or of an opened Pillow image; 255 is white, or the
     number `white` in pictures of more than 8 bits. `window`: the centre and width for CT, in HU.
     Raises PictureDamaged."""
-    with opened(file, white=white, window=window, preparation=preparation) as image:
+    side = least_side(preparation, size)
+    with opened(file, white=white, window=window, preparation=preparation, side=side) as image:
         upright = _upright(image) if preparation >= AS_SEEN else image
         own = Colours.of(image, white) if preparation >= BY_RECORD else Colours(white)
 
@@ -108,9 +150,11 @@ def opened(
     white: float = 0.0,
     window: Sequence[float] = (),
     preparation: int = NEWEST,
+    side: int = 0,
 ) -> Iterator[Image]:
     """The picture in a file, or an opened one, before its pixels are read; DICOM is read at once.
-    Raises PictureDamaged, also for what fails in the block, and its subclass PictureRefused."""
+    `side`: see `seen`. Raises PictureDamaged, also for what fails in the block, and its subclass
+    PictureRefused."""
     from PIL import Image
 
     # Pillow warns from 89 million pixels on, which cameras have, and refuses twice as many.
@@ -123,6 +167,8 @@ def opened(
             formats.check_size(*image.size)
             if preparation >= BY_RECORD:
                 formats.check_whole(image, white)
+            if side and image is not file and image.format in ("JPEG", "MPO"):
+                image.draft(None, (side, side))
             yield image
     except Image.DecompressionBombError as error:
         raise PictureDamaged(f"it is too large; {formats.LIMIT}") from error

@@ -7,7 +7,7 @@ with the release that brought it.
 
 from __future__ import annotations
 
-AS_STORED, AS_SEEN, BY_RECORD, WHOLE = 1, 2, 3, 4
+AS_STORED, AS_SEEN, BY_RECORD, WHOLE, REDUCED = 1, 2, 3, 4, 5
 VERSIONS = {
     AS_STORED: "only uint8 is divided by 255, and axes and pictures are taken as they are stored",
     AS_SEEN: "images of whole numbers are divided by 255, channels are moved to the front, and"
@@ -15,12 +15,13 @@ VERSIONS = {
     BY_RECORD: "as 2, and the held-out records follow from their contents or groups; pictures"
     " get their colour profile and a ground, and more files are read",
     WHOLE: "as 3, and a pretrained base gets the whole of a picture, and a long text in windows",
+    REDUCED: "as 4, and a large JPEG is decoded at a half, a quarter or an eighth of its size",
 }
 TEXT_TOKENS = 8192  # that version 4 reads of a text: about 6,000 English words
 # The first version that makes the same inputs of a record as each one, except of pictures that are
 # transparent or have a colour profile: for these, version 3 stands alone. So does version 4 for
-# the records of a base.
-SAME_INPUTS = {AS_STORED: AS_STORED, AS_SEEN: AS_SEEN, BY_RECORD: AS_SEEN, WHOLE: AS_SEEN}
+# the records of a base, and version 5 for large JPEG files.
+SAME_INPUTS = {version: min(version, AS_SEEN) for version in VERSIONS}
 NEWEST = max(VERSIONS)
 # Of jobs and exported models that name none. Peers of protocol version 17 cannot name one and
 # prepare like this, so this never changes.

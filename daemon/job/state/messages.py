@@ -148,7 +148,7 @@ class TrainState(Packed, frozen=True, tag="train"):
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
         named = {self.preparation, other.preparation} - {0}
-        if len(named) > 1 and WHOLE in named:  # a state does not say whether there is a base
+        if len(named) > 1 and max(named) >= WHOLE:  # a state does not say whether there is a base
             return False
         has_other_pixels = self.changes_in_version_3 or other.changes_in_version_3
         if has_other_pixels and len(named) > 1 and BY_RECORD in named:

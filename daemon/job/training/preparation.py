@@ -149,7 +149,7 @@ def _other_inputs(before: int, now: int, ready: Configured, has_base: bool) -> b
     """Whether two versions are known to give other inputs for this peer's data."""
     if before not in SAME_INPUTS or before == now:
         return False
-    if has_base and WHOLE in (before, now):
+    if has_base and max(before, now) >= WHOLE:
         return True
     if ready.changes_in_version_3 and min(before, now) < BY_RECORD <= max(before, now):
         return True

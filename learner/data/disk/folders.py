@@ -132,9 +132,19 @@ class Look:
             data.image_size, data.image_white, data.image_colours, version, data.image_window
         )
 
-    def seen(self, file: Path) -> Image:
-        """The picture at its full size, for a base. Raises PictureDamaged."""
-        return pictures.seen(file, white=self.white, window=self.window)
+    def seen(self, file: Path, needed: int = 0) -> Image:
+        """The picture for a base that takes so many pixels a side. Raises PictureDamaged."""
+        side = pictures.least_side(self.preparation, needed)
+        return pictures.seen(file, white=self.white, window=self.window, side=side)
+
+    def each_seen(self, files: Sequence[Path], needed: int = 0) -> Iterator[Image | PictureDamaged]:
+        """The same for several files, with as many threads as PyTorch has."""
+        import torch
+
+        side, threads = pictures.least_side(self.preparation, needed), torch.get_num_threads()
+        return pictures.each_seen(
+            files, threads=threads, white=self.white, window=self.window, side=side
+        )
 
 
 class ImageFiles:

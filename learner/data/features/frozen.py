@@ -4,7 +4,8 @@ Rules kept here:
 - the base is loaded only if a record is new, and is gone afterwards;
 - a picture is known by the SHA-256 of its file. That is read again only if the file's path, size or
   times have changed;
-- one picture at a time is in memory at full size.
+- each of PyTorch's threads decodes one picture at a time;
+- a picture's mark, and so the split, does not depend on the base.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import functools
 import hashlib
 import itertools
 import json
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -24,7 +26,7 @@ import numpy
 import torch
 
 from gossipd.bases.pin import Base
-from gossipd.inputs.pictures import PictureDamaged
+from gossipd.inputs.pictures import PictureDamaged, least_side
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Inputs
 from learner.data.features.rows import Rows
@@ -38,7 +40,7 @@ if TYPE_CHECKING:
 # Its number rises when `seen`, `Encoder` or the values below give other bytes for a record.
 FILE = "features-1.db"
 # Keys of features that are made in another way begin with these. No text in UTF-8 has them.
-SINGLY, OF_WHOLE = b"\xff", b"\xfe"
+SINGLY, OF_WHOLE, OF_REDUCED = b"\xff", b"\xfe", b"\xfd"
 # Between two reports of progress, which is when the work can pause.
 PICTURES_AT_ONCE, CHARACTERS_AT_ONCE = 8, 8192
 # A value is the features and, for a picture, a digest of its pixels at this size: copies with other
@@ -88,25 +90,25 @@ class Frozen:
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         damaged: dict[Path, PictureDamaged] = {}
+        reduced = OF_REDUCED * bool(least_side(look.preparation))
 
         def stamp(index: int) -> bytes:
-            return _stamp(files[index], look)
+            return reduced + _stamp(files[index], look)
 
         def key(index: int) -> bytes:
-            return self._apart + _key(files[index], look)
+            return self._apart + reduced + _key(files[index], look)
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             marks: dict[int, bytes] = {}
 
             def readable() -> Iterator[Any]:
-                for index in batch:
-                    try:
-                        picture = look.seen(files[index])
-                    except PictureDamaged as error:
-                        damaged[files[index]] = PictureDamaged(str(error))  # without its frames
-                        continue
-                    marks[index] = mark_of(picture)
-                    yield picture
+                some = [files[index] for index in batch]
+                for index, found in zip(batch, marked(some, look, encoder.side), strict=True):
+                    if isinstance(found, PictureDamaged):
+                        damaged[files[index]] = found
+                    else:
+                        picture, marks[index] = found
+                        yield picture
 
             rows = self._checked(encoder.features(readable()))
             return {i: row + mark for (i, mark), row in zip(marks.items(), rows, strict=True)}
@@ -243,11 +245,10 @@ class Unseen:
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         marks = []
-        for file in files:
-            try:
-                marks.append(int.from_bytes(mark_of(look.seen(file))))
-            except PictureDamaged as error:
-                raise not_readable([(file, error)]) from None
+        for file, found in zip(files, marked(files, look), strict=True):
+            if isinstance(found, PictureDamaged):
+                raise not_readable([(file, found)])
+            marks.append(int.from_bytes(found[1]))
         return torch.zeros(len(files), 1), numpy.array(marks, numpy.uint64)
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
@@ -255,7 +256,8 @@ class Unseen:
 
 
 def _pictures_at_once(indices: list[int]) -> Iterator[list[int]]:
-    return (indices[at : at + PICTURES_AT_ONCE] for at in range(0, len(indices), PICTURES_AT_ONCE))
+    count = PICTURES_AT_ONCE * math.ceil(torch.get_num_threads() / PICTURES_AT_ONCE)
+    return (indices[at : at + count] for at in range(0, len(indices), count))
 
 
 def _stamp(file: Path, look: Look) -> bytes:
@@ -280,6 +282,20 @@ def _key(file: Path, look: Look) -> bytes:
     return _digest(
         content + " ".join(repr(float(one)) for one in (look.white, *look.window)).encode()
     )
+
+
+def marked(
+    files: Sequence[Path], look: Look, side: int = 0
+) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
+    """Each picture for a base that takes so many pixels a `side`, with its mark."""
+    usual = least_side(look.preparation)
+    for file, picture in zip(files, look.each_seen(files, side), strict=True):
+        if isinstance(picture, PictureDamaged):
+            yield picture
+            continue
+        may_be_smaller = 0 < usual < side and min(picture.size) >= 2 * usual
+        (small,) = look.each_seen([file]) if may_be_smaller else [picture]
+        yield small if isinstance(small, PictureDamaged) else (picture, mark_of(small))
 
 
 def mark_of(picture: Any) -> bytes:

@@ -20,7 +20,7 @@ from gossipd.bases.encoder import Encoder
 from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Epoch, Inputs
-from learner.data.features.frozen import PICTURES_AT_ONCE, Report, mark_of
+from learner.data.features.frozen import PICTURES_AT_ONCE, Report, marked
 
 TEXTS_AT_ONCE = 1024
 
@@ -36,14 +36,14 @@ class Prepared:
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         marks, damaged, began = numpy.zeros(len(files), numpy.uint64), [], time.monotonic()
-        for done, file in enumerate(files):
+        for done, found in enumerate(marked(files, look)):
             if done % PICTURES_AT_ONCE == 0:
                 left_s = (time.monotonic() - began) * (len(files) / done - 1) if done else None
                 self._report(done, len(files), left_s)
-            try:
-                marks[done] = int.from_bytes(mark_of(look.seen(file)))
-            except PictureDamaged as error:
-                damaged.append((file, PictureDamaged(str(error))))  # without its frames
+            if isinstance(found, PictureDamaged):
+                damaged.append((files[done], found))
+            else:
+                marks[done] = int.from_bytes(found[1])
         if damaged:
             raise not_readable(damaged)
         self._report(len(files), len(files), 0.0)
@@ -71,6 +71,7 @@ class PreparedPictures:
 
     def _prepared(self, index: int) -> Tensor:
         try:
-            return tuned.inputs(self._encoder, [self._look.seen(self._files[index])])
+            picture = self._look.seen(self._files[index], self._encoder.side)
+            return tuned.inputs(self._encoder, [picture])
         except PictureDamaged as error:
             raise not_readable([(self._files[index], error)]) from None

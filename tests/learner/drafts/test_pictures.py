@@ -165,7 +165,7 @@ def test_a_table_is_not_drafted_without_its_files(ending, why):
     ("edit", "why"),
     [
         (('trained = "head"', 'trained = "all"'), "stays frozen"),
-        (("preparation = 4", "preparation = 3"), "must be 4"),
+        (("preparation = 5", "preparation = 3"), "must be 4"),
         (("image_white = 0", "image_window = [40]"), "a centre and a width"),
     ],
 )
