@@ -7,7 +7,8 @@ the steps in its ledger before they are taken (docs/privacy.md).
 Rules kept here:
 - an attacker who knows the random numbers can compute the records. So they come from a stream
   cipher with a key of the operating system, which is in no file or message, and never repeat.
-  torch's own generator on the CPU has only 32 bits of a seed, which can be tried out;
+  torch's own generator on the CPU has only 32 bits of a seed, which can be tried out. A GPU's
+  has 64, and is no cipher. So a GPU gets the cipher's numbers, and makes the noise from them;
 - each record is in one batch of a step only, of one process;
 - the optimizer's real steps count, whenever the script calls `peer.step`. Each is checked before it
   is taken (`gossipd.script.private_steps`).
@@ -17,7 +18,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
@@ -33,6 +34,9 @@ from gossipd.script.protocol import Message, Refused
 
 # Normal numbers that are made at a time: 16 MB.
 PORTION = 1 << 21
+# The same on a GPU, where they take 8 MB with the intermediate results.
+GPU_PORTION = 1 << 18
+CPU = torch.device("cpu")
 NOT_PRIVATE = (
     "the network's job has no privacy, so this script would add noise for nothing; use"
     " gossipd.attach, or submit a job with privacy.mechanism"
@@ -59,13 +63,13 @@ class Secret:
         words = np.frombuffer(self._stream.update(bytes(needed)), dtype=np.uint64)
         return torch.from_numpy((words >> np.uint64(11)) * 2.0**-53)
 
-    def normal(self, count: int) -> Tensor:
+    def normal(self, count: int, device: torch.device = CPU) -> Tensor:
         """float64 [count], with mean 0 and variance 1."""
-        drawn = torch.empty(count, dtype=torch.float64, device="cpu")
+        drawn = torch.empty(count, dtype=torch.float64, device=device)
         for part in torch.split(drawn, PORTION):
             half = (len(part) + 1) // 2
-            radius = (-2 * torch.log1p(-self.uniform(half))).sqrt()
-            angle = 2 * math.pi * self.uniform(half)
+            radius = (-2 * torch.log1p(-self.uniform(half).to(device))).sqrt()
+            angle = 2 * math.pi * self.uniform(half).to(device)
             pair = torch.cat([radius * angle.cos(), radius * angle.sin()])
             part.copy_(pair[: len(part)])
         return drawn
@@ -76,6 +80,33 @@ class Secret:
         key, start = os.urandom(32), bytes(4) + os.urandom(12)
         self._stream = Cipher(algorithms.ChaCha20(key, start), mode=None).encryptor()
         self._left = 1 << 37  # bytes, half of that
+
+
+def add_noise(
+    sums: Tensor,
+    normal: Callable[[int, torch.device], Tensor],
+    deviation: Tensor,
+    *,
+    share: float = 1.0,
+) -> None:
+    """sums ← share · sums + deviation · normal numbers, for sums [n, k], and one standard deviation
+    or [n, 1]. The result is computed in the type of the noise, and rounded once (see `Secret`).
+
+    The sums stay on their device, unless it has no float64, as Apple's GPU."""
+    device = sums.device if sums.is_cpu or _has_float64(sums.device) else CPU
+    parts = [sums] if device == CPU else torch.split(sums, max(1, GPU_PORTION // len(sums)), dim=1)
+    for part in parts:
+        noisy = normal(part.numel(), device).view(part.shape)
+        noisy *= deviation.to(noisy)
+        part.copy_(noisy.add_(part.to(device), alpha=share).to(part.dtype))
+
+
+def _has_float64(device: torch.device) -> bool:
+    try:
+        torch.ones(1, dtype=torch.float64, device=device).log1p()
+    except (TypeError, RuntimeError):  # of Apple's and of Intel's GPUs
+        return False
+    return True
 
 
 class RandomBatches(Sampler[list[int]]):
@@ -123,18 +154,19 @@ def attach(
     steps = PrivateSteps(model, private, batches.unused)
     add_opacus_noise = private.add_noise
 
-    def add_noise() -> None:
+    def add_secret_noise() -> None:
         # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.
         multiplier, private.noise_multiplier = private.noise_multiplier, 0.0
         try:
             add_opacus_noise()
         finally:
             private.noise_multiplier = multiplier
+        deviation = torch.tensor(
+            multiplier * private.max_grad_norm, dtype=torch.float64, device=CPU
+        )
         for weight in private.params:
-            noise = secret.normal(weight.numel()).view(weight.shape)
-            noise *= multiplier * private.max_grad_norm
-            noisy = noise.add_(weight.grad.cpu())
-            weight.grad = noisy.to(weight.dtype).to(weight.device)
+            weight.grad = weight.grad.clone(memory_format=torch.contiguous_format)
+            add_noise(weight.grad.view(1, weight.numel()), secret.normal, deviation)
 
     def on_turn(message: Message) -> None:
         if not message["noise"]:
@@ -142,7 +174,7 @@ def attach(
         private.noise_multiplier, private.max_grad_norm = message["noise"], message["clip"]
         steps.begin_turn()
 
-    private.add_noise = add_noise
+    private.add_noise = add_secret_noise
     options.setdefault("samples", len(records))
     privately = Privately(1 / len(batches), on_turn, steps.check)
     peer = attach_plain(model, private, privately=privately, **options)

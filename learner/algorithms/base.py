@@ -8,8 +8,8 @@ only knows its row of W) and the laboratory (all peers at once).
 
 Rules kept here:
 - an algorithm depends neither on the network nor on the laboratory, and treats each row separately;
-- models and memory are on the trainer's device; `message` and `receive` convert from and to the
-  messages on the CPU;
+- models and memory are on the trainer's device (but see `mixing_device`); `message` and `receive`
+  convert from and to the messages on the CPU;
 - its state between rounds is tensors [n, …] in `memory`. They are replaced, never changed in place,
   so that a copy of the dictionary is a copy of the state;
 - `restart` resets state whose sum over all peers must stay constant, because the peers changed;
@@ -31,8 +31,9 @@ from learner.algorithms.by_clock import RoundClock
 from learner.data.dataset import Dataset
 from learner.job import settings as job
 from learner.job.references import check_tensor
-from learner.model.fragments import Fragments, Ranges, take
+from learner.model.fragments import Fragments, Ranges, take_to_cpu
 from learner.model.part import Part
+from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.local_training import LocalTraining, Progress
 from learner.training.trainer import select_prefix
@@ -79,8 +80,8 @@ class Algorithm(abc.ABC):
         check_tensor(message, (len(self.x), part.size), who, dtype)
         mixes_part = self.only_averages and part.values < part.size
         self.__message = None if part.is_whole or mixes_part else self.__apart(message)
-        taken = part.take(message)
-        return (self.__apart(taken) if copy else taken).cpu()
+        taken = message.cpu() if part.is_whole else take_to_cpu(message, part.ranges)
+        return self.__apart(taken) if copy else taken
 
     def __apart(self, message: Tensor) -> Tensor:
         """A message that does not change with the models."""
@@ -92,9 +93,9 @@ class Algorithm(abc.ABC):
 
     def receive(self, mixed: Tensor) -> None:
         """`mix` for the exchanged part of W @ messages, on the CPU."""
-        mixed = mixed.to(self.x.device)
+        mixed = mixed.to(mixing_device(self))
         if self.__message is not None:
-            mixed = self.part(self._round).put(self.__message, mixed)
+            mixed = self.part(self._round).put(self.__message.to(mixed.device), mixed)
         self.mix(mixed)
 
     def meet(self, mine: Tensor, theirs: Tensor) -> None:
@@ -111,12 +112,13 @@ class Algorithm(abc.ABC):
     def meet_by(self, share: float | Tensor, mine: Tensor, theirs: Tensor) -> None:
         """`meet` with another share than a half, one for all peers or [n, 1]: where records are
         weighted, it is the neighbour's share of the records of both."""
+        device = mixing_device(self)
         if isinstance(share, Tensor):
-            share = share.to(self.x.device)
+            share = share.to(device)
         ranges = self.fragments.ranges(1)
-        current = take(self.x, ranges)
+        current = take_to_cpu(self.x, ranges).to(device)
         weights = current.shape[1] - self.fragments.exact
-        mine, theirs = mine.to(self.x.device), theirs.to(self.x.device)
+        mine, theirs = mine.to(device), theirs.to(device)
         differ = (mine != theirs).any(dim=1, keepdim=True)
         mine, theirs = self.models(mine), self.models(theirs)
         stepped = current[:, :weights] + share * (theirs - mine)[:, :weights]
@@ -179,7 +181,7 @@ class Algorithm(abc.ABC):
 
     def as_message(self) -> Tensor:
         """The models as a message, float32 [n, m] on the CPU, if the algorithm sends one model."""
-        return self.part(1).take(self.x).cpu().clone()
+        return take_to_cpu(self.x, self.part(1).ranges)
 
     @property
     def fragments(self) -> Fragments:
@@ -254,7 +256,8 @@ class Algorithm(abc.ABC):
 
     def state(self, *, copy: bool = True) -> dict[str, Tensor]:
         """Everything that later rounds depend on: a copy, or the tensors themselves."""
-        kept = {f"memory.{name}": tensor for name, tensor in self.memory.items()}
+        device = mixing_device(self)
+        kept = {f"memory.{name}": tensor.to(device) for name, tensor in self.memory.items()}
         if self.clock is not None:
             kept |= {f"clock.{name}": tensor for name, tensor in self.clock.state().items()}
         return {**self.trainer.state(copy=copy), **kept}
@@ -266,7 +269,7 @@ class Algorithm(abc.ABC):
         is_kept = self.trainer.fails_unchanged or not self._trains
         if not self.only_averages or not (mixes or is_kept):
             return partial(self.restore, self.state())
-        part = take(self.x, self.exchanged_ranges) if mixes else None
+        part = take_to_cpu(self.x, self.exchanged_ranges) if mixes else None
 
         def undo() -> None:
             self.memory = memory
@@ -281,7 +284,13 @@ class Algorithm(abc.ABC):
         if self.clock is not None:
             self.clock.restore(select_prefix("clock.", state))
         kept = select_prefix("memory.", state)
-        self.memory = {name: tensor.to(self.x.device) for name, tensor in kept.items()}
+        self.memory = {name: tensor.to(mixing_device(self)) for name, tensor in kept.items()}
+
+
+def mixing_device(algorithm: Algorithm) -> torch.device:
+    """Where `mix` gets its messages, and where the memory is between rounds. The built-in
+    algorithms that only average use the CPU, which leaves a GPU's memory to the steps."""
+    return CPU if algorithm.only_averages and is_built_in(algorithm) else algorithm.x.device
 
 
 def is_built_in(algorithm: Algorithm) -> bool:

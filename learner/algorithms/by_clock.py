@@ -18,6 +18,7 @@ from torch import Tensor
 
 from learner.job import pace
 from learner.job.settings import Job
+from learner.training.device import CPU
 from learner.training.local_training import LocalTraining, State
 from learner.training.trainer import Trainer
 
@@ -47,7 +48,7 @@ class RoundClock:
         """Yields once for each step that the caller has to take."""
         trainer, limit_s = self._trainer, self._job.training.round_s * (1 + 1e-9)
         if not trainer.steps_done:
-            self._start, self._seconds = trainer.x.clone(), 0.0
+            self._start, self._seconds = trainer.x.to(CPU, copy=True), 0.0
             self._share = pace.rate_share(self._expected_scale())
         earlier_s, trainer.lr_share = self._seconds, self._share
         while True:
@@ -69,10 +70,10 @@ class RoundClock:
         self.scale = pace.scale(done, self.counted, beta)
         if start is None or (self.counted == done and share == 1):
             return
-        scaled = start.lerp(trainer.x, self.scale / share)
+        scaled = start.lerp(trainer.x.cpu(), self.scale / share)
         if momentum is not None:
             missing = pace.carried(self.counted, beta) - self.scale * pace.carried(done, beta)
-            scaled -= trainer.lr * missing * momentum
+            scaled -= trainer.lr * missing * momentum.cpu()
         trained = trainer.layout.trained
         trainer.put(scaled[:, :trained], (slice(0, trained),))
 
@@ -85,7 +86,7 @@ class RoundClock:
 
     def restore(self, state: State) -> None:
         """The inverse of `state`."""
-        self._start = state["start"].to(self._trainer.x.device) if state else None
+        self._start = state["start"] if state else None
         self._seconds, self._share = state["place"].tolist() if state else (0.0, 1.0)
         self._trainer.lr_share = 1.0
 

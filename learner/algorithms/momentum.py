@@ -5,7 +5,7 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
-from learner.algorithms.base import Algorithm, Memory
+from learner.algorithms.base import Algorithm, Memory, mixing_device
 from learner.model.fragments import replaced, take
 
 
@@ -24,17 +24,22 @@ class QGDSGDm(Algorithm):
     With `training.delay`, a round's first steps are taken before its m is known, with the old one.
     Steps are linear in m, so x and m̂ are corrected when it is known. Then only the gradients of
     these steps are those of the unmixed model.
+
+    Only m̂ (`local`) is on the models' device, during the steps; the rest is on the `mixing_device`.
     """
 
     takes_over = True
     only_averages = True
 
     def local(self, round: int) -> Tensor:
-        momentum = self.memory["momentum"] if self.memory else self.zeros()
+        device = mixing_device(self)
+        momentum = self.memory["momentum"] if self.memory else self.zeros().to(device)
         ahead = self._pop_ahead()
         if "moved" not in self.memory:  # else it belongs to fragments that wait for their exchange
-            moved = self.x.new_zeros(len(self.x), self.fragments.count)
-            before = self.x - ahead["ahead.change"] if ahead else self.x.clone()
+            moved = momentum.new_zeros(len(self.x), self.fragments.count)
+            before = self.x.to(device, copy=True)
+            if ahead:
+                before -= ahead["ahead.change"]
             self.memory = {"momentum": momentum, "before": before, "moved": moved}
         if ahead:
             self._correct(ahead)
@@ -42,7 +47,7 @@ class QGDSGDm(Algorithm):
             self._step()
         if self.clock is not None:
             self.clock.normalise(momentum)
-            moved = self.x.new_full((len(self.x), 1), self.clock.counted * self.trainer.lr)
+            moved = momentum.new_full((len(self.x), 1), self.clock.counted * self.trainer.lr)
             self.memory |= {"moved": moved}
         return self.take_fragment(round)
 
@@ -50,15 +55,18 @@ class QGDSGDm(Algorithm):
         """One local step. Returns its η."""
         beta = self.settings.optimizer.momentum
         lr, gradients = self.trainer.lr, self.trainer.gradients(batches=1)
-        local = beta * self.memory.get("local", self.memory["momentum"]) + gradients
-        stepped = self.x - lr * (gradients + beta * local)
-        self.trainer.put(self.with_own_buffers(stepped))
-        self.memory |= {"local": local, "moved": self.memory["moved"] + lr}
+        local = self.memory.get("local", self.memory["momentum"]).to(gradients.device)
+        local = (beta * local).add_(gradients)
+        self.memory |= {"local": local, "moved": self.memory["moved"] + lr}  # frees the old m̂
+        step = gradients.add_(beta * local).mul_(lr)
+        self.trainer.put(self.with_own_buffers(torch.sub(self.x, step, out=step)))
         return lr
 
     def steps_ahead(self, steps: int) -> None:
         """See `ahead.OwnStepsAhead`."""
-        beta, memory, sent = self.settings.optimizer.momentum, self.memory, self.x.clone()
+        beta, device = self.settings.optimizer.momentum, mixing_device(self)
+        memory = {name: kept.to(device) for name, kept in self.memory.items()}
+        sent = self.x.to(device, copy=True)
         start = memory["momentum" if self.fragments.count == 1 else "local"]
         self.memory = {**memory, "local": start.clone()}  # a checkpoint has no tensor twice
         lr_sum, in_local, in_x = 0.0, 1.0, 0.0  # the last two are the factors of `start`
@@ -68,8 +76,8 @@ class QGDSGDm(Algorithm):
             in_x -= lr * beta * in_local
         self.memory = memory | {
             "ahead.start": start.clone(),
-            "ahead.local": self.memory["local"],
-            "ahead.change": self.x - sent,
+            "ahead.local": self.memory["local"].to(device),
+            "ahead.change": self.x.to(device) - sent,
             "ahead.factors": sent.new_tensor([lr_sum, in_local, in_x]).repeat(len(sent), 1),
         }
 
@@ -82,8 +90,9 @@ class QGDSGDm(Algorithm):
     def _correct(self, ahead: Memory) -> None:
         """Go on as if the steps `ahead` had begun with the momentum that is known now."""
         lr_sum, in_local, in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
-        error = self.memory.get("local", self.memory["momentum"]) - ahead["ahead.start"]
-        self.trainer.put(self.with_own_buffers(self.x + in_x * error))
+        known = self.memory.get("local", self.memory["momentum"])
+        error = known.to(in_x.device) - ahead["ahead.start"]
+        self.trainer.put(self.with_own_buffers((in_x * error).to(self.x.device).add_(self.x)))
         local = ahead["ahead.local"] + in_local * error
         self.memory |= {"local": local, "moved": self.memory["moved"] + lr_sum}
 
@@ -96,7 +105,7 @@ class QGDSGDm(Algorithm):
         mu, memory, ranges = self.settings.algorithm.mu, self.memory, self.exchanged_ranges
         self.put_fragment(mixed)
         if self.fragments.personal:  # layers that stay at home have a momentum as well
-            mixed, ranges = self.x, (slice(0, self.dimension),)
+            mixed, ranges = self.x.to(mixed.device), (slice(0, self.dimension),)
         number = (self._round - 1) % self.fragments.count
         momentum, lr_sum = take(memory["momentum"], ranges), float(memory["moved"][0, number])
         if lr_sum:
@@ -108,9 +117,10 @@ class QGDSGDm(Algorithm):
             return
         moved = memory["moved"].clone()
         moved[:, number] = 0
+        local = memory.get("local", memory["momentum"]).to(mixed.device)
         self.memory = {
             "momentum": replaced(memory["momentum"], ranges, momentum),
-            "local": replaced(memory.get("local", memory["momentum"]), ranges, momentum),
+            "local": replaced(local, ranges, momentum),
             "before": replaced(memory["before"], ranges, mixed),
             "moved": moved,
         }

@@ -33,7 +33,7 @@ from learner.data.read_ahead import portion_size
 from learner.exchange.evidence import Mean, tail_of_test
 from learner.exchange.interface import Share
 from learner.job.settings import Job
-from learner.model.fragments import take
+from learner.model.fragments import take_to_cpu
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
 from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
@@ -139,8 +139,8 @@ class Influence:
     def _losses(self, share: Share) -> tuple[Losses, Losses] | None:
         """The losses without and with a neighbour's share."""
         trainer, ranges = self._algorithm.trainer, self._algorithm.exchanged_ranges
-        now = take(trainer.x, ranges)
-        theirs = share.message[:, : now.shape[1]].to(now.device)
+        now = take_to_cpu(trainer.x, ranges)
+        theirs = share.message[:, : now.shape[1]]
         with_it = self._evaluate()
         trainer.put(now + share.weight / (1 - share.weight) * (now - theirs), ranges)
         try:

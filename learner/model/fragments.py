@@ -81,11 +81,16 @@ def take(vectors: Tensor, ranges: Ranges) -> Tensor:
     return torch.cat([vectors[:, part] for part in ranges], dim=1)
 
 
+def take_to_cpu(vectors: Tensor, ranges: Ranges) -> Tensor:
+    """As `take`, on the CPU. It needs no memory on the vectors' device."""
+    return torch.cat([vectors[:, part].cpu() for part in ranges], dim=1)
+
+
 def put(vectors: Tensor, ranges: Ranges, values: Tensor) -> None:
-    """The inverse of `take`: change the ranges in place."""
+    """The inverse of `take`: change the ranges in place. `values` may be on another device."""
     pieces = values.split_with_sizes([part.stop - part.start for part in ranges], dim=1)
     for part, piece in zip(ranges, pieces, strict=True):
-        vectors[:, part] = piece
+        vectors[:, part].copy_(piece)
 
 
 def replaced(vectors: Tensor, ranges: Ranges, values: Tensor) -> Tensor:

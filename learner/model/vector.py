@@ -150,7 +150,7 @@ class Layout:
 
     def flatten(self, model: nn.Module) -> Tensor:
         """A copy of the model's values: float32 [dimension] on the model's device."""
-        tensors = self._tensors(model)
+        tensors = self.tensors(model)
         flat = torch.empty(self.dimension, device=tensors[0].device)
         with torch.no_grad():
             for part, tensor in zip(self.parts(flat), tensors, strict=True):
@@ -173,7 +173,7 @@ class Layout:
                 f"a vector of {self.dimension} float32 values is needed, not "
                 f"{vector.dtype} {tuple(vector.shape)}: the peers' models differ",
             )
-        tensors = self._tensors(model)
+        tensors = self.tensors(model)
         with torch.no_grad():
             for part, tensor in zip(self.parts(vector), tensors, strict=True):
                 tensor.copy_(part)
@@ -222,7 +222,7 @@ class Layout:
             for name, buffer in mine.items():
                 buffer.copy_(kept[name])
 
-    def _tensors(self, model: nn.Module) -> list[Tensor]:
+    def tensors(self, model: nn.Module) -> list[Tensor]:
         """The model's tensors in the layout's order. Raises LearnerError for another model."""
         named: dict[str, Tensor] = {**dict(model.named_parameters()), **dict(model.named_buffers())}
         found = [named.get(entry.name) for entry in self.entries]

@@ -11,6 +11,8 @@ from typing import Protocol
 import torch
 from torch import Tensor
 
+CPU = torch.device("cpu")
+
 
 class Randomness(Protocol):
     """A source of random numbers."""
@@ -18,7 +20,7 @@ class Randomness(Protocol):
     def uniform(self, count: int) -> Tensor:
         """float64 [count] in [0, 1)."""
 
-    def normal(self, count: int) -> Tensor:
+    def normal(self, count: int, device: torch.device = CPU) -> Tensor:
         """float [count], with mean 0 and variance 1."""
 
 
@@ -31,5 +33,5 @@ class Repeatable:
     def uniform(self, count: int) -> Tensor:
         return torch.rand(count, generator=self._generator, dtype=torch.float64)
 
-    def normal(self, count: int) -> Tensor:
-        return torch.randn(count, generator=self._generator)
+    def normal(self, count: int, device: torch.device = CPU) -> Tensor:
+        return torch.randn(count, generator=self._generator).to(device)

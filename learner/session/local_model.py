@@ -98,7 +98,7 @@ class LocalModel:
         `is_complete`. Momentum, trackers and the local work of the current round belong to the old
         model and are dropped."""
         ranges = ranges or self.ranges(0)
-        before, self._evaluation = fragments.take(self.trainer.x, ranges), None
+        before, self._evaluation = fragments.take_to_cpu(self.trainer.x, ranges), None
         try:
             self.trainer.put(vector[None], ranges)
             seen = self.evaluate() if is_complete else None
@@ -118,7 +118,7 @@ class LocalModel:
             return None
         # With fragments, a sample of the values, so that no round copies the whole model.
         sample = self.trainer.x[0, :: self.job.gossip.fragments]
-        previous, self._previous = self._previous, sample.clone()
+        previous, self._previous = self._previous, sample.to("cpu", copy=True)
         if previous is None or not (norm := float(previous.norm())):
             return None
         return float((self._previous - previous).norm()) / norm

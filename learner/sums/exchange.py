@@ -269,7 +269,7 @@ class SumExchange:
             return
         # During its turn, a script has its own weights elsewhere and must not be given others.
         is_own = round.update is not None or not trainer.fails_unchanged
-        own, memory = trainer.x.clone() if is_own else None, algorithm.memory
+        own, memory = trainer.x.to("cpu", copy=True) if is_own else None, algorithm.memory
         algorithm.memory = round.memory
         if own is not None:
             trainer.put(round.start)

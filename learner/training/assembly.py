@@ -33,6 +33,7 @@ from learner.model.trained_part import of_base, still_buffers
 from learner.model.vector import Layout
 from learner.privacy.budget import planned
 from learner.privacy.randomness import Randomness, Repeatable
+from learner.training.accelerated import Accelerated
 from learner.training.device import CPU, choose
 from learner.training.gradients import (
     Computation,
@@ -96,7 +97,7 @@ def one_peer_on(
         raise LearnerError("job", message)
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
-    compute: Computation = OneModule(
+    compute: Computation = (OneModule if device == CPU else Accelerated)(
         model, layout, inputs, samples.y_train, dropout, Objective.of(job), secret=random
     )
     if job.privacy.active:
@@ -129,7 +130,12 @@ def model_for(job: Job, data: Dataset, part: int = 0) -> nn.Module:
 
 
 def many_peers(
-    job: Job, dataset: Dataset, parts: Sequence[Tensor], *, singly: bool = False
+    job: Job,
+    dataset: Dataset,
+    parts: Sequence[Tensor],
+    *,
+    singly: bool = False,
+    device: torch.device = CPU,
 ) -> list[Trainer]:
     """The trainers of n peers, whose training samples are `parts` (indices int64): one trainer for
     all peers if the model allows it, else (or if `singly`) one per peer. Raises LearnerError."""
@@ -148,9 +154,11 @@ def many_peers(
         together = together and flattens_first(model, dataset.input_shape)
     x = dataset.x_train
     if singly or not together or len(parts) == 1 or not isinstance(x, Tensor):
-        return [one_peer_on(job, dataset.only(part), peer) for peer, part in enumerate(parts)]
+        return [
+            one_peer_on(job, dataset.only(part), peer, device) for peer, part in enumerate(parts)
+        ]
     layout = models.layout_of(model, job.model, dataset.input_shape)
-    initial = layout.flatten(model).repeat(len(parts), 1)
+    initial = layout.flatten(model.to(device)).repeat(len(parts), 1)
     source = Repeatable(seeds.generator(job.seed, seeds.SHARED, "noise"))
     batches = [_batches(job, part, peer, source) for peer, part in enumerate(parts)]
     compute: Computation = ManyPeers(model, layout, x, dataset.y_train, Objective.of(job))
@@ -166,7 +174,9 @@ def many_peers(
             samples=[len(part) for part in parts],
             optimizer=_optimizer(job),
             training=_training(job),
-            penalty=_penalty(job, layout, (dataset.y_train[one] for one in parts), dataset.classes),
+            penalty=_penalty(
+                job, layout, (dataset.y_train[one] for one in parts), dataset.classes, device
+            ),
         )
     ]
 

@@ -3,8 +3,8 @@
 Rules kept here:
 - a device is taken only if a small calculation works on it: a driver may be too old, or another
   process may use the GPU exclusively;
-- models, optimizer and algorithm state are on the device. Messages between peers, mixing and
-  checkpoints are on the CPU, so that peers and checkpoints do not depend on devices;
+- what a step needs is on the device. Messages between peers, mixing and checkpoints are on the CPU,
+  so that peers and checkpoints do not depend on devices. So are copies that undo a command;
 - a GPU that cannot be used is never replaced by the CPU in silence.
 """
 
@@ -36,9 +36,9 @@ def choose(name: str) -> torch.device:
         return CPU
     if name == "auto":
         return next((device for device in accelerators() if _works(device)), CPU)
-    device = torch.device(name if ":" in name else f"{name}:0")
-    if device in accelerators() and _works(device):
-        return device
+    for device in accelerators():
+        if str(device) in (name, f"{name}:0") and _works(device):
+            return device
     working = ", ".join(["cpu", *(str(device) for device in accelerators() if _works(device))])
     raise LearnerError(
         "model",

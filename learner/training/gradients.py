@@ -20,12 +20,12 @@ from gossipd.inputs.site_intercepts import SiteIntercepts
 from gossipd.inputs.table_network import Bends, Beside
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import UpcomingBatches
-from learner.errors import LearnerError
+from learner.errors import LearnerError, is_out_of_memory
 from learner.model.trained_part import still_layers
 from learner.model.vector import Layout
 from learner.privacy.randomness import Randomness
 from learner.training import per_record
-from learner.training.device import CPU, RandomStates
+from learner.training.device import RandomStates
 from learner.training.evaluation import Evaluation, KeptOutputs, evaluate
 from learner.training.objective import Objective
 from learner.training.torch_internals import WORDS_OF_STATE, has_hooks, random_state
@@ -125,7 +125,7 @@ class OneModule:
         (batch,) = batches
         if not len(batch):
             return torch.zeros_like(x), torch.zeros(1, device=x.device)
-        self._prepare(x)
+        self._prepare(x, may_share=self._sum_up is per_record.of_sequence)
         samples = self._x[batch].to(self._device), self._y[batch].to(self._device)
         if self._secret is not None:
             self._random.restore({"random": random_state(self._secret.uniform(WORDS_OF_STATE))})
@@ -133,9 +133,14 @@ class OneModule:
             sums, losses = self._sum_up(self._model, self._objective, *samples, clip)
         return self._flat(sums)[None], losses.mean()[None]
 
-    def _prepare(self, x: Tensor) -> None:
+    def _prepare(self, x: Tensor, *, may_share: bool = False) -> None:
+        """Give the module the weights x for a step. `may_share`: they need not be a copy."""
+        self.module(x)
+        self._train()
+
+    def _train(self) -> None:
         """Training mode, but not for layers that are not trained."""
-        self.module(x).train()
+        self._model.train()
         for layer in self._still:
             layer.eval()
 
@@ -165,6 +170,8 @@ class OneModule:
             with self._objective.computing(self._device):
                 return self._objective.loss(self._model(x), y)
         except (RuntimeError, ValueError) as error:
+            if is_out_of_memory(error):
+                raise
             raise LearnerError(
                 "model", f"the model refused a training batch of {len(batch)} samples: {error}"
             ) from error
@@ -179,7 +186,7 @@ class OneModule:
 
 
 class ManyPeers:
-    """n peers in one stacked computation on the CPU, for `is_plain` models."""
+    """n peers in one stacked computation, for `is_plain` models, on the model's device."""
 
     def __init__(
         self,
@@ -193,13 +200,14 @@ class ManyPeers:
         self._model, self._layout = model, layout
         self._x, self._y = x, y
         self._objective = objective
+        self._device = next(model.parameters()).device
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
-        chosen, shares = padded(batches)
+        inputs, targets, shares = self._samples(batches)
         weights = x.detach().requires_grad_()
-        with self._objective.computing(CPU):
-            outputs = self._outputs(weights, self._x[chosen])
-        losses = self._objective.batch_losses(outputs, self._y[chosen], shares)
+        with self._objective.computing(self._device):
+            outputs = self._outputs(weights, inputs)
+        losses = self._objective.batch_losses(outputs, targets, shares)
         # Each loss depends only on its own row, so the sum's gradient has each peer's gradient.
         (gradients,) = torch.autograd.grad(losses.sum(), weights)
         return gradients, losses.detach()
@@ -208,16 +216,21 @@ class ManyPeers:
         self, x: Tensor, batches: Sequence[Tensor], clip: float
     ) -> tuple[Tensor, Tensor]:
         """For samples that the model flattens first."""
-        chosen, shares = padded(batches)
+        inputs, targets, shares = self._samples(batches)
         layers: dict[str, tuple[Tensor, Tensor]] = {}
         with torch.enable_grad():
-            with self._objective.computing(CPU):
-                outputs = self._outputs(x, self._x[chosen], layers)
-            every = self._objective.losses(outputs.flatten(0, 1), self._y[chosen].flatten(0, 1))
+            with self._objective.computing(self._device):
+                outputs = self._outputs(x, inputs, layers)
+            every = self._objective.losses(outputs.flatten(0, 1), targets.flatten(0, 1))
         every = every.view_as(shares)
         sums = torch.empty_like(x)  # all of it is written: plain models have no buffers
         per_record.of_linear_layers((every * (shares > 0)).sum(), layers, clip, self._layout, sums)
         return sums, (every.detach() * shares).sum(1)
+
+    def _samples(self, batches: Sequence[Tensor]) -> tuple[Tensor, ...]:
+        """Inputs [n, b, …], targets, and the weights of `padded`, on the device."""
+        chosen, shares = padded(batches)
+        return tuple(one.to(self._device) for one in (self._x[chosen], self._y[chosen], shares))
 
     def _outputs(
         self,
@@ -269,11 +282,12 @@ class ManyPeers:
                 )
                 for row in x
             ]
-        for rows in torch.split(x, max(1, EVALUATED_AT_ONCE // len(labels))):
-            with torch.no_grad(), self._objective.computing(CPU):
+        for rows in torch.split(x.to(self._device), max(1, EVALUATED_AT_ONCE // len(labels))):
+            with torch.no_grad(), self._objective.computing(self._device):
                 portions = torch.split(inputs, self._portion(len(rows)) or len(inputs))
-                each = [self._outputs(rows, one.expand(len(rows), *one.shape)) for one in portions]
-            outputs = torch.cat(each, 1)
+                moved = (one.to(self._device) for one in portions)
+                each = [self._outputs(rows, one.expand(len(rows), *one.shape)) for one in moved]
+            outputs = torch.cat(each, 1).cpu()
             losses = self._objective.losses(outputs, labels.expand(len(rows), *labels.shape))
             right = self._objective.task.correct(outputs, labels)
             shares = [None] * len(rows) if right is None else right.sum(1).tolist()

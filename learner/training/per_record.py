@@ -22,7 +22,7 @@ from torch.func import functional_call, grad_and_value, vmap
 from torch.nn import functional
 
 from gossipd.inputs.table_network import Bends, Beside
-from learner.errors import LearnerError
+from learner.errors import LearnerError, is_out_of_memory
 from learner.model.vector import Layout
 from learner.training.objective import Objective
 from learner.training.torch_internals import has_hooks
@@ -153,6 +153,8 @@ def of_module(
         try:
             gradients, found = each(trained, records, targets)
         except RuntimeError as error:
+            if is_out_of_memory(error):
+                raise
             raise LearnerError(
                 "model", "the model cannot compute the gradient of a single record, which private"
                 f" training needs: {error}",
@@ -202,7 +204,7 @@ def of_linear_layers(
     """
     slopes = torch.autograd.grad(loss, [z for _, z in layers.values()])
     parts = layout.stacked(sums)
-    squares = torch.zeros(sums.shape[0], slopes[0].shape[1])
+    squares = torch.zeros(sums.shape[0], slopes[0].shape[1], device=sums.device)
     for (name, (a, _)), slope in zip(layers.items(), slopes, strict=True):
         has_bias = f"{name}.bias" in parts
         squares += slope.float().square().sum(-1) * (a.detach().float().square().sum(-1) + has_bias)

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor, nn
 
+from gossipd.private import add_noise
 from learner.data.disk.readers import Inputs
 from learner.errors import LearnerError
 from learner.job.settings import Job
@@ -72,14 +73,10 @@ class PrivateGradients:
         assert self._noise is not None, "no noise was chosen"
         clip = self._job.privacy.clip
         sums, losses = self._compute.clipped_sums(x, batches, clip)
-        noisy = self._random.normal(len(x) * self.trained).view(len(x), -1)
-        share = 1 / self._job.training.batch_size
-        noisy *= (clip * share * self._noise).to(noisy.dtype)
-        # On the CPU, because some devices cannot add in float64.
-        noisy.add_(sums[:, self._where].cpu(), alpha=share)
-        if noisy.shape == sums.shape:
-            return noisy.float().to(x.device), losses
-        sums[:, self._where] = noisy.float().to(x.device)
+        share, trained = 1 / self._job.training.batch_size, sums[:, self._where]
+        add_noise(trained, self._random.normal, clip * share * self._noise, share=share)
+        if isinstance(self._where, Tensor):  # then `trained` is a copy
+            sums[:, self._where] = trained
         return sums, losses
 
     def clipped_sums(

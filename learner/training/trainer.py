@@ -36,6 +36,7 @@ from learner.job.round_length import round_length
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.training import optimizers
+from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
 from learner.training.local_training import Progress, State
@@ -55,7 +56,8 @@ class Ahead:
     `change` is what they did to the parameters, float32 [n, trained]. Adding it to the mixed models
     is the same as adding the exchange's difference to the trained ones, as a script does: the mean
     of all models is kept. `buffers` are BatchNorm's statistics after these steps, float32 [n, …].
-    They replace the mixed ones, which are older: a difference could make a variance negative."""
+    They replace the mixed ones, which are older: a difference could make a variance negative. Both
+    are on the CPU."""
 
     round: int
     steps: int
@@ -69,10 +71,10 @@ class Ahead:
         return {"place": place, "change": self.change, "buffers": self.buffers}
 
     @classmethod
-    def restored(cls, state: State, device: torch.device) -> Ahead:
+    def restored(cls, state: State) -> Ahead:
         """The inverse of `state`."""
         round, steps = state["place"].tolist()
-        return cls(round, steps, state["change"].to(device), state["buffers"].to(device))
+        return cls(round, steps, state["change"], state["buffers"])
 
 
 class Trainer:
@@ -192,8 +194,8 @@ class Trainer:
             self._round, self._steps = round, (round - 1) * self.round_steps
         if self._ahead is not None:
             ahead, self._ahead, trained = self._ahead, None, self.layout.trained
-            self.x[:, :trained] += ahead.change
-            self.x[:, trained:] = ahead.buffers
+            self.x[:, :trained] += ahead.change.to(self.x.device)
+            self.x[:, trained:].copy_(ahead.buffers)
             self._losses += ahead.losses
             if ahead.round == round:  # not after a jump to the round of other peers
                 self._steps += ahead.steps
@@ -202,11 +204,12 @@ class Trainer:
     def ahead(self) -> Iterator[int]:
         """See RunsAhead. At least one step is left for the round itself."""
         steps, trained = min(self._training.delay, self.round_steps - 1), self.layout.trained
-        sent, done, earlier = self.x.clone(), self._steps, len(self._losses)
+        sent, done, earlier = self.x.to(CPU, copy=True), self._steps, len(self._losses)
         self._steps = self._round * self.round_steps
         yield steps
         self.check()
-        change, buffers = self.x[:, :trained] - sent[:, :trained], self.x[:, trained:].clone()
+        x = self.x.cpu()
+        change, buffers = x[:, :trained] - sent[:, :trained], x[:, trained:].clone()
         self._ahead = Ahead(self._round + 1, steps, change, buffers, tuple(self._losses[earlier:]))
         self.put(sent)
         self._steps, self._losses = done, self._losses[:earlier]
@@ -304,7 +307,7 @@ class Trainer:
     # State.
 
     def state(self, *, copy: bool = True) -> State:
-        """Everything that later steps depend on: a copy, or the tensors themselves."""
+        """Everything that later steps depend on: a copy on the CPU, or the tensors themselves."""
         entries = self._optimizer.state_dict()["state"].get(0, {})
         tensors = {f"optimizer.{key}": v for key, v in entries.items() if isinstance(v, Tensor)}
         for number, batches in enumerate(self._batches):
@@ -319,7 +322,7 @@ class Trainer:
         if not copy:
             return {name: tensor.detach() for name, tensor in tensors.items()}
         return {
-            name: tensor.detach().clone(memory_format=torch.contiguous_format)
+            name: tensor.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)
             for name, tensor in tensors.items()
         }
 
@@ -328,6 +331,7 @@ class Trainer:
         if "x" not in state or state["x"].shape != self.x.shape:
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         self.compute.restore(select_prefix("gradients.", state))
+        self.put(state["x"])
         # Copies, because torch's load_state_dict keeps the tensors and steps change them in place.
         entries = {name: t.clone() for name, t in select_prefix("optimizer.", state).items()}
         self._optimizer = self._new_optimizer()
@@ -340,9 +344,8 @@ class Trainer:
             batches.restore(select_prefix(f"batches.{number}.", state))
         self._steps = int(state["steps"])
         self._round = int(state["round"]) if "round" in state else 0  # older checkpoints have none
-        self.put(state["x"])
         ahead = select_prefix("ahead.", state)
-        self._ahead = Ahead.restored(ahead, self.x.device) if ahead else None
+        self._ahead = Ahead.restored(ahead) if ahead else None
         self._losses = []
 
     def _gradient(self) -> Tensor:
@@ -385,13 +388,12 @@ class Trainer:
 
 
 def clipped(gradients: Tensor, norm: float) -> Tensor:
-    """Each row of [n, d] clipped to the Euclidean norm `norm` like torch.nn.utils.clip_grad_norm_;
-    0 is off."""
+    """Each row of [n, d] clipped in place to the Euclidean norm `norm`, like
+    torch.nn.utils.clip_grad_norm_; 0 is off."""
     if not norm:
         return gradients
     norms = torch.linalg.vector_norm(gradients, dim=1, keepdim=True)
-    scaled: Tensor = gradients * (norm / (norms + 1e-6)).clamp(max=1.0)
-    return scaled
+    return gradients.mul_((norm / (norms + 1e-6)).clamp(max=1.0))
 
 
 def select_prefix(prefix: str, tensors: State) -> State:

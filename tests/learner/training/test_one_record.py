@@ -112,7 +112,7 @@ class OfRecords:
         drawn = torch.from_numpy(self._random.random(WORDS_OF_STATE))
         return drawn[self._places] if count == len(self._places) else drawn[:count]
 
-    def normal(self, count):
+    def normal(self, count, device):
         return torch.zeros(count, dtype=torch.float64)
 
 

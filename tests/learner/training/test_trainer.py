@@ -118,12 +118,12 @@ def test_each_row_is_clipped_as_torch_clips_a_model(norm):
         parameter.grad = row.clone()
         nn.utils.clip_grad_norm_([parameter], norm)
         expected.append(parameter.grad)
-    torch.testing.assert_close(clipped(rows, norm), torch.stack(expected))
+    torch.testing.assert_close(clipped(rows.clone(), norm), torch.stack(expected))
 
 
 def test_no_bound_clips_nothing():
     rows = torch.full((2, 3), 1e9)
-    assert torch.equal(clipped(rows, 0), rows)
+    assert torch.equal(clipped(rows.clone(), 0), rows)
 
 
 # Gradients without a step.

@@ -1,0 +1,82 @@
+"""One peer's gradients on a GPU, without a second copy of its weights or gradients.
+
+Rules kept here:
+- during steps, the module's matrices are views of the model x, and the backward pass adds to views
+  of the flat gradient. So a step needs x, that gradient, and one layer's gradient;
+- outside steps, `module` has its own weights again: no evaluation or export can change x;
+- in a private step only known layers see x itself. Another layer could write to its weights, and so
+  put something of a record into the model without noise.
+
+The CPU keeps copies (`OneModule`), because its kernels round differently at other addresses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+
+import torch
+from torch import Tensor, nn
+
+from learner.training.gradients import OneModule
+
+
+class Accelerated(OneModule):
+    """`OneModule` for a device with little memory."""
+
+    _has_views = False
+
+    def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+        (batch,) = batches
+        self._prepare(x, may_share=True)
+        try:
+            with self._random.in_use():
+                loss = self._loss(batch)
+                gradients = torch.zeros_like(x)
+                for weight, part in self._pairs(gradients, shared=True):
+                    weight.grad = part if weight.requires_grad else None
+                torch.autograd.backward(loss, inputs=list(self._trained.values()))
+            for tensor, part in self._pairs(gradients, shared=False):
+                if tensor.is_leaf and tensor.grad is not None:
+                    part.copy_(tensor.grad)
+        finally:
+            self._model.zero_grad()
+        if self._layout.has_buffers:
+            for tensor, part in self._pairs(x, shared=False):
+                part.copy_(tensor.detach())
+        return gradients, loss.detach()[None]
+
+    def module(self, x: Tensor) -> nn.Module:
+        if self._has_views:
+            for weight, part in self._pairs(x, shared=True):
+                weight.data = torch.empty_like(part, device=self._device)
+            self._has_views = False
+        return super().module(x)
+
+    def _prepare(self, x: Tensor, *, may_share: bool = False) -> None:
+        if not may_share:
+            super()._prepare(x)
+            return
+        self._has_views = True
+        for weight, part in self._pairs(x, shared=True):
+            weight.data = part
+        for tensor, part in self._pairs(x, shared=False):
+            tensor.detach().copy_(part)
+        self._train()
+
+    def _pairs(self, vectors: Tensor, *, shared: bool) -> list[tuple[Tensor, Tensor]]:
+        """The module's tensors that can be views, or the others, each with its part of [1, d]."""
+        pairs = zip(self._layout.tensors(self._model), self._layout.parts(vectors[0]), strict=True)
+        return [(tensor, part) for tensor, part in pairs if (tensor in self._shared) == shared]
+
+    @cached_property
+    def _shared(self) -> set[Tensor]:
+        """The weights that can be views. Biases and scales are small, and fused kernels want them
+        aligned; cuDNN keeps the weights of a recurrent layer in a block of its own."""
+        return {
+            weight
+            for layer in self._model.modules()
+            if not isinstance(layer, nn.RNNBase)
+            for weight in layer.parameters(recurse=False)
+            if weight.dim() > 1 and weight.dtype == torch.float32 and weight.is_contiguous()
+        }
