@@ -30,6 +30,7 @@ from learner.lab.sites import Sites
 from learner.lab.weights import Mixing
 from learner.model.fragments import take
 from learner.training.assembly import many_peers
+from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 
 
@@ -55,11 +56,12 @@ class Asynchronous:
         *,
         weights: Mixing,
         work: Sequence[float] = (),
+        device: torch.device = CPU,
     ) -> None:
         """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
         local work; default 1."""
         self.dataset, self._weights = dataset, weights
-        trainers = many_peers(job, dataset, parts, singly=True)
+        trainers = many_peers(job, dataset, parts, singly=True, device=device)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
         self._sites = Sites(job, parts)
         self._sites.add(range(len(parts)), weights)
@@ -97,7 +99,7 @@ class Asynchronous:
     @property
     def x(self) -> Tensor:
         """All models, float32 [n, d]."""
-        return torch.cat([peer.x for peer in self.peers])
+        return torch.cat([peer.x.cpu() for peer in self.peers])
 
     @property
     def shared(self) -> Tensor:

@@ -159,13 +159,14 @@ def outcomes(
     *,
     workers: int = 0,
     threads: int = 1,
+    device: str = "auto",
     on_round: Callable[[int], None] = lambda round: None,
 ) -> Iterator[tuple[Spec, Outcome]]:
     """Run all `todo` and yield their outcomes in order: in `workers` processes (default: one per
     core), or in this process for a single run, which calls `on_round`. Raises LearnerError for a
     job that cannot run."""
     found: dict[int, Outcome] = {}
-    runs = [functools.partial(run_spec, spec, threads=threads) for spec in todo]
+    runs = [functools.partial(run_spec, spec, threads=threads, device=device) for spec in todo]
     following = 0
     for number, outcome in completed(runs, workers=workers, on_round=on_round):
         found[number] = outcome
@@ -175,7 +176,11 @@ def outcomes(
 
 
 def run_spec(
-    spec: Spec, *, threads: int = 1, on_round: Callable[[int], None] = lambda round: None
+    spec: Spec,
+    *,
+    threads: int = 1,
+    device: str = "auto",
+    on_round: Callable[[int], None] = lambda round: None,
 ) -> Outcome:
     """Do one run. Raises LearnerError with the run's label."""
     try:
@@ -187,6 +192,7 @@ def run_spec(
             liars=spec.liars,
             data_dir=spec.data_dir,
             threads=threads,
+            device=device,
             snapshots=spec.snapshots,
             on_round=on_round,
         )

@@ -25,6 +25,7 @@ from learner.job.settings import Job
 from learner.lab.sites import Sites
 from learner.schema import setting
 from learner.training.assembly import many_peers
+from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.trainer import Trainer
 
@@ -51,7 +52,13 @@ class Federated:
     """A server and n clients."""
 
     def __init__(
-        self, job: Job, dataset: Dataset, parts: Sequence[Tensor], *, federation: Federation
+        self,
+        job: Job,
+        dataset: Dataset,
+        parts: Sequence[Tensor],
+        *,
+        federation: Federation,
+        device: torch.device = CPU,
     ) -> None:
         """`parts`: each client's training samples, indices int64. Raises LearnerError."""
         self._job, self.dataset, self._federation = job, dataset, federation
@@ -68,12 +75,12 @@ class Federated:
             raise LearnerError(
                 "job", "federated averaging sends whole models; leave model.personal out"
             )
-        self._trainers = many_peers(job, dataset, parts)
+        self._trainers = many_peers(job, dataset, parts, device=device)
         self._samples = torch.tensor([float(len(part)) for part in parts])
         self._sites = Sites(job, parts)
         self._sites.add(range(len(parts)))
         self._random = seeds.generator(job.seed, seeds.SHARED, "federation")
-        self.model = self._trainers[0].x[:1].clone()
+        self.model = self._trainers[0].x[:1].to(CPU, copy=True)
         self.round = self.void = 0
         self.losses: list[float | None] = [None]
         self.keeps_local = False
@@ -124,7 +131,7 @@ class Federated:
             trainer.run(trainer.round_steps)
             trainer.check()
         samples = self._samples[answers]
-        models = torch.cat([trainer.x for trainer in self._trainers])
+        models = torch.cat([trainer.x.cpu() for trainer in self._trainers])
         self.local = models.clone() if self.keeps_local else None
         self.model = (samples / samples.sum())[None] @ models[answers]
         self._take_losses(answers)

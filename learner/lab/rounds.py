@@ -36,6 +36,7 @@ from learner.lab.slow_lines import SlowLines
 from learner.lab.weights import Mixing, Round
 from learner.model.fragments import take
 from learner.training.assembly import many_peers
+from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 
 
@@ -53,6 +54,7 @@ class Lockstep:
         liars: Liars = Liars(),  # noqa: B008 (frozen)
         alone: bool = False,
         singly: bool = False,
+        device: torch.device = CPU,
     ) -> None:
         """`parts`: each peer's training samples, indices int64. `alone`: the peers do not know of
         each other's records. `singly`: each peer has its own trainer, whatever the conditions."""
@@ -61,7 +63,7 @@ class Lockstep:
         self._job, self.dataset = job, dataset
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_told(job)) or by_clock
-        trainers = many_peers(job, dataset, parts, singly=singly)
+        trainers = many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)
         self._rule, self._inboxes = rule_of(job), Inboxes(liars, len(parts))
@@ -108,8 +110,8 @@ class Lockstep:
 
     @property
     def x(self) -> Tensor:
-        """All models, float32 [n, d]."""
-        return self._stacked([group.x for group in self.groups])
+        """All models, float32 [n, d] on the CPU."""
+        return self._stacked([group.x.cpu() for group in self.groups])
 
     @property
     def shared(self) -> Tensor:

@@ -16,7 +16,8 @@ from gossipd.tasks.scoring import Scoring
 from learner.data import dataset as data
 from learner.data import partition
 from learner.data.dataset import Dataset
-from learner.errors import LearnerError
+from learner.data.features.bases import Setting
+from learner.errors import LearnerError, explaining_gpu_memory
 from learner.job.algorithms import Traits, those
 from learner.job.settings import Job
 from learner.job.wires import chosen, with_wire
@@ -28,9 +29,11 @@ from learner.lab.rounds import Lockstep, distance
 from learner.lab.sums import MaskedSums, check_simulated
 from learner.lab.weights import Mixing, NoMixing, Weights
 from learner.metadata.constant_answer import is_ahead, shortfall
+from learner.training.device import choose
 from learner.training.evaluation import Evaluation, scored, scoring_of
 
 KINDS = ("gossip", "local", "centralized", "federated")
+LESS_MEMORY = "lower --workers, partition.parts or training.batch_size, or use --device cpu"
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +146,7 @@ def run(
     federation: Federation = Federation(),  # noqa: B008 (frozen)
     liars: Liars = Liars(),  # noqa: B008 (frozen)
     data_dir: str = "",
+    device: str = "auto",
     threads: int = 1,
     snapshots: int = 0,
     on_round: Callable[[int], None] = lambda round: None,
@@ -153,12 +157,13 @@ def run(
     large); federated (with a server). `threads`: torch's during the run; with another number some
     processors round differently. `snapshots`: in how many rounds to keep all models; they are
     spread evenly, and the last round is among them. `on_round(round)` is called after each round.
+    `device` trains, as with `learner.device`; the outcome's models are on the CPU.
     If training diverges, the run ends and `error` has the reason. Raises LearnerError for a job
     that cannot run.
     """
     job = with_wire(job, chosen(job).wire)
     began, outcome = time.perf_counter(), Outcome(job, kind, threads=threads)
-    with torch_threads(threads):
+    with torch_threads(threads), explaining_gpu_memory(LESS_MEMORY):
         peers = build(
             job,
             kind=kind,
@@ -166,6 +171,7 @@ def run(
             federation=federation,
             liars=liars,
             data_dir=data_dir,
+            device=device,
         )
         scoring = scoring_of(job, peers.dataset)
         _train(peers, outcome, snapshots, on_round)
@@ -262,20 +268,22 @@ def build(
     federation: Federation = Federation(),  # noqa: B008 (frozen)
     liars: Liars = Liars(),  # noqa: B008 (frozen)
     data_dir: str = "",
+    device: str = "auto",
 ) -> Peers:
     """The peers of a run, before the first round. Raises LearnerError."""
     if kind not in KINDS:
         raise LearnerError("job", f"{kind!r} is not a kind of run; known: {', '.join(KINDS)}")
     conditions.check(job.partition.parts)
     liars.check(job.partition.parts)
-    dataset = data.load_job(job, "", data_dir)
+    used = choose(device)
+    dataset, _ = data.load_job_for_run(job, "", data_dir, None, None, Setting(device=lambda: used))
     parts = peer_samples(job, dataset)
     if kind == "centralized":
         job, conditions = _centralized(job, len(parts)), Conditions()
         parts = [torch.unique(torch.cat(parts))]
     if kind == "federated":
         _refuse_liars(liars)
-        return Federated(job, dataset, parts, federation=federation)
+        return Federated(job, dataset, parts, federation=federation, device=used)
     if job.training.round_s and kind == "gossip" and not conditions.work:
         raise LearnerError(
             "job",
@@ -284,7 +292,7 @@ def build(
         )
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
-        return MaskedSums(job, dataset, parts, conditions=conditions)
+        return MaskedSums(job, dataset, parts, conditions=conditions, device=used)
     alone = kind in ("local", "centralized")
     liars = Liars() if alone else liars
     weights: Mixing = NoMixing(len(parts))
@@ -303,9 +311,16 @@ def build(
                 "job", "an asynchronous job supports only the condition `work`; leave out the"
                 ' others, or set training.mode = "sync"',
             )  # fmt: skip
-        return Asynchronous(job, dataset, parts, weights=weights, work=conditions.work)
+        return Asynchronous(job, dataset, parts, weights=weights, work=conditions.work, device=used)
     return Lockstep(
-        job, dataset, parts, weights=weights, conditions=conditions, liars=liars, alone=alone
+        job,
+        dataset,
+        parts,
+        weights=weights,
+        conditions=conditions,
+        liars=liars,
+        alone=alone,
+        device=used,
     )
 
 

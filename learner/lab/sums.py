@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+import torch
 from torch import Tensor
 
 from learner.data.dataset import Dataset
@@ -29,6 +30,7 @@ from learner.sums.exchange import HasOwnMomentum
 from learner.sums.masked_sum import SumFailed, Update, add_mean, add_shares
 from learner.sums.repeats import why_repeated
 from learner.sums.values import JointValues
+from learner.training.device import CPU
 
 
 class MaskedSums(Lockstep):
@@ -42,12 +44,21 @@ class MaskedSums(Lockstep):
         parts: Sequence[Tensor],
         *,
         conditions: Conditions = Conditions(),  # noqa: B008 (frozen)
+        device: torch.device = CPU,
     ) -> None:
         """The job is submitted to the peers that are present at the start. Raises LearnerError."""
         job = _submitted(job, len(parts), len(parts) - len(set(conditions.absent)))
         differ = bool(conditions.miss or conditions.cuts)  # in the rounds in which they take part
         weights = Weights(job, len(parts))
-        super().__init__(job, dataset, parts, weights=weights, conditions=conditions, singly=differ)
+        super().__init__(
+            job,
+            dataset,
+            parts,
+            weights=weights,
+            conditions=conditions,
+            singly=differ,
+            device=device,
+        )
         self._conditions = conditions
         self._values = JointValues(self.groups[0])
         self._joint = self._values.take(self.x)[0].clone()
@@ -93,7 +104,7 @@ class MaskedSums(Lockstep):
             return None
         self._follow(side, self.round - 1)
         self.paces.before(self.round, self._sites)
-        starts = [(algorithm.x.clone(), dict(algorithm.memory)) for algorithm in self.groups]
+        starts = [(group.x.to(CPU, copy=True), dict(group.memory)) for group in self.groups]
         message = self._train(self._groups_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
         self.group = self._group_of(set(side) - self._faults.late()) or self._group_of(side)

@@ -96,6 +96,9 @@ def _add_run(add: Any) -> None:
     run.add_argument(
         "--threads", type=_threads, default=1, help="torch threads per run; default: 1"
     )
+    run.add_argument(
+        "--device", default="auto", help="such as cpu or cuda:1; default: a GPU if there is one"
+    )
     run.add_argument("--engine", choices=("local", "ray"), default="local",
                      help="where to compute: this machine, or a Ray cluster")  # fmt: skip
     run.add_argument("--data-dir", default="", help="where torchvision's data sets lie")

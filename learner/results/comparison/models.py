@@ -31,6 +31,7 @@ from learner.results.comparison.figures import ALONE, AT_HOME, CONSTANT, counts,
 from learner.results.comparison.tuning import Tuned, tuned
 from learner.session.files import meaning_of
 from learner.training.assembly import one_peer_on
+from learner.training.device import choose
 from learner.training.evaluation import baseline_of, predictions, scoring_of
 from learner.training.objective import Objective
 from learner.training.trainer import Trainer
@@ -75,11 +76,15 @@ def compared(
 
     def answers(module: torch.nn.Module) -> Predictions:
         objective = Objective.of(job)
-        return predictions(module, own.x_test, own.y_test, own.test_groups, objective=objective)
+        return predictions(
+            module.to(device), own.x_test, own.y_test, own.test_groups, objective=objective
+        )
 
     seen: dict[str, Predictions] = {}
     made: dict[str, Tuned] = {}
-    trainer, best, notes = one_peer_on(job, own, 0), facts_in(folder / f"{BEST}.safetensors"), []
+    device = choose(about.get("device", "auto"))
+    trainer = one_peer_on(job, own, 0, device)
+    best, notes = facts_in(folder / f"{BEST}.safetensors"), []
     if trained:
         last = _joint(folder, LAST, trainer)
         seen[LAST] = answers(trainer.module())
@@ -90,10 +95,10 @@ def compared(
             notes.append(OLDER_BEST)
         if AT_HOME in train:
             ways, until = candidates.for_home(job, own, trained), began + HOME_TIME * limit_s
-            made[AT_HOME] = tuned(ways, own, scoring, until=until, start=last)
+            made[AT_HOME] = tuned(ways, own, scoring, until=until, start=last, device=device)
     if ALONE in train:
         ways = candidates.for_alone(job, own, trained)
-        made[ALONE] = tuned(ways, own, scoring, until=began + limit_s)
+        made[ALONE] = tuned(ways, own, scoring, until=began + limit_s, device=device)
     seen |= {name: answers(one.module) for name, one in made.items()}
     nothing = Predictions(torch.zeros(len(own.y_test), own.classes), own.y_test, own.test_groups)
     found = result(

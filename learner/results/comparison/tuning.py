@@ -31,6 +31,7 @@ from learner.errors import LearnerError
 from learner.model.model_file import Found
 from learner.results.comparison.candidates import RATE_STEP, Candidate
 from learner.training.assembly import many_peers, one_peer_on
+from learner.training.device import CPU
 from learner.training.evaluation import predictions
 from learner.training.gradients import Computation, is_plain
 from learner.training.objective import Objective
@@ -94,11 +95,12 @@ def tuned(
     *,
     until: float,
     start: Found | None = None,
+    device: torch.device = CPU,
 ) -> Tuned:
     """The best model for the training records of `data`, by the time `until` (of time.monotonic).
     It begins as `start`, which may also stay as it is, or else as the job's initial model. Raises
     LearnerError."""
-    search = _Search(candidates[0], data, scoring, until, start)
+    search = _Search(candidates[0], data, scoring, until, start, device)
     if search.folds:
         search.run(candidates)
     choice, wanted = search.best, candidates[0].job.training.rounds
@@ -131,9 +133,16 @@ class _Search:
     """Validates candidates, and keeps the best choice."""
 
     def __init__(
-        self, first: Candidate, data: Dataset, scoring: Scoring, until: float, start: Found | None
+        self,
+        first: Candidate,
+        data: Dataset,
+        scoring: Scoring,
+        until: float,
+        start: Found | None,
+        device: torch.device,
     ) -> None:
         self._data, self._scoring, self._until, self._start = data, scoring, until, start
+        self._device = device
         job, records = first.job, len(data.y_train)
         model = one_peer_on(job, data, 0).module()
         weights = sum(weight.numel() for weight in model.parameters())
@@ -228,7 +237,7 @@ class _Search:
             self.tried += 1
             if score < best.score:
                 trainer, row = mine[0]
-                module = copy.deepcopy(trainer.compute.module(row))
+                module = copy.deepcopy(trainer.compute.module(row)).cpu()
                 best = Choice(candidate, penalty, rounds, score, module)
         return best
 
@@ -238,8 +247,8 @@ class _Search:
         """Trainers with a model for each mask of `records` (None: all), and its penalty."""
         job, everyone = candidate.job, torch.arange(len(self._data.y_train))
         parts = [everyone if mask is None else everyone[mask] for mask in records]
-        is_linear = job.model.name == "linear"
-        found = many_peers(job, self._data, parts, singly=not (self._is_small or is_linear))
+        singly = not (self._is_small or job.model.name == "linear")
+        found = many_peers(job, self._data, parts, singly=singly, device=self._device)
         left = list(penalties)
         for trainer in found:
             if self._start is not None:
@@ -291,7 +300,7 @@ class _Penalised:
         for part, entry in zip(layout.parts(counts), layout.entries, strict=True):
             weight = weights.get(entry.name)
             part.fill_(weight is not None and weight.requires_grad and weight.ndim > 1)
-        self._penalties = torch.tensor(penalties)[:, None] * counts
+        self._penalties = (torch.tensor(penalties)[:, None] * counts).to(trainer.x.device)
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
         gradients, losses = self._compute.gradients_and_losses(x, batches)

@@ -32,6 +32,7 @@ def run(given: argparse.Namespace) -> int:
         again=given.again,
         workers=given.workers,
         threads=given.threads,
+        device=given.device,
         engine=given.engine,
         data_dir=given.data_dir,
         is_quiet=given.quiet or given.json,

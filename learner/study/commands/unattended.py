@@ -42,6 +42,7 @@ class Options:
     again: bool = False
     workers: int = 0
     threads: int = 1
+    device: str = "auto"
     engine: Engine = "local"
     data_dir: str = ""
     is_quiet: bool = False
@@ -135,7 +136,10 @@ def _run_all(
         if key and not options.again and (outcome := results.outcome(key))
     }
     missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in found]
-    tasks = [partial(run_spec, todo[place], threads=options.threads) for place, _ in missing]
+    tasks = [
+        partial(run_spec, todo[place], threads=options.threads, device=options.device)
+        for place, _ in missing
+    ]
     rounds = todo[missing[0][0]].job.training.rounds if len(missing) == 1 else 0
     with Bar(rounds or len(missing), "round" if rounds else "run", options) as bar:
         ended = completed(

@@ -49,7 +49,7 @@ def test_federated_averaging_equals_fedavg(skewed, server, data_of, monkeypatch,
         monkeypatch.setattr(
             federated,
             "many_peers",
-            lambda *given: assembly.many_peers(*given, singly=True),
+            lambda *given, device: assembly.many_peers(*given, singly=True),
         )
     peers = server(skewed)
     for _ in range(4):

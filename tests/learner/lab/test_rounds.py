@@ -88,7 +88,7 @@ def test_stacked_peers_equal_separate_peers(make_job, lockstep, monkeypatch, nam
     x = different_models(lockstep(job))
     together = play(lockstep(job, x=x), 5)
 
-    def apart(job, dataset, parts, *, singly):
+    def apart(job, dataset, parts, *, singly, device):
         return assembly.many_peers(job, dataset, parts, singly=True)
 
     monkeypatch.setattr(rounds, "many_peers", apart)
