@@ -1,0 +1,53 @@
+"""`gossipd gpu`: try this machine's GPU, and print a report for the developers."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from cli.arguments import described
+
+
+def add_command(commands: Any) -> None:
+    """Declare the command."""
+    about = described("try this machine's GPU, and print a report", "gossipd gpu > report.txt")
+    command = commands.add_parser("gpu", **about)
+    command.add_argument(
+        "--device", default="auto", type=_gpu, help="such as cuda:1; default: the first that works"
+    )
+    command.set_defaults(run=_try)
+
+
+def _gpu(name: str) -> str:
+    if name == "cpu":
+        raise argparse.ArgumentTypeError("name a GPU, such as cuda; it is compared with the CPU")
+    return name
+
+
+def _try(arguments: argparse.Namespace) -> int:
+    from learner import programs  # imported here: --help should not wait for them
+    from learner.protocol.libraries import NO_TORCH, lacks_torch
+    from learner.questions import Checked, TryGpu
+    from learner.sandbox.confinement import Reach
+
+    if lacks_torch():
+        sys.exit(f"gossipd: {NO_TORCH}")
+    print("Training small jobs on the GPU and on the CPU; this may take a minute.", file=sys.stderr)
+    try:
+        report = programs.ask(TryGpu(arguments.device))
+    except (programs.ProgramFailed, OSError) as error:
+        print(f"gossipd: {error}", file=sys.stderr)
+        return 1
+    print(*report.lines, sep="\n", flush=True)
+    try:  # as for a job that brings its code
+        confined = programs.ask(TryGpu(arguments.device, is_brief=True), reach=Reach())
+    except (programs.ProgramFailed, OSError) as error:
+        confined = Checked(False, [f"FAILED  confined code: {error}"])
+    print(*confined.lines, sep="\n")
+    works = report.fits and confined.fits
+    print(
+        "All trials passed." if works else 'To train without the GPU, set learner.device = "cpu".'
+    )
+    print("Please send this report to gossipd's developers. None of your data were read.")
+    return 0 if works else 1

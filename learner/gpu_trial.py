@@ -1,0 +1,151 @@
+"""Answers `gossipd gpu`: train small jobs on a GPU, and compare them with the CPU.
+
+Rules kept here:
+- the jobs use the built-in digits, so the report has nothing of the owner's data;
+- a trial that fails is a line of the report, and the others still run.
+"""
+
+from __future__ import annotations
+
+import gc
+import platform
+import tempfile
+import traceback
+from collections.abc import Callable
+from functools import partial
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from gossipd.private import Secret
+from learner import lab
+from learner.data.dataset import load_job
+from learner.errors import LearnerError
+from learner.job.reading import job_from_table
+from learner.job.settings import Job
+from learner.protocol import messages
+from learner.questions import Checked, TryGpu
+from learner.session import Session
+from learner.training.assembly import one_peer_on
+from learner.training.device import CHECK, CPU, choose
+
+# Of the change that training makes. A guess: TF32 and bfloat16 round each product by up to 0.4%,
+# which turns some ReLUs on or off, and a wrong kernel is off by about 100%.
+TOLERANCE = 0.2
+LARGE = {"name": "mlp", "options": {"hidden": [1570] * 5}}  # 10 million parameters
+JOBS: dict[str, dict[str, Any]] = {
+    "convolutions": {"model": {"name": "convnet"}},
+    "many peers at once": {},
+    "AdamW": {"algorithm": "dpsgd", "optimizer": {"name": "adamw", "lr": 0.001}},
+    "bfloat16": {"training": {"precision": "bf16"}},
+    "masked sums": {"privacy": {"secure_aggregation": True}},
+}
+
+
+class WrongResult(Exception):
+    """The GPU has computed something else than it should."""
+
+
+def answer(question: TryGpu) -> Checked:
+    """The report. Raises LearnerError (model) without a GPU that works."""
+    if (device := choose(question.device)) == CPU:
+        raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
+    trials: dict[str, Callable[[torch.device], str]]
+    if question.is_brief:
+        lines, trials = [], {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
+    else:
+        lines = _machine(device)
+        trials = {name: partial(_in_laboratory, table) for name, table in JOBS.items()}
+        trials["private step"] = _private_step
+        trials |= {f"large model, {one}": partial(_as_peer, one) for one in ("qg-dsgdm", "dpsgd")}
+    works = True
+    for name, trial in trials.items():
+        try:
+            lines.append(f"ok      {name}: {trial(device)}")
+        except Exception as error:  # of any driver or kernel
+            works, frames = False, traceback.extract_tb(error.__traceback__)[-4:]
+            places = ", ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
+            lines += f"FAILED  {name}: {type(error).__name__}: {error} ({places})".splitlines()
+    return Checked(works, lines)
+
+
+def _machine(device: torch.device) -> list[str]:
+    name_of = getattr(torch.get_device_module(device), "get_device_name", None)  # not Apple's
+    return [
+        f"gossipd {metadata.version('gossipd')}, PyTorch {torch.__version__},"
+        f" Python {platform.python_version()}, {platform.platform()}",
+        f"{device}: {name_of(device)}" if name_of else str(device),
+    ]
+
+
+def _job(table: dict[str, Any]) -> Job:
+    usual = {"model": {"name": "mlp"}, "partition": {"kind": "iid", "parts": 3}}
+    training = {"rounds": 2, "local_steps": 2, **table.get("training", {})}
+    return job_from_table(usual | table | {"training": training}, source="the trial")
+
+
+def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
+    """Of two changes of a model. Raises WrongResult."""
+    difference = float((on_gpu - on_cpu).norm() / on_cpu.norm())
+    text = f"differs from the CPU by {difference:.2%}"
+    if not difference <= TOLERANCE:
+        raise WrongResult(text)
+    return text
+
+
+def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:
+    job, changes = _job(table), []
+    for where in (device, CPU):
+        outcome = lab.run(job, device=str(where), snapshots=job.training.rounds)
+        if outcome.error:
+            raise WrongResult(f"on {where}, {outcome.error}")
+        changes.append(outcome.snapshots[-1].mixed - outcome.snapshots[0].start)
+    return _compare(*changes)
+
+
+def _private_step(device: torch.device) -> str:
+    """The clipped gradients must be the CPU's, and the noise must have its size."""
+    job = _job({"model": {"name": "convnet"}, "privacy": {"mechanism": "records"}})
+    data, batch = load_job(job), torch.arange(8)
+
+    def gradients(where: torch.device, noise: float) -> Tensor:
+        trainer = one_peer_on(job, data, 0, where, Secret())
+        trainer.use_noise(noise)
+        return trainer.compute.gradients_and_losses(trainer.x, [batch])[0].cpu()
+
+    clipped = gradients(device, 0.0)
+    noise = (gradients(device, 1.0) - clipped) * job.training.batch_size / job.privacy.clip
+    text = f"the noise has {float(noise.std()):.1%} of its size"
+    if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:  # standard errors
+        raise WrongResult(text)
+    return f"{_compare(clipped, gradients(CPU, 0.0))}; {text}"
+
+
+def _as_peer(algorithm: str, device: torch.device) -> str:
+    """Rounds as a daemon asks for them, with their time and memory, and a restart."""
+    job, backend = _job({"model": LARGE, "algorithm": algorithm}), torch.get_device_module(device)
+    if counts_memory := hasattr(backend, "max_memory_allocated"):  # Apple's does not
+        gc.collect()  # the models of earlier trials
+        backend.reset_peak_memory_stats(device)
+        earlier_bytes = backend.memory_allocated(device)
+    with tempfile.TemporaryDirectory() as folder:
+        configure = partial(messages.Configure, job.to_json(), "", "", 0, folder, True, 0)
+        session, empty = Session(configure(device=str(device)), lambda working: None), bytearray()
+        for number in range(1, job.training.rounds + 1):
+            done, model = session.run_local(messages.RunLocal(number), empty)
+            session.mix(messages.Mix(number, 0.5, (0.5,)), bytearray(model))
+            session.evaluate(messages.Evaluate(), empty)
+        session.save(messages.SaveCheckpoint(), empty)
+        resumed = Session(configure(device="cpu"), lambda working: None)
+        saved, loaded = (one.hash_model(messages.HashModel(), empty) for one in (session, resumed))
+    if saved != loaded:
+        raise WrongResult("the checkpoint has another model")
+    assert isinstance(done, messages.LocalDone)
+    text = f"{done.seconds:.2f} s for a round of {done.steps} steps"
+    if counts_memory:
+        peak_bytes = backend.max_memory_allocated(device) - earlier_bytes
+        text += f"; memory for {peak_bytes / len(model):.2f} models of {len(model) / 1e6:.0f} MB"
+    return text
