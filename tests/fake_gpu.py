@@ -26,7 +26,6 @@ import pytest
 import torch
 from torch._C import DispatchKey, DispatchKeySet
 from torch.utils import backend_registration
-from torch.utils._pytree import tree_leaves, tree_map
 
 NAME = "fakegpu"
 CPU, AS_CPU = torch.device("cpu"), DispatchKeySet(DispatchKey.CPU)
@@ -156,7 +155,7 @@ def _register_kernels():
 
 def _compute(op, *args, **kwargs):
     """Run the CPU's kernel on the same memory."""
-    name, given = op._opname, tree_leaves([args, kwargs])
+    name, given = op._opname, _flat([*args, *kwargs.values()])
     _check(op, args, given)
     pairs = {id(one): (one, _as_cpu(one)) for one in given if _is_on_gpu(one)}
     ends_on_cpu = (args[0].device if name == "copy_" else kwargs.get("device")) == CPU
@@ -171,7 +170,7 @@ def _compute(op, *args, **kwargs):
 
     is_random = torch.Tag.nondeterministic_seeded in op.tags
     with _own_random_numbers() if is_random else contextlib.nullcontext():
-        found = op(*tree_map(argument, args), **tree_map(argument, kwargs))
+        found = op(*_map(argument, args), **_map(argument, kwargs))
     for there, here in pairs.values():
         if there.shape != here.shape:  # out= was resized
             _point(there, _storage_on_gpu(here.untyped_storage()), here)
@@ -182,7 +181,20 @@ def _compute(op, *args, **kwargs):
             return one
         return known[id(one)] if id(one) in known else _as_gpu(one)
 
-    return tree_map(result, found)
+    return _map(result, found)
+
+
+def _flat(values):
+    return [one for value in values for one in (value if isinstance(value, list) else [value])]
+
+
+def _map(function, value):
+    """As torch's `tree_map`, which would take longer than the kernels."""
+    if isinstance(value, (list, tuple)):
+        return type(value)([_map(function, one) for one in value])
+    if isinstance(value, dict):
+        return {key: _map(function, one) for key, one in value.items()}
+    return function(value)
 
 
 def _check(op, args, given):
@@ -193,7 +205,7 @@ def _check(op, args, given):
     if name in COPIES:
         return
     if name in INDEXING and _is_on_gpu(args[0]):
-        given = tree_leaves([args[0], args[2:]])
+        given = [args[0], *args[2:]]
     tensors = [one for one in given if isinstance(one, torch.Tensor)]
     on_cpu = [one for one in tensors if not _is_on_gpu(one)]
     is_changed = name.endswith("_") and any(one is args[0] for one in on_cpu)
@@ -221,14 +233,14 @@ def _autocast(op, dtype, *args, **kwargs):
         return one.to(dtype or torch.get_autocast_dtype(NAME)) if is_cast else one
 
     with torch._C._ExcludeDispatchKeyGuard(DispatchKeySet(DispatchKey.AutocastPrivateUse1)):
-        return op(*tree_map(cast, args), **tree_map(cast, kwargs))
+        return op(*_map(cast, args), **_map(cast, kwargs))
 
 
 # Memory.
 
 
 def _is_on_gpu(value):
-    return isinstance(value, torch.Tensor) and value.device.type == NAME
+    return isinstance(value, torch.Tensor) and not (value.is_cpu or value.is_meta)
 
 
 def _as_gpu(tensor):

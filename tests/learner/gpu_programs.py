@@ -1,0 +1,114 @@
+"""The laboratory, bases, `compare`, `predict` and `gossipd gpu` on the fake GPU."""
+
+import gc
+import json
+
+import pytest
+import torch
+
+from cli import gossipd
+from learner import gpu_trial, lab, programs
+from learner.errors import LearnerError
+from learner.lab.conditions import Conditions
+from learner.privacy import budget
+from learner.results.comparison import answers, compared
+from learner.training.accelerated import Accelerated
+from tests.learner.gpu_training import PRIVATE, WIDE, job_of
+from tests.learner.results.test_comparison import gathered, joint_model
+from tests.learner.test_fine_tuning import case  # noqa: F401
+from tests.tiny_bases import model_table, own_caches  # noqa: F401
+
+THREE = {"model": {"name": "mlp"}, "partition": {"kind": "iid", "parts": 3}}
+ONE_BY_ONE = {"name": "tests.learner.gpu_training:with_state", "options": {"dropout": 0.0}}
+RUNS = {
+    "plain": ({"optimizer": {"penalty": 1.0}}, {"snapshots": 1}),
+    "federated": ({}, {"kind": "federated"}),
+    "federated modules": ({"model": ONE_BY_ONE}, {"kind": "federated"}),
+    "async": ({"algorithm": "ad-psgd", "training": {"mode": "async"}}, {}),
+    "masked": ({"privacy": {"secure_aggregation": True}, "algorithm": "gossip-nesterov"}, {}),
+    "private": ({"privacy": PRIVATE}, {}),
+    "personal": ({"model": {"name": "mlp", "personal": ["head"]}}, {}),
+    "ahead": ({"gossip": {"fragments": 2}, "training": {"delay": 1}}, {}),
+    "sparse": ({"gossip": {"wire": "sparse"}}, {}),
+    "slow line": ({}, {"conditions": Conditions(slow=(0,), slow_rounds=2)}),
+    "by the clock": ({"training": {"round_s": 2.0}}, {"conditions": Conditions(work=(1, 2, 2))}),
+}
+
+
+def assert_same_on_both(gpu, job, **options):
+    there = lab.run(job, **options)
+    assert not there.error
+    assert (kernels := gpu.kernels) > 50
+    here = lab.run(job, device="cpu", **options)
+    assert gpu.kernels == kernels
+    torch.testing.assert_close(there.models, here.models, atol=1e-4, rtol=0)
+    assert there.test_loss == pytest.approx(here.test_loss, abs=1e-4)
+
+
+@pytest.mark.parametrize("name", RUNS)
+def test_the_laboratory_trains_on_the_gpu_as_on_the_cpu(gpu, monkeypatch, name):
+    monkeypatch.setattr(budget, "_epsilon", lambda steps, _: sum(r / n * c for n, r, c in steps))
+    gpu.has_float64 = name == "private"
+    table, options = RUNS[name]
+    assert_same_on_both(gpu, job_of(**THREE | table), **options)
+
+
+@pytest.mark.parametrize("case", ["pictures"], indirect=True)
+@pytest.mark.parametrize("trained", ["head", "adapters", "all"])
+def test_a_base_runs_on_the_gpu(gpu, case, trained):  # noqa: F811
+    model = model_table(case[0], trained=trained)
+    job = job_of(model=model, data=case[1], training={"rounds": 1, "local_steps": 1})
+    assert_same_on_both(gpu, job, kind="centralized")
+
+
+def test_a_full_gpu_is_not_taken_for_a_run_that_has_diverged(gpu):
+    gc.collect()
+    gpu.size_bytes = gpu.used_bytes + 8_000_000  # for the model, but not for its forward pass
+    with pytest.raises(LearnerError, match=r"too little free memory.*--device cpu"):
+        lab.run(job_of(model=WIDE, training={"batch_size": 1000}), kind="centralized")
+
+
+def test_compare_uses_the_device_of_the_peer(gpu, tmp_path):
+    job = job_of(model={"name": "linear"}, training={"rounds": 2, "local_steps": 1})
+    model = joint_model(job)
+    here = compared(gathered(tmp_path, job, model, device="cpu", round=2), 600, only=())
+    assert not gpu.kernels
+    gathered(tmp_path, job, model, device="auto", round=2)
+    there = compared(tmp_path, 600, only=(), export=True)
+    assert gpu.kernels > 200
+    for name, figures in here["all"].items():
+        assert there["all"][name]["mean"] == pytest.approx(figures["mean"], abs=0.01)
+
+    gc.collect()
+    gpu.size_bytes = gpu.used_bytes + 2000
+    reply = programs.reply(answers.answer, json.dumps({"folder": str(tmp_path)}))
+    assert 'set learner.device = "cpu"' in json.loads(reply)["message"]
+
+
+@pytest.fixture
+def command(gpu, monkeypatch, capsys):
+    """`gossipd gpu` in this process, with smaller models: its exit code and output."""
+    monkeypatch.setattr(programs, "ask", lambda question, reach=None: gpu_trial.answer(question))
+    monkeypatch.setitem(gpu_trial.JOBS, "convolutions", {"model": ONE_BY_ONE})
+    monkeypatch.setattr(gpu_trial, "LARGE", {"name": "mlp"})
+    arguments = gossipd.parser().parse_args(["gpu"])
+    return lambda: (arguments.run(arguments), capsys.readouterr().out)
+
+
+def test_an_owner_gets_a_report_of_the_gpu(command):
+    code, report = command()
+    assert code == 0, report
+    assert "fakegpu:0: Fake GPU" in report
+    assert report.count("\nok ") == len(gpu_trial.JOBS) + 4
+
+
+def test_the_report_names_wrong_results_and_goes_on(command, monkeypatch):
+    def wrong(self, x, batches):
+        return torch.ones_like(x), x.new_ones(1)
+
+    monkeypatch.setattr(Accelerated, "gradients_and_losses", wrong)
+    monkeypatch.setattr(gpu_trial, "JOBS", {"convolutions": gpu_trial.JOBS["convolutions"]})
+    code, report = command()
+    assert code == 1
+    assert "FAILED  convolutions: WrongResult: differs from the CPU by" in report
+    assert "ok      private step" in report
