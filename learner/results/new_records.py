@@ -49,7 +49,7 @@ PORTION = 64  # records that are answered at a time
 TEXTS_AT_ONCE = 1024
 MOST_PROBLEMS = 4
 # The rows of a portion: about so many inputs, but enough rows to pay for the work on each column.
-INPUTS_AT_ONCE, FEWEST_ROWS, MOST_ROWS = 1 << 20, 1024, 16_384
+INPUTS_AT_ONCE, FEWEST_ROWS, MOST_ROWS = 1 << 20, 1024, 4096
 
 
 @dataclass(slots=True)

@@ -26,12 +26,12 @@ class RightAnswers:
     def __init__(self, scoring: Scoring) -> None:
         self._scoring, self._count = scoring, 0
         self._sums: dict[tuple[str, str], float] = {}  # by an answer's name and the figure
-        self._kept: list[Predictions] = []
+        self._room: list[Tensor] = []  # for outputs and targets; many pieces would fragment memory
         self._kept_count, self._share, self._has_metrics = 0, 1.0, True
         self._random = torch.Generator().manual_seed(0)
 
     def add(self, outputs: Tensor, answers: Answers, right: Sequence[Any]) -> None:
-        """Take some records, with None for a `right` answer that is not known."""
+        """Take a portion, with None for a `right` answer that is not known."""
         if None in right:
             if not (known := [place for place, one in enumerate(right) if one is not None]):
                 return
@@ -44,11 +44,13 @@ class RightAnswers:
         if (compared := task.compared(outputs, answers, right)) is None:
             self._has_metrics = False
             return
-        self._kept.append(self._sample(Predictions(*compared), self._share))
-        self._kept_count += len(self._kept[-1])
-        if self._kept_count > max(LEAST_LIMIT, MOST_OUTPUTS // outputs.shape[1]):
-            self._kept = [self._sample(self._joined(), 0.5)]
-            self._kept_count, self._share = len(self._kept[0]), self._share / 2
+        if not self._room:
+            most = max(LEAST_LIMIT, MOST_OUTPUTS // max(2, outputs.shape[1]))
+            self._room = [one.new_empty(most, *one.shape[1:]) for one in compared]
+        if self._kept_count + len(right) > len(self._room[0]):
+            kept, self._kept_count, self._share = self._kept(), 0, self._share / 2
+            self._keep(kept, 1 / 2)
+        self._keep(compared, self._share)
 
     def figures(self) -> list[dict[str, Any]]:
         """Each has the `name` of an answer or '', an `accuracy` or `error`, and its `records`."""
@@ -69,7 +71,7 @@ class RightAnswers:
         records."""
         if self._count < 2 or not self._has_metrics:
             return {}
-        scoring, seen = self._scoring, self._joined()
+        scoring, seen = self._scoring, Predictions(*self._kept())
         model, constant = scoring.figures(seen), scoring.figures(scoring.constant(seen, seen.y))
         names = sorted(model, key=lambda name: name != scoring.task.main_figure(seen.width))
         return {
@@ -78,10 +80,11 @@ class RightAnswers:
             if name != "loss" and name in constant
         }
 
-    def _joined(self) -> Predictions:
-        outputs, y = [one.outputs for one in self._kept], [one.y for one in self._kept]
-        self._kept = [Predictions(torch.cat(outputs), torch.cat(y))]
-        return self._kept[0]
+    def _kept(self) -> list[Tensor]:
+        return [room[: self._kept_count] for room in self._room]
 
-    def _sample(self, seen: Predictions, share: float) -> Predictions:
-        return seen.only(torch.rand(len(seen), generator=self._random) < share)
+    def _keep(self, compared: Sequence[Tensor], share: float) -> None:
+        chosen = torch.rand(len(compared[0]), generator=self._random) < share
+        begin, self._kept_count = self._kept_count, self._kept_count + int(chosen.sum())
+        for room, values in zip(self._room, compared, strict=True):
+            room[begin : self._kept_count] = values[chosen]

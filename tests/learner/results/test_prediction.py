@@ -315,11 +315,12 @@ def test_the_jobs_event_is_in_the_file(ward, exported, tmp_path):
 
 @pytest.fixture
 def in_parts(monkeypatch):
-    """Call it, and a table of more than 100 rows is read in parts, from blocks of 64 lines."""
+    """Call it, and a table of more than 100 rows is read in parts, from small blocks."""
 
     def begin():
         monkeypatch.setattr(sizes, "MOST_PART_ROWS", 100)
-        monkeypatch.setattr(text_form, "BLOCK_BYTES", 1)
+        monkeypatch.setattr(text_form, "BLOCK_BYTES", 2000)
+        monkeypatch.setattr(text_form, "LINES_IN_BLOCK", 1)
 
     return begin
 
@@ -345,6 +346,7 @@ def assert_same_rows(found, expected):
         {},
         {"line_9": "", "line_150": "a remark", "line_300": "1,900,no,", "line_400": "2,,,home"},
         {"line_120": '"two\nlines",50,no,home', "line_480": "x,50 years,no,home"},
+        {"line_333": "P" * 900 + ",50,no,home"},  # longer than a part's blocks
         {"line_101": "Total,50,no,home"},
         {f"line_{n}": f"{n},{n},no,home" for n in range(400, 502)},  # no other unit
     ],
@@ -387,7 +389,7 @@ def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_par
     whole = ask(ward, tmp_path / "new.csv", long_table())
     in_parts()
     monkeypatch.setattr(right_answers, "MOST_OUTPUTS", 0)
-    monkeypatch.setattr(right_answers, "LEAST_LIMIT", 300)
+    monkeypatch.setattr(right_answers, "LEAST_LIMIT", 400)
     found = ask(ward, tmp_path / "new.csv")
     assert re.search(r"random sample: 2\d\d of the 500 records", found["notes"][-1])
     assert found["figures"] == whole["figures"]

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
 from typing import Any
@@ -21,6 +22,7 @@ from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
 
 SHARED_TEXTS = 1000  # of a column
+SMALLER_BLOCKS = 8  # times, than in the first reading
 
 
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
@@ -53,6 +55,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
             for column, cells in zip(columns, block.columns, strict=True):
                 column.add(cells, rows)
         typed.drop_until(end)
+        _release_memory()
         whole = [
             _with(column.cells(), texts) for column, texts in zip(columns, shared, strict=True)
         ]
@@ -65,6 +68,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
         closing(_Blocks(file, ["string"] * len(types))) as as_written,
     ):
         yield from map(part, ends, ends[1:])
+    _release_memory()
 
 
 def _with(cells: Cells, texts: Sequence[str]) -> Cells:
@@ -101,5 +105,22 @@ class _Blocks:
 
 
 def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
-    with text_files.open_blocks(file.packed, file.form, dict(enumerate(types)), Met()) as blocks:
-        yield from blocks
+    """pyarrow reads 32 blocks ahead, so they are small, until a row does not fit into one."""
+    done, kinds = 0, dict(enumerate(types))
+    small = replace(file.form, block_bytes=file.form.block_bytes // SMALLER_BLOCKS)
+    with suppress(ValueError), text_files.open_blocks(file.packed, small, kinds, Met()) as blocks:
+        for block in blocks:
+            done += len(block)
+            yield block
+    with text_files.open_blocks(file.packed, file.form, kinds, Met()) as blocks:
+        for block in blocks:
+            if done < len(block):
+                yield block.slice(max(0, done))
+            done -= len(block)
+
+
+def _release_memory() -> None:
+    """pyarrow keeps what it has freed, where numpy and PyTorch cannot use it."""
+    import pyarrow
+
+    pyarrow.default_memory_pool().release_unused()
