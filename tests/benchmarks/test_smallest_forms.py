@@ -176,6 +176,11 @@ FORMS = [
         "0.1, fp32 every 5 steps: honest # % (# kB)",
     ),
     Form(
+        "waiting --rows 300 --runs 1 --rounds 1",
+        "AUROC # beside # predict … # MB (bound 500) photo # beside # CPU s: # times",
+        needs=("pandas",),
+    ),
+    Form(
         "tables.speed --rows 100 --runs 1 --only 'and groups'",
         "and groups # CPU s (at most #) # GiB",
     ),
