@@ -8,14 +8,17 @@ import torch
 
 from cli import gossipd
 from learner import gpu_trial, lab, programs
-from learner.errors import LearnerError
+from learner.errors import LearnerError, explaining_gpu_memory
 from learner.lab.conditions import Conditions
 from learner.privacy import budget
+from learner.protocol.messages import Export
 from learner.results.comparison import answers, compared
+from learner.results.prediction import answered
 from learner.training.accelerated import Accelerated
+from tests.fake_gpu import NAME
 from tests.learner.gpu_training import PRIVATE, WIDE, job_of
 from tests.learner.results.test_comparison import gathered, joint_model
-from tests.learner.test_fine_tuning import case  # noqa: F401
+from tests.learner.test_fine_tuning import case, session_of  # noqa: F401
 from tests.tiny_bases import model_table, own_caches  # noqa: F401
 
 THREE = {"model": {"name": "mlp"}, "partition": {"kind": "iid", "parts": 3}}
@@ -59,6 +62,25 @@ def test_a_base_runs_on_the_gpu(gpu, case, trained):  # noqa: F811
     model = model_table(case[0], trained=trained)
     job = job_of(model=model, data=case[1], training={"rounds": 1, "local_steps": 1})
     assert_same_on_both(gpu, job, kind="centralized")
+
+
+@pytest.mark.parametrize("case", ["pictures"], indirect=True)
+@pytest.mark.parametrize("trained", ["head", "adapters"])
+def test_predict_answers_as_on_the_cpu(gpu, case, trained, tmp_path, monkeypatch):  # noqa: F811
+    job = job_of(model=model_table(case[0], trained=trained), data=case[1])
+    session_of(job, tmp_path).export(Export(file := str(tmp_path / "model.safetensors")), b"")
+    gpu.has_float64 = False
+    there = answered(file, str(case[2][0]), {})
+    assert gpu.kernels > 50  # those of the base too
+    monkeypatch.setattr("learner.training.device.ACCELERATORS", ())
+    (here,) = answered(file, str(case[2][0]), {})["rows"]
+    assert there["rows"][0]["answer"] == pytest.approx(here["answer"], abs=1e-4)
+
+    monkeypatch.setattr("learner.training.device.ACCELERATORS", (NAME,))
+    gc.collect()
+    gpu.size_bytes = gpu.used_bytes + 2000
+    with pytest.raises(LearnerError, match="too little free memory"), explaining_gpu_memory(""):
+        answered(file, str(case[2][0]), {})
 
 
 def test_a_full_gpu_is_not_taken_for_a_run_that_has_diverged(gpu):
