@@ -221,6 +221,7 @@ async def _gather(
         "least_records": local.least_records,
         "own": job.config.own_table(whole.name),
         "bases": str(job.config.bases_dir),
+        "device": job.config.learner.device,
         "reach": None if reach is None else asdict(reach),
         "not_prevented": list(not_prevented()),
     }
