@@ -1,7 +1,7 @@
 """Eight sites on bad lines train one model, while the things of real weeks happen to them.
 
     python -m benchmarks.weeks [--minutes 25] [--seed 1] [--calm FILE] [--sites 8]
-        [--hidden N N] [--no-stranger] [--json]
+        [--hidden N N] [--no-stranger] [--control] [--json]
 
 Each site is a network namespace with a slow line of its own: every second one has 30 Mbit/s, the
 others have 4. They train a model of 20 MB with real daemons. Lines are cut, machines suspended,
@@ -18,9 +18,12 @@ Exit code 1 if an invariant is broken:
   of one transfer of the model on its line; after anything else, within two minutes;
 - in its first ten minutes a daemon may take memory, then at most 20 MB more (use --minutes 60).
 
-The undisturbed run is made after the trial and takes some minutes. With --calm, its accuracies are
-kept in a file, and read from there if they are in it: make it once for several seeds, with
---minutes 0. Trials can run beside each other. Needs root, `ip`, `tc` and a C compiler.
+With --control, nothing happens at the times of the events, and the same is checked. What breaks
+then is due to the slow lines alone.
+
+The undisturbed run has fast lines. It is made after the trial and takes some minutes. With --calm,
+its accuracies are kept in a file, and read from there if they are in it: make it once for several
+seeds, with --minutes 0. Trials can run beside each other. Needs root, `ip`, `tc` and a C compiler.
 """
 
 from __future__ import annotations
@@ -99,6 +102,7 @@ def main(argv: list[str] | None = None) -> int:
     add("--sites", type=int, default=SITES, help=f"two or more ({SITES})")
     add("--hidden", type=int, nargs=2, default=HIDDEN, metavar="N", help="the layers of the model")
     add("--no-stranger", action="store_true", help="it may try for a minute to reach the founder")
+    add("--control", action="store_true", help="leave out all trouble, but keep the slow lines")
     add("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args(argv)
     if arguments.sites < 2:
@@ -115,6 +119,7 @@ def main(argv: list[str] | None = None) -> int:
             count=arguments.sites,
             hidden=arguments.hidden,
             has_stranger=not arguments.no_stranger,
+            is_control=arguments.control,
         )
     if arguments.json:
         print(json.dumps(found))
@@ -134,11 +139,20 @@ def measure(
     count: int,
     hidden: list[int],
     has_stranger: bool,
+    is_control: bool,
 ) -> dict[str, Any]:
     """All results, for `count` sites. Raises NoNamespaces, PeerFailed, TimeoutError."""
     facts = machine()
     records, happened = (
-        disturbed(folder / "trial", 60 * minutes, seed, count, hidden, has_stranger=has_stranger)
+        disturbed(
+            folder / "trial",
+            60 * minutes,
+            seed,
+            count,
+            hidden,
+            has_stranger=has_stranger,
+            is_control=is_control,
+        )
         if minutes
         else ([], [])
     )
@@ -148,6 +162,7 @@ def measure(
     return {
         "machine": facts,
         "seed": seed,
+        "control": is_control,
         "calm_accuracy": calm_at(calm, rounds),
         "sites": {
             record.name: {
@@ -167,7 +182,14 @@ def measure(
 
 
 def disturbed(
-    folder: Path, length_s: float, seed: int, count: int, hidden: list[int], *, has_stranger: bool
+    folder: Path,
+    length_s: float,
+    seed: int,
+    count: int,
+    hidden: list[int],
+    *,
+    has_stranger: bool,
+    is_control: bool,
 ) -> tuple[list[Record], list[Event]]:
     """The trial."""
     plans, disk, clock = events.plan(count, seed)
@@ -198,7 +220,7 @@ def disturbed(
             say(f"{'end of ' if is_end else ''}{plan.kind}: {plan.sites}")
             if not is_end:
                 begins[number] = time.time()
-                for site in plan.sites:
+                for site in () if is_control else plan.sites:
                     trouble.enter_context(plan.trouble(sites[site]))
                 continue
             trouble.close()
