@@ -135,8 +135,10 @@ class Owner:
         self.reach("wait")
 
     def approve(self) -> None:
-        self.click("#approve")
-        self.see("main")
+        """In the dialog that opens after the choice of data."""
+        self.see("dialog .terms")
+        self.click("#confirm")
+        self.see("body:not(:has(#confirm))")
 
     def open_ports(self) -> set[int]:
         """The daemon's listening TCP ports and its UDP ports, without that of its page."""

@@ -168,8 +168,9 @@ def join_with_the_same_columns(partner, invitation, folder):
     partner.reach("match")
     check_and_return(partner, "partner-data-fit")
     partner.go_on("approve")
-    check_and_return(partner, "partner-approval")
-    approval = partner.window.text(".terms")
+    partner.see("dialog .terms")
+    check(partner, "partner-approval")
+    approval = partner.window.text("dialog .terms")
     for text in ("Cleveland", PURPOSE, "disease", "cholesterol"):
         assert text in approval
     partner.approve()
@@ -211,6 +212,11 @@ def join_with_a_german_workbook(partner, invitation, folder):
     assert (float(read["age"]), read["sex"], read["disease"]) == (age, sex, disease)
     assert float(read["cholesterol"]) == pytest.approx(chol, abs=0.5)
     partner.go_on("approve")
+    partner.see("dialog .terms")
+    partner.page.keyboard.press("Escape")
+    partner.see("body:not(:has(dialog))")
+    check_and_return(partner, "partner-thinks-it-over")
+    partner.click("#approve")
     partner.approve()
 
 

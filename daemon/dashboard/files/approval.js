@@ -3,18 +3,21 @@
 
 import { daemon } from "./daemon.js";
 import { ask } from "./dialogs.js";
-import { $, facts, h, list, notes } from "./elements.js";
+import { facts, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { capital } from "./words.js";
 
 const TO_DECLINE = "To decline, do not approve, and tell the site that asks. It can go on without you.";
 
+export function risks({ summary, warnings }) {
+  return [summary.length > 0 && h(".note.stack.close", h("h2", "In short"), list(summary)), notes(warnings, "attention")];
+}
+
 export function terms({ summary, warnings, parts, code }) {
   const part = ({ title, lines }) => h("section.stack.close", h("h3", title), facts(lines.map(({ label, text }) => [capital(label), text])));
   return h(
     ".stack.terms",
-    summary.length > 0 && h(".note.stack.close", h("h2", "In short"), list(summary)),
-    notes(warnings, "attention"),
+    risks({ summary, warnings }),
     h(".row.apart", h("h2", summary.length ? "In full" : "Who takes part"), h("button.plain", { onclick: () => print() }, "Print or save for your data protection officer")),
     parts.map(part),
     code && h("pre", { tabIndex: 0 }, code),
@@ -23,17 +26,20 @@ export function terms({ summary, warnings, parts, code }) {
 
 // The `content` to read, and the `act` that approves it.
 export function approvalForm(approval) {
-  const later = h("input", { id: "later", type: "checkbox", checked: $("later")?.checked });
+  const later = h("input", { id: "later", type: "checkbox" });
   const act = async () => {
+    if ((await daemon.call("job.show")).run !== approval.params.run) throw new Error("The study has changed meanwhile, so nothing was approved. Read the new version first.");
     const { warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });
   };
   return { content: [terms(approval), h("p", TO_DECLINE), approval.later && field(approval.later, later)], act };
 }
 
-export async function approve() {
+export async function approve(afterwards) {
   const approval = await daemon.call("steps.approval");
-  if (approval) ask({ title: approval.question, confirm: "Approve", ...approvalForm(approval) });
+  if (!approval) return;
+  const { content, act } = approvalForm(approval);
+  ask({ title: approval.question, content, confirm: "Approve", act: () => act().then(afterwards) });
 }
 
 export async function showTerms() {

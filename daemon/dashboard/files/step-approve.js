@@ -1,9 +1,9 @@
-// The study waits for this site's owner. The button comes after all that it approves, and neither the run nor its members
-// change under the reader's eyes.
+// The study waits for this site's owner. Its terms open in a dialog; a question only about the members is short, and
+// stands on the page. Neither changes under the reader's eyes.
 
-import { approvalForm } from "./approval.js";
+import { approvalForm, approve, risks, terms } from "./approval.js";
 import { daemon } from "./daemon.js";
-import { card, h, heading, live, setText } from "./elements.js";
+import { $, card, h, heading, live, setText } from "./elements.js";
 import { Activity } from "./forms.js";
 import { otherDataChooser } from "./records.js";
 import { study } from "./study.js";
@@ -11,29 +11,32 @@ import { asTitle } from "./words.js";
 
 export function approveStep() {
   const [activity, problem] = [new Activity(), h("p.note.attention")];
-  const top = live(".stack.tight", (title, sentence, advice) => [h("p.above", title), heading(asTitle(sentence), advice || "Read what would leave this computer, and approve at the end.")]);
-  let shown = null; // the `params` of what the owner reads
+  const top = live(".stack.tight", (title, sentence, advice) => [h("p.above", title), heading(asTitle(sentence), advice || "Read what would leave this computer before you approve.")]);
+  const footer = (label, act) => activity.footer(activity.button(label, act, { id: "approve", look: "main" }), otherDataChooser(activity));
+  let members = null; // the question about them that the owner reads
+  const readAgain = () => {
+    members = null;
+    return study.refresh();
+  };
   const form = live(".stack", (approval) => {
+    if (daemon.isReadOnly) return card("", terms(approval));
+    if (approval.summary.length) return card("", h(".stack.terms", risks(approval)), footer("Review and approve", () => approve(readAgain)));
     const { content, act } = approvalForm(approval);
-    const approve = async () => {
-      const isCurrent = (await daemon.call("job.show")).run === approval.params.run;
-      if (isCurrent) await act();
-      shown = null;
-      await study.refresh();
-      if (!isCurrent) throw new Error("The study has changed meanwhile, so nothing was approved. Read it again.");
-    };
-    return card("", content, !daemon.isReadOnly && activity.footer(activity.button("Approve", approve, { id: "approve", look: "main" }), otherDataChooser(activity)));
+    return card("", content, footer("Approve", () => act().finally(readAgain)));
   });
   const show = (approval) => {
     setText(problem, "");
     if (!approval) return;
-    shown ??= JSON.stringify(approval.params);
-    if (shown === JSON.stringify(approval.params)) form.show(approval);
+    if (!approval.summary.length && !daemon.isReadOnly) members ??= approval;
+    form.show(members ?? approval);
+    const opens = study.hasJustChosenData && !members && !$("dialog");
+    study.hasJustChosenData = false;
+    if (opens) return approve(readAgain);
   };
   const update = () => {
     const { sentence, advice, study: asked } = study.status;
     top.show(asked.title, sentence, advice);
-    daemon.call("steps.approval").then(show, (error) => setText(problem, error.message));
+    daemon.call("steps.approval").then(show).catch((error) => setText(problem, error.message));
   };
   return { content: [top, problem, form], update };
 }

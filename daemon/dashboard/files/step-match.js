@@ -20,6 +20,7 @@ export function matchStep() {
   const use = () => {
     const { match } = study.state;
     for (const [name, reason] of codebook.refused) throw fieldError(`columns.${name}`, reason);
+    study.hasJustChosenData = Boolean(match?.fits);
     if (match?.fits) return study.act("steps.use");
     const wrong = match?.columns.find((column) => column.problems.length);
     if (wrong) throw fieldError(`columns.${wrong.name}`, "Settle this column first.");

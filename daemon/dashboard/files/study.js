@@ -11,6 +11,7 @@ class Study {
   status = null; // of steps.status
   state = null; // of steps.state; a read-only page has none
   answer = null; // `in_short` of job.results
+  hasJustChosenData = false; // then the approval opens by itself
   unsaved = {};
   saving = null;
   onChange = () => {};
