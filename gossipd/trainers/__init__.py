@@ -1,1 +1,1 @@
-"""What the callbacks for Hugging Face's and Lightning's trainers share. Imports neither library."""
+"""What the callbacks for Hugging Face, Lightning and Ignite share. Imports none of them."""

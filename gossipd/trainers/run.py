@@ -23,20 +23,25 @@ NOT_JOINT = (
 ENDLESS_STEPS, ENDLESS_EPOCHS = 1_000_000, 1_000
 
 
-def founding_steps(planned: int, *, resumed_at: int, epochs: float) -> int:
+def founding_steps(
+    planned: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
+) -> int:
     """The length of a run that a trainer founds, whose `planned` steps take so many `epochs`; 0 if
     the job's own length holds."""
     if planned >= ENDLESS_STEPS or epochs >= ENDLESS_EPOCHS:
         say(
             f"{planned} steps are taken to mean that the job decides when training ends. To found"
-            f" a run of that length, write GossipCallback(steps={planned})"
+            f" a run of that length, write {callback}(steps={planned})"
         )
         return 0
     return max(0, planned - resumed_at)
 
 
-def tell_plan(peer: Peer, *, planned: int, resumed_at: int) -> None:
-    """Say how a trainer's own plan goes with the run. `planned` is 0 if it has no end."""
+def tell_plan(
+    peer: Peer, *, planned: int, resumed_at: int, remedy: str = "set max_steps={}"
+) -> None:
+    """Say how a trainer's own plan goes with the run. `planned` is 0 if it has no end. `remedy`
+    is how to plan more steps, with a place for their number."""
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
         return
@@ -49,8 +54,8 @@ def tell_plan(peer: Peer, *, planned: int, resumed_at: int) -> None:
     if planned and own < left:
         say(
             f"this trainer's own steps end after {max(0, own)} of the run's {left} remaining ones."
-            " It then waits for the joint model. To train on your data until the end, set"
-            f" max_steps={resumed_at + left}"
+            " It then waits for the joint model. To train on your data until the end,"
+            f" {remedy.format(resumed_at + left)}"
         )
     elif planned and own > left:
         say(f"the run ends after {left} of this trainer's {own} steps; the schedule ends with it")

@@ -1,0 +1,183 @@
+"""A trainer of MONAI or Ignite as a peer:
+
+    SupervisedTrainer(…, train_handlers=[GossipHandler()])    # MONAI
+    GossipHandler(model, optimizer).attach(trainer)           # any engine of Ignite
+
+The trainer's epochs found the run, MONAI's LrScheduleHandler follows the run, and `run()` returns
+with the network's final model (`gossipd.trainers.run`). The handler goes before all others, so what
+these validate and save after the last iteration, the last epoch or the whole run is that model.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from ignite.engine import Events
+from ignite.handlers import ParamScheduler
+
+from gossipd.attaching import attach
+from gossipd.peer import Peer
+from gossipd.script.speaking import say
+from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
+from gossipd.trainers.schedules import Schedule, can_follow
+
+
+class GossipHandler:
+    """Attaches the model when the first epoch begins, after other handlers have loaded theirs."""
+
+    def __init__(self, model: Any = None, optimizer: Any = None, **options: Any) -> None:
+        """The arguments are those of `gossipd.attach`. MONAI's SupervisedTrainer knows its model
+        and optimizer. If another engine accumulates gradients, give its optimizer's `steps`."""
+        self.peer: Peer | None = None
+        self._model, self._optimizer, self._options = model, optimizer, options
+        self._planned = 0  # the trainer's own optimizer steps; 0 if its data do not tell
+        self._schedules: list[tuple[Schedule, bool]] = []  # and whether it counts epochs
+        self._has_begun = False
+
+    def attach(self, engine: Any) -> None:
+        """Add this handler to a trainer."""
+        for event, handler in (
+            (Events.STARTED, self._on_start),
+            (Events.EPOCH_STARTED, self._begin),
+            (Events.ITERATION_STARTED, self._follow_run),
+            (Events.ITERATION_COMPLETED, self._after_iteration),
+            (Events.EPOCH_COMPLETED, self._after_epoch),
+            (Events.TERMINATE, self._wait),
+            (Events.COMPLETED, self._on_end),
+            (Events.EXCEPTION_RAISED, self._on_exception),
+        ):
+            engine.add_event_handler(event, handler)
+            handlers = _handlers(engine)[event]
+            handlers.insert(0, handlers.pop())
+
+    def _on_start(self, engine: Any) -> None:
+        """A trainer may run several times."""
+        self._has_begun, self._schedules = False, []
+
+    def _begin(self, engine: Any) -> None:
+        """Attach, and wait for the first turn."""
+        if self._has_begun:
+            return
+        model = getattr(engine, "network", None) if self._model is None else self._model
+        optimizer = self._optimizer or getattr(engine, "optimizer", None)
+        if model is None or optimizer is None:
+            raise TypeError(
+                f"this {type(engine).__name__} does not say what it trains: add"
+                " GossipHandler(model, optimizer) to the trainer"
+            )
+        self._planned, self._has_begun = _steps(engine, _planned_iterations(engine.state)), True
+        resumed_at = _steps(engine, engine.state.iteration)
+        usual: dict[str, Any] = _sizes(engine)
+        if "steps" not in self._options:
+            # Segmentation is often trained for a thousand epochs, which are meant as they stand.
+            usual["steps"] = founding_steps(
+                self._planned, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
+            )
+        peer = self.peer = attach(model, optimizer, in_trainer=True, **usual | self._options)
+        peer.step()  # from now on, exchanges wait for the losses
+        if peer.is_in_job or peer.finished:
+            planned = self._options.get("steps", self._planned)
+            tell_plan(peer, planned=planned, resumed_at=resumed_at, remedy="raise max_epochs")
+        if peer.finished:
+            engine.terminate()
+        elif peer.is_in_job:
+            self._find_schedules(engine)
+
+    def _find_schedules(self, engine: Any) -> None:
+        for entry in (entry for entries in _handlers(engine).values() for entry in entries):
+            handler = inspect.unwrap(entry[0])
+            scheduler = getattr(handler, "lr_scheduler", handler)
+            if hasattr(handler, "epoch_level") and can_follow(scheduler) and self._planned:
+                self._schedules.append((Schedule(scheduler), handler.epoch_level))
+            elif scheduler is not handler or isinstance(handler, ParamScheduler):
+                say(f"{type(scheduler).__name__} follows this trainer alone, not the run")
+
+    def _follow_run(self, engine: Any) -> None:
+        """Set the learning rates that the run has reached. The trainer's own plan is stretched to
+        the run's length."""
+        if self.peer is None or not self.peer.is_in_job:
+            return
+        done = self.peer.steps_done * _planned_iterations(engine.state) // self.peer.steps
+        for schedule, counts_epochs in self._schedules:
+            schedule.move_to(done // engine.state.epoch_length if counts_epochs else done)
+
+    def _after_iteration(self, engine: Any) -> None:
+        """If the run ends within an epoch, the handlers of that epoch's end still get called."""
+        assert self.peer is not None
+        self.peer.step(loss=_loss(engine.state.output))
+        if engine.state.iteration == _planned_iterations(engine.state):
+            self._wait(engine)
+        if self.peer.finished:
+            engine.terminate_epoch()
+
+    def _after_epoch(self, engine: Any) -> None:
+        assert self.peer is not None
+        if engine.state.epoch == engine.state.max_epochs:
+            self._wait(engine)
+        if self.peer.finished:
+            engine.terminate()
+
+    def _wait(self, engine: Any) -> None:
+        """Also if another handler, such as EarlyStopping, ends the trainer before the run."""
+        if self.peer is not None:
+            wait_for_joint_model(self.peer)
+
+    def _on_end(self, engine: Any) -> None:
+        """A trainer that is resumed after its last epoch does not begin to train."""
+        self._begin(engine)
+        self._wait(engine)
+        if self.peer is not None and self.peer.finished:
+            say(
+                "the final checkpoint (save_final, Events.COMPLETED) is the joint model. Earlier"
+                " ones, such as the best by a metric, may be this owner's own"
+            )
+
+    def _on_exception(self, engine: Any, error: BaseException) -> None:
+        """Leave the run, also if the process lives on, as a notebook's does after Ctrl-C."""
+        if self.peer is not None and self.peer.is_in_job:
+            self.peer.close()
+            say(f"training was interrupted: {NOT_JOINT}")
+        if len(_handlers(engine)[Events.EXCEPTION_RAISED]) == 1:  # as Ignite does without handlers
+            raise error
+
+
+def _handlers(engine: Any) -> dict[Any, list[Any]]:
+    """By event, each function with its arguments. Ignite documents no way to see or order them."""
+    handlers: dict[Any, list[Any]] = engine._event_handlers  # noqa: SLF001
+    return handlers
+
+
+def _planned_iterations(state: Any) -> int:
+    """0 if the data do not tell."""
+    return getattr(state, "max_iters", 0) or (state.max_epochs or 0) * (state.epoch_length or 0)
+
+
+def _steps(engine: Any, iterations: int) -> int:
+    """The optimizer steps in so many iterations. MONAI also takes one at the end of each epoch."""
+    batches: int = getattr(engine, "accumulation_steps", 1)
+    length: int = engine.state.epoch_length or batches
+    return iterations // length * math.ceil(length / batches) + iterations % length // batches
+
+
+def _sizes(engine: Any) -> dict[str, int]:
+    """`samples` and `batch_size` for `attach`, as far as the data loader tells them."""
+    loader = engine.state.dataloader
+    batch = (getattr(loader, "batch_size", None) or 0) * getattr(engine, "accumulation_steps", 1)
+    sizes = {"batch_size": batch * getattr(getattr(loader, "sampler", None), "num_replicas", 1)}
+    with contextlib.suppress(AttributeError, TypeError):
+        sizes["samples"] = len(loader.dataset)
+    return sizes
+
+
+def _loss(output: Any) -> Any:
+    """An iteration's output if it is one number, or its "loss". MONAI repeats that for each record
+    of the batch."""
+    if isinstance(output, list) and output and isinstance(output[0], Mapping):
+        output = output[0]
+    loss = output.get("loss") if isinstance(output, Mapping) else output
+    is_number = hasattr(loss, "__float__") and math.prod(getattr(loss, "shape", ())) == 1
+    return loss if is_number else None
