@@ -74,7 +74,7 @@ def test_predict_answers_as_on_the_cpu(gpu, case, trained, tmp_path, monkeypatch
     assert gpu.kernels > 50  # those of the base too
     monkeypatch.setattr("learner.training.device.ACCELERATORS", ())
     (here,) = answered(file, str(case[2][0]), {})["rows"]
-    assert there["rows"][0]["answer"] == pytest.approx(here["answer"], abs=1e-4)
+    assert there["rows"][0]["values"] == pytest.approx(here["values"], abs=1e-4)
 
     monkeypatch.setattr("learner.training.device.ACCELERATORS", (NAME,))
     gc.collect()
