@@ -45,11 +45,15 @@ class Cells:
     def __len__(self) -> int:
         return len(self.numbers if self.places is None else self.places)  # type: ignore[arg-type]
 
-    @cached_property
+    @property
     def as_texts(self) -> Cells:
         """The same with texts: 2.0 is '2'. Long codes have all their digits."""
-        if self.numbers is None:
-            return self
+        # Not cached: a column that refers to itself stays in memory long after its use.
+        return self if self.numbers is None else self._numbers_as_texts
+
+    @cached_property
+    def _numbers_as_texts(self) -> Cells:
+        assert self.numbers is not None
         different, places = numpy.unique(self.numbers, return_inverse=True)
         is_long = self.are_codes and (abs(different) >= EXACT).any()
         if is_long and not (different > numpy.floor(different)).any():
