@@ -33,6 +33,7 @@ from learner.drafts.codebook import (
     event_values,
     without_bookkeeping,
 )
+from learner.drafts.design_effect import design_effect
 from learner.drafts.drafting import Draft, draft
 from learner.drafts.outcomes import draft_with_time, with_warnings
 from learner.job.choices import CODES, Choices
@@ -146,6 +147,13 @@ def class_counts(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> l
     return [*map(int, numpy.unique(values[~numpy.isnan(values)], return_counts=True)[1])]
 
 
+def redundancy(table: Table, drafted: Mapping[str, Draft], own: OwnTable, *, least: int) -> int:
+    """The table's design effect."""
+    if all(one.column.kind != "group" for one in drafted.values()):
+        return 1
+    return design_effect(_tried(table, drafted, own, is_split=True), least=least)
+
+
 def _without_dates(drafted: Mapping[str, Draft], asked: Collection[str]) -> dict[str, Draft]:
     return {
         name: Draft(Column("left out"), A_DATE, one.heading)
@@ -155,10 +163,12 @@ def _without_dates(drafted: Mapping[str, Draft], asked: Collection[str]) -> dict
     }
 
 
-def _tried(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> Fit:
+def _tried(
+    table: Table, drafted: Mapping[str, Draft], own: OwnTable, *, is_split: bool = False
+) -> Fit:
     columns = {name: one.column for name, one in drafted.items()}
     # A copy, because `fit` takes the cells out of its table.
-    return fit(replace(table, columns=dict(table.columns)), columns, own, is_split=False)
+    return fit(replace(table, columns=dict(table.columns)), columns, own, is_split=is_split)
 
 
 def _explained(found: Fit, drafted: Mapping[str, Draft]) -> Account:

@@ -267,7 +267,7 @@ def _of_table(
     from learner.data.tables.source import opened
     from learner.drafts import table_bases
     from learner.drafts.codebook import event_setting
-    from learner.drafts.columns import class_counts, drafted_columns
+    from learner.drafts.columns import class_counts, drafted_columns, redundancy
     from learner.drafts.drafting import as_toml
 
     table, least, account = opened(path, own), wishes.least, wishes.account
@@ -300,6 +300,8 @@ def _of_table(
     outputs = max(len(predicted), len(predicted[0].classes))
     columns = {name: asdict(one.column) for name, one in drafted.items()}
     wide = adjustment(columns, len(table), task)
+    if not wide.options:  # a wide table has a linear model and a strong penalty already
+        wide = replace(wide, penalty=redundancy(table, drafted, own, least=least))
     weights = weights_for_table("linear" if wide.options else network.name, columns, outputs)
     counts = [len(table)]
     if task.has_classes:
