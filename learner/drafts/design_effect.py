@@ -15,6 +15,9 @@ import numpy
 from learner.data.tables.files.cells import Numbers, Places
 from learner.data.tables.matching import Fit
 
+# The penalty also shrinks inputs that vary within a group, and no larger factor was measured.
+MOST = 4
+
 
 def design_effect(found: Fit, *, least: int) -> int:
     """A whole number, because all members read it; 1 with fewer than `least` groups."""
@@ -30,7 +33,7 @@ def design_effect(found: Fit, *, least: int) -> int:
     if len(different) < least or not (inputs and outcomes):
         return 1
     rows = len(ids) / (len(different) + int((~has_id).sum()))
-    return round(1 + (rows - 1) * statistics.fmean(inputs) * statistics.fmean(outcomes))
+    return min(MOST, round(1 + (rows - 1) * statistics.fmean(inputs) * statistics.fmean(outcomes)))
 
 
 def _within(groups: Places, values: Numbers) -> float | None:
