@@ -38,8 +38,8 @@ from learner.schema import SchemaError
 DIED = "died"
 LOWEST_PRIORITY = 19  # nice(2)
 WITHOUT_GPU = (
-    'or use the CPU: set learner.device = "cpu" for a peer\'s models, and CUDA_VISIBLE_DEVICES=""'
-    " for an exported file"
+    'or use the CPU: set learner.device = "cpu" for a peer\'s models, and give --device cpu'
+    " to predict"
 )
 
 

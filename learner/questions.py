@@ -221,6 +221,7 @@ class Predict(Question[Table]):
     site: str = ""
     most_rows: int | None = None
     descriptor: int | None = None
+    device: str = "auto"
 
     @property
     def descriptors(self) -> tuple[int, ...]:

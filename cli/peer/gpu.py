@@ -11,7 +11,7 @@ from cli.arguments import described
 
 def add_command(commands: Any) -> None:
     """Declare the command."""
-    about = described("try this machine's GPU, and print a report", "gossipd gpu > report.txt")
+    about = described("try this machine's GPU, and print a report", "gossipd gpu")
     command = commands.add_parser("gpu", **about)
     command.add_argument(
         "--device", default="auto", type=_gpu, help="such as cuda:1; default: the first that works"

@@ -64,6 +64,9 @@ def add_commands(commands: Commands) -> None:
         help="the site of the study whose base rate the answers assume (default: a new site)",
     )
     command.add_argument(
+        "--device", default="auto", help="such as cpu or cuda (default: a GPU if there is one)"
+    )
+    command.add_argument(
         "--network", default="", metavar="CODE",
         help="package.module:function or net.py:function that makes the network, for a model of"
              " own code",
@@ -174,6 +177,7 @@ def _answers(
         event=arguments.event,
         base=base,
         site=arguments.site,
+        device=arguments.device,
         most_rows=None if arguments.json else SHOWN,
     )
     if arguments.output is None or not arguments.records:

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
     from gossipd.tasks.scoring import Predictions, Scoring
 
-# What a model says of one record: a number for each output, by its name.
 Answers = Mapping[str, "Tensor"]  # of n records: float64 [n] by the name of each answer
 CONSTANT_STEPS = 100  # of the search for the best constant answer
 

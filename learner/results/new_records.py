@@ -203,6 +203,7 @@ class _TableReader:
         self.columns = meaning.read(columns) if (columns := model.facts.get("columns")) else {}
         self.notes = RowNotes()
         self._guesses: list[Problem] | None = None  # of the sample
+        self._unsampled: set[str] = set()  # columns of which it has no value
 
     def judge(self, sample: Table) -> None:
         """Guess units and codes from the sample, because the parts of a sorted table are far from
@@ -211,6 +212,7 @@ class _TableReader:
             found = fit(sample, self.columns, self._own, is_split=False)
             self._refuse(_sorted_out(found, len(sample))[0])
             self._guesses = [problem for problem in found.problems if problem.is_guess]
+            self._unsampled = {n for n, values in found.values.items() if numpy.isnan(values).all()}
         sample.columns.clear()
 
     def portions(self, table: Table) -> Iterator[Portion]:
@@ -249,7 +251,8 @@ class _TableReader:
         cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
         found = fit(table, columns, self._own, is_split=False)
         if self._guesses is not None:
-            found.problems = [one for one in found.problems if not one.is_guess] + self._guesses
+            own = [p for p in found.problems if not p.is_guess or p.column in self._unsampled]
+            found.problems = own + self._guesses
         fatal, odd = _sorted_out(found, count)
         self._refuse(fatal)
         notes.of_table += [*found.notes, *odd]

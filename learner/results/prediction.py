@@ -57,6 +57,7 @@ def answered(
     site: str = "",
     most_rows: int | None = None,
     descriptor: int | None = None,
+    device: str = "auto",
 ) -> dict[str, Any]:
     """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
     folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
@@ -88,7 +89,10 @@ def answered(
             " says, use --config with an empty file"
         )
     scoring = model.scoring(threshold=threshold, event=event)
-    run, known = _failures_of(network)(_runner(model, network)), RightAnswers(scoring)
+    run, known = (
+        _failures_of(network)(_runner(model, network, choose(device))),
+        RightAnswers(scoring),
+    )
     decides = scoring.task.has_classes or threshold is not None
 
     def for_portion(portion: Portion) -> Answered:
@@ -121,10 +125,11 @@ def answered(
     }
 
 
-def _runner(model: gossipd.Model, own_network: str) -> Callable[[Tensor], Tensor]:
-    """Move the model to the GPU, if there is one. Returns what gives the outputs float32 [n, k] for
+def _runner(
+    model: gossipd.Model, own_network: str, device: torch.device
+) -> Callable[[Tensor], Tensor]:
+    """Move the model to the `device`. Returns what gives the outputs float32 [n, k] for
     inputs [n, …], both on the CPU."""
-    device = choose("auto")
     network = model.network().to(device)
     if isinstance(model, ModelWithBase):
         model.encoder.body.to(device)

@@ -75,7 +75,8 @@ class Conversion:
     def values(self, cells: Cells, empty: Mask) -> Numbers:
         """The values as `matching.Fit` has them; `empty` are the rows that have none."""
         self._check_brackets()
-        if errors := [text for text in cells.texts if rules.SHEET_ERROR.fullmatch(text)]:
+        listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)  # also those of other parts
+        if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
             self._note(f"spreadsheet errors are missing values: {named(errors)} ({places})")
         if self.column.kind == "category":

@@ -378,11 +378,12 @@ def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
         ask(ward, tmp_path / "new.csv", text)
 
 
-def test_all_parts_read_dates_in_the_same_order(tmp_path, in_parts):
+def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):
     in_parts()
     (tmp_path / "a.csv").write_text("day,n\n" + "01/02/2024,1\n" * 100 + "13/02/2024,1\n" * 100)
-    first, _ = reading.read(str(tmp_path / "a.csv"), in_parts=True).parts()
-    assert (first.unclear, first.columns["day"].counts) == ({}, {"2024-02-01": 100})
+    table = reading.read(str(tmp_path / "a.csv"), in_parts=True)
+    assert table.unclear == {}
+    assert table.columns["day"].counts == {"2024-02-01": 100, "2024-02-13": 100}
 
 
 def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_parts, monkeypatch):
@@ -413,3 +414,15 @@ def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
         with pytest.raises(ValueError, match=r"400 of 500|Unterminated|items"):
             write_csv(found, output, lines[:-1] + end)
     assert output.read_bytes() == (tmp_path / "expected.csv").read_bytes()
+
+
+@pytest.mark.parametrize(("rare", "usual"), [("50.5", "41.125"), ("#DIV/0!", "41")])
+def test_one_rare_cell_means_the_same_in_a_long_table(ward, tmp_path, monkeypatch, rare, usual):
+    rows = [f"{rare if n == 17 else usual};no;{n},5" for n in range(500)]
+    text = "\n".join(["age;smoker;patient", *rows])
+    whole = ask(ward, tmp_path / "new.csv", text)
+    monkeypatch.setattr(sizes, "MOST_PART_ROWS", 100)
+    long = ask(ward, tmp_path / "new.csv", text, device="cpu")
+    assert len(long["notes"]) == len(whole["notes"])
+    for one, other in zip(long["rows"], whole["rows"], strict=True):
+        assert one["values"] == pytest.approx(other["values"])

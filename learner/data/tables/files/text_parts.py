@@ -2,12 +2,16 @@
 
 A first reading finds the types and the file's mistakes, and keeps an even sample of the rows. The
 second makes parts of equal length. Their columns also list texts of the sample, without rows, so
-that a part in which every date could have its day first or second is read like the others.
+that all parts have its notation.
+
+If the sample has texts that can be read in two ways, one cell anywhere may decide about all of
+them. Such a file is read whole.
 """
 
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -21,6 +25,8 @@ from learner.data.tables.files.notation import tidy
 from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
 
+DAY_OR_MONTH = re.compile(r"((0?[1-9]|1[0-2])[/-]){2}\d{4}")
+THOUSAND_OR_FRACTION = re.compile(r"\D{0,4}[1-9]\d{0,2}[.,]\d{3}\D{0,10}$")
 SHARED_TEXTS = 1000  # of a column
 SMALLER_BLOCKS = 8  # times, than in the first reading
 
@@ -28,6 +34,11 @@ SMALLER_BLOCKS = 8  # times, than in the first reading
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
     """As `text_files.read`; of a long file, a sample with `parts`."""
     file, columns = text_files.read_through(packed, decimal, preparation, may_sample=True)
+    doubts = [DAY_OR_MONTH] + [THOUSAND_OR_FRACTION] * (not decimal)
+    if file.step > 1 and any(
+        any(map(doubt.match, one.texts)) for one in columns for doubt in doubts
+    ):
+        return text_files.read(packed, decimal, preparation)
     found = file.contents(columns, file.written)
     if file.step > 1:
         shared = [one.texts[:: len(one.texts) // SHARED_TEXTS + 1] for one in columns]
