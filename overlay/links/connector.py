@@ -139,7 +139,12 @@ class Connector:
             async with connection as (socket, verified_id):
                 if verified_id and is_id(dial.target) and verified_id != dial.target:
                     raise HandshakeFailed(f"another peer answers there: {short(verified_id)}")
-                welcome, link_id = await self._shake_hands(dial.target, socket, verified_id)
+                try:
+                    welcome, link_id = await self._shake_hands(dial.target, socket, verified_id)
+                except Declined as error:
+                    if error.answer.kind == "duplicate" and verified_id in self._links.by_peer:
+                        self._answer_join(dial.target, verified_id)  # it has what it asked for
+                    raise
                 scope.deadline = float("inf")
                 peer = welcome.record.peer_id
                 self._check_penalty(peer)
