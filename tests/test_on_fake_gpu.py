@@ -13,10 +13,11 @@ TESTS = Path(__file__).parent
 @pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.skipif(not hasattr(torch._C, "_acc"), reason="this PyTorch has no backends in Python")
-def test_all_pass_on_the_fake_gpu(tmp_path):
+def test_all_pass_on_the_fake_gpu(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("g")  # short, because the tests put Unix sockets into it
     files = sorted(TESTS.rglob("gpu_*.py"))
     assert files
-    options = ["-p", "tests.fake_gpu", "-p", "no:cacheprovider", "-m", "", f"--basetemp={tmp_path}"]
+    options = ["-p", "tests.fake_gpu", "-p", "no:cacheprovider", "-m", "", f"--basetemp={folder}"]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, *files],
         cwd=TESTS.parent,
