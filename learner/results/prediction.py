@@ -89,10 +89,8 @@ def answered(
             " says, use --config with an empty file"
         )
     scoring = model.scoring(threshold=threshold, event=event)
-    run, known = (
-        _failures_of(network)(_runner(model, network, choose(device))),
-        RightAnswers(scoring),
-    )
+    run = _failures_of(network)(_runner(model, network, choose(device)))
+    known = RightAnswers(scoring, is_exact=most_rows is None)
     decides = scoring.task.has_classes or threshold is not None
 
     def for_portion(portion: Portion) -> Answered:

@@ -1,7 +1,7 @@
 """Compare a model's answers with the right ones, portion by portion, in bounded memory.
 
 The share of right answers and the mean errors are of all records. The metrics need their records
-at once, so of very many they get a random sample, which a note says.
+at once. Unless they must be exact, of very many they get a random sample, which a note says.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ MOST_OUTPUTS, LEAST_LIMIT = 1 << 21, 100_000
 class RightAnswers:
     """Collects what the figures need of the records whose right answers are known."""
 
-    def __init__(self, scoring: Scoring) -> None:
-        self._scoring, self._count = scoring, 0
+    def __init__(self, scoring: Scoring, *, is_exact: bool) -> None:
+        self._scoring, self._is_exact, self._count = scoring, is_exact, 0
         self._sums: dict[tuple[str, str], float] = {}  # by an answer's name and the figure
         self._room: list[Tensor] = []  # for outputs and targets; many pieces would fragment memory
         self._kept_count, self._share, self._has_metrics = 0, 1.0, True
@@ -47,7 +47,10 @@ class RightAnswers:
         if not self._room:
             most = max(LEAST_LIMIT, MOST_OUTPUTS // max(2, outputs.shape[1]))
             self._room = [one.new_empty(most, *one.shape[1:]) for one in compared]
-        if self._kept_count + len(right) > len(self._room[0]):
+        is_full = self._kept_count + len(right) > len(self._room[0])
+        if is_full and self._is_exact:
+            self._room = [torch.cat([room, torch.empty_like(room)]) for room in self._room]
+        elif is_full:
             kept, self._kept_count, self._share = self._kept(), 0, self._share / 2
             self._keep(kept, 1 / 2)
         self._keep(compared, self._share)

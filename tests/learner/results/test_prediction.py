@@ -391,7 +391,10 @@ def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_par
     in_parts()
     monkeypatch.setattr(right_answers, "MOST_OUTPUTS", 0)
     monkeypatch.setattr(right_answers, "LEAST_LIMIT", 400)
-    found = ask(ward, tmp_path / "new.csv")
+    exact = ask(ward, tmp_path / "new.csv")  # as for --json
+    assert exact["notes"] == whole["notes"]
+    assert exact["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"])
+    found = ask(ward, tmp_path / "new.csv", most_rows=20)
     assert re.search(r"random sample: 2\d\d of the 500 records", found["notes"][-1])
     assert found["figures"] == whole["figures"]
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"], abs=0.05)
