@@ -107,8 +107,12 @@ def _losses(records: Sequence[Record], events: Sequence[Event]) -> Iterator[str]
 def back_after_s(records: Sequence[Record], event: Event) -> float | None:
     """Seconds until another site mixed the model of one that the event hit; None: never."""
     hit = {record.peer for record in records if record.name in event.sites}
-    mixed = [r.at for record in records if record.peer not in hit for r in record.rounds
-             if r.at > event.ended and r.partners & hit]  # fmt: skip
+    since = event.ended
+    if not event.away:  # a message that was sent just before a crash is no return
+        own = (r.at for record in records if record.peer in hit for r in record.rounds)
+        since = min((at for at in own if at > event.ended), default=math.inf)
+    others = (r for record in records if record.peer not in hit for r in record.rounds)
+    mixed = [r.at for r in others if r.at > since and r.partners & hit]
     return min(mixed) - event.ended if mixed else None
 
 

@@ -3,7 +3,7 @@
 import itertools
 
 from benchmarks.weeks.events import plan
-from benchmarks.weeks.invariants import Event, Record, Round, broken, growth_mb
+from benchmarks.weeks.invariants import Event, Record, Round, back_after_s, broken, growth_mb
 
 NAMES = "abcd"
 CALM = [0.9] * 100
@@ -99,3 +99,9 @@ def test_the_seed_chooses_the_sites_and_each_event_hits_one_that_can_bear_it():
         single = [event.sites for event in events if len(event.sites) == 1]
         assert len(set(single)) == len(single)
     assert plan(8, 1) != plan(8, 2)
+
+
+def test_a_message_from_before_a_crash_is_no_return():
+    records = without([site(name) for name in NAMES], "a", 300)
+    records[0].rounds = [one for one in records[0].rounds if not 99 < one.at < 290]
+    assert back_after_s(records, event("a", began=99.0, ended=99.0, away=False)) == 201
