@@ -45,7 +45,8 @@ REPLACED = (
 )
 TRAINS_ON = (
     "this script trains on after the job's end, so its model is no longer the joint one. Leave the"
-    " loop when peer.finished is true, or use gossipctl model export"
+    " loop when peer.finished is true (for Keras and skorch: gossipd manual scripts), or use"
+    " gossipctl model export"
 )
 # Between two looks for messages: each costs several microseconds.
 LOOK_S = 0.001

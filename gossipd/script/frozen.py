@@ -12,6 +12,7 @@ from __future__ import annotations
 import ctypes
 import hashlib
 import math
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -28,6 +29,7 @@ DIGITS = 16
 ROUNDING = 1e-6
 MAX_NAME = 80
 EXACT_ENOUGH = ("float32", "float64")  # for the last bits to be told from another model
+OF_SEEDS = ("int32", "int64", "uint32")  # Keras keeps dropout's random state as a frozen parameter
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +167,11 @@ def difference(here: Sequence[str], there: Sequence[str], where: str) -> str:
             " other processors have computed or drawn from a seed: save them once, and load that"
             " file at every peer"
         )
-    return f"{tensor} has other values here than {where} {count}: load the same weights"
+    remedy = "load the same weights"
+    if a.precision in OF_SEEDS:
+        ending = re.split("[./]", a.name)[-1][:MAX_NAME]
+        remedy = f'if it is a seed, attach with personal=["*{ending}"] at all peers, else {remedy}'
+    return f"{tensor} has other values here than {where} {count}: {remedy}"
 
 
 def _near(pair: tuple[Mark, Mark]) -> bool:

@@ -40,7 +40,8 @@ OUTSIDE = (
 COPY = (
     "the optimizer {} trains another copy of the attached model, which is not exchanged, so the"
     " owners' models differ. Attach after the model is built for the last time: with skorch, call"
-    " partial_fit instead of fit. If you keep a copy on purpose, attach with personal=[copy]"
+    " partial_fit instead of fit (gossipd manual scripts). If you keep a copy on purpose, attach"
+    " with personal=[copy]"
 )
 FROZEN = (
     "training changes {0}. Parameters without gradients are not exchanged, so the owners' models"

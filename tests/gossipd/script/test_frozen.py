@@ -59,3 +59,8 @@ def test_a_tensor_that_only_one_has_is_named():
 
 def test_a_peer_that_tells_no_hashes_agrees():
     assert frozen.agree(frozen.digest([]), frozen.digest(marks(VALUES)))
+
+
+def test_a_seed_may_be_declared_personal():
+    assert 'personal=["*weight"]' in compared(torch.tensor([1, 0]), torch.tensor([2, 0]))
+    assert "personal" not in compared(VALUES, -VALUES)
