@@ -50,7 +50,11 @@ def parser() -> argparse.ArgumentParser:
     local.add_commands(commands)
     # Only for the list of commands. `main` passes the arguments on, because argparse would handle
     # --help itself.
-    commands.add_parser("lab", help="run experiments with many peers in one process")
+    commands.add_parser(
+        "lab",
+        help="run experiments with many peers in one process",
+        description="The laboratory. `gossipd lab --help` lists its commands and their options.",
+    )
     return top
 
 

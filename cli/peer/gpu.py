@@ -33,7 +33,7 @@ def _try(arguments: argparse.Namespace) -> int:
 
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
-    print("Training small jobs on the GPU and on the CPU; this may take a minute.", file=sys.stderr)
+    print("Looking for a GPU and trying small jobs on it; this may take a minute.", file=sys.stderr)
     try:
         report = programs.ask(TryGpu(arguments.device))
     except (programs.ProgramFailed, OSError) as error:

@@ -40,10 +40,13 @@ def choose(name: str) -> torch.device:
         if str(device) in (name, f"{name}:0") and _works(device):
             return device
     working = ", ".join(["cpu", *(str(device) for device in accelerators() if _works(device))])
+    remedy = f"If there should be one, {CHECK}"
+    if name.partition(":")[0] not in ACCELERATORS:
+        remedy = f"The names are auto, cpu, {', '.join(ACCELERATORS)}, or such as cuda:1"
     raise LearnerError(
         "model",
-        f"learner.device: there is no working {name} on this machine; it has: {working}. If there"
-        f" should be one, {CHECK}",
+        f"--device or learner.device: there is no working {name} on this machine; it has:"
+        f" {working}. {remedy}",
     )
 
 

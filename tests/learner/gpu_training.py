@@ -107,6 +107,11 @@ def test_a_missing_device_is_refused_with_those_that_work(name):
         device.choose(name)
 
 
+def test_a_wrong_name_of_a_device_does_not_blame_the_driver():
+    with pytest.raises(LearnerError, match=r"The names are auto, cpu, .*cuda:1$"):
+        device.choose("gpu")
+
+
 @pytest.mark.parametrize(("algorithm", "models"), [("qg-dsgdm", 5), ("dpsgd", 4)])
 @pytest.mark.parametrize("table", [{}, {"gossip": {"fragments": 2}}, {"training": {"delay": 1}}])
 def test_the_device_holds_few_copies_of_the_model(configure, gpu, algorithm, models, table):
