@@ -33,8 +33,13 @@ DIGITS = 6  # of a class's probability
 def unnamed_file(path: Path) -> IO[bytes]:
     """On the disk of `path`, unless that is a pipe or device: /tmp may be memory, and is not where
     the owner keeps patients' data. Raises OSError."""
-    is_file = path.is_file() or not path.exists()
-    return tempfile.TemporaryFile(dir=path.resolve().parent if is_file else None)
+    if path.exists() and not path.is_file():
+        return tempfile.TemporaryFile()
+    folder = path.resolve().parent
+    try:
+        return tempfile.TemporaryFile(dir=folder)
+    except OSError as error:  # it names a file that the owner does not know
+        raise OSError(f"{folder}: {error.strerror}; choose another folder") from None
 
 
 def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) -> None:

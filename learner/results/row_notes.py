@@ -1,11 +1,12 @@
 """What `gossipctl predict` says of a table's rows, also if the table comes in parts.
 
 Empty cells, unusual numbers and rows without an answer are counted over all parts. Any other note
-begins with the lines of its part, unless all parts have it.
+begins with the lines of its part, unless all parts have it or it names its own lines.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -19,6 +20,7 @@ from learner.data.tables.files.notation import SHOWN_LINES, in_lines, named
 from learner.job.columns import Column
 
 MOST_EMPTY = 5  # columns whose empty cells are named with their lines
+OWN_LINES = re.compile(r"\(lines? \d")
 
 
 @dataclass(slots=True)
@@ -92,5 +94,10 @@ class RowNotes:
 
 def _merged(parts: Sequence[tuple[str, list[str]]]) -> list[str]:
     common = set.intersection(*(set(notes) for _, notes in parts))
-    own = [where + note for where, notes in parts for note in notes if note not in common]
+    own = [
+        note if OWN_LINES.search(note) else where + note
+        for where, notes in parts
+        for note in notes
+        if note not in common
+    ]
     return [*(note for note in parts[0][1] if note in common), *own]

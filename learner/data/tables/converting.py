@@ -191,7 +191,7 @@ class Conversion:
                     f" ({named(column.values, 3)}); check that they are written alike"
                 )
             return
-        shown = named([f"{text} ({count} rows)" for text, count in others.items()])
+        shown = named([f"{text} ({n} row{'s' * (n > 1)})" for text, n in others.items()])
         shown += f" {'is' if len(others) == 1 else 'are'} not in the job"
         hint = f"; if only the words differ, {self._own_words(absent)}" if absent else ""
         are_codes = self.name not in self.own.values and suspicions.is_other_coding(

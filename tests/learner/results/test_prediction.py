@@ -366,9 +366,12 @@ def test_a_note_on_one_part_names_its_lines(ward, tmp_path, in_parts):
     text = long_table(line_250="1,old,no,home") + "\n,,," * 200
     found = ask(ward, tmp_path / "new.csv", text)
     assert len(found["rows"]) == 500
-    assert found["notes"][0].startswith(
-        "lines 202 to 301: age: 1 cell is no number: old (line 250)"
-    )
+    assert found["notes"][0].startswith("age: 1 cell is no number: old (line 250)")
+
+
+def test_a_missing_folder_for_the_answers_is_named(tmp_path):
+    with pytest.raises(OSError, match="/absent: No such file or directory; choose another"):
+        unnamed_file(tmp_path / "absent" / "answers.csv")
 
 
 def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):

@@ -347,7 +347,10 @@ def _remarks(
     hint = f"put cells with {form.separator!r} in quotes"
     if any('"' in rejected[place] for place in wrong[:SHOWN_LINES]):
         hint += ', close each quote, and write " inside one as ""'
+    elif all(rejected[place].count(form.separator) + 1 < len(form.names) for place in wrong):
+        hint = "add the missing cells, or remove lines that are no records, such as totals"
+    have = "line has" if count == "1" else "lines have"
     raise Unclear(
-        f"{count} lines have another number of cells than the {len(form.names)} names"
+        f"{count} {have} another number of cells than the {len(form.names)} names"
         f" (line {', '.join(map(str, lines(wrong[:SHOWN_LINES])))}); {hint}"
     )

@@ -72,7 +72,7 @@ def test_a_stray_quote_in_the_names(table):
 
 
 def test_a_row_that_is_wrong_either_way_is_refused_with_its_line(table):
-    with pytest.raises(Unclear, match=r"1 lines have another number .*\(line 7\).*close each"):
+    with pytest.raises(Unclear, match=r"1 line has another number .*\(line 7\).*close each"):
         table(ward({7: '"better, he says'}))
 
 

@@ -47,7 +47,7 @@ def test_rows_without_the_predicted_value_are_left_out_and_said(fitted):
          " smokes, write under", "no-column"),
         (HEAD.replace("smoker", "Tabak") + ROWS, "smoker: there is no such column; if it is"
          ' Tabak, write under [data.names]: "smoker" = "…"', "no-column"),
-        (HEAD + ROWS.replace("transfer", "died"), "outcome: died (1 rows) is not in the job",
+        (HEAD + ROWS.replace("transfer", "died"), "outcome: died (1 row) is not in the job",
          "values"),
         (HEAD.replace("mg/dl", "µmol/l") + ROWS, "creatinine: in µmol/l here, in mg/dl in the job",
          "unit"),
@@ -58,7 +58,7 @@ def test_rows_without_the_predicted_value_are_left_out_and_said(fitted):
          "smoker: 2 cells are neither yes nor no: often, rarely (lines 2, 4)",
          "kind"),
         (HEAD + ROWS.replace("north", "Nord").replace("South", "Süd"),
-         "ward: Nord (2 rows), Süd (1 rows) are not in the job", "values"),
+         "ward: Nord (2 rows), Süd (1 row) are not in the job", "values"),
     ],
 )  # fmt: skip
 def test_a_table_that_does_not_fit_says_why(fitted, text, problem, told):
@@ -89,7 +89,7 @@ def test_few_odd_cells_are_missing_values_with_a_note(fitted):
     notes = " ".join(found.notes)
     assert "1 cell is no number: see notes (line 22)" in notes
     assert "spreadsheet errors are missing values: #N/A (line 23)" in notes
-    assert "east (1 rows) is not in the job, and taken as other" in notes
+    assert "east (1 row) is not in the job, and taken as other" in notes
 
 
 def test_an_owner_may_have_one_class(fitted):
