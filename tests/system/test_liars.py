@@ -41,10 +41,10 @@ def ctl(peer, *arguments):
 @pytest.mark.long
 def test_four_daemons_learn_in_spite_of_a_fifth_that_lies(network):
     (network.folder / "job.toml").write_text(JOB)
-    first = network.start("p0", "--job", str(network.folder / "job.toml"))
+    first = network.start("peer-0", "--job", str(network.folder / "job.toml"))
     with ThreadPoolExecutor(4) as pool:
         flags = [(), (), (), ("--lie", LIE)]
-        rest = list(pool.map(lambda n: network.start(f"p{n}", *flags[n - 1]), range(1, 5)))
+        rest = list(pool.map(lambda n: network.start(f"peer-{n}", *flags[n - 1]), range(1, 5)))
     honest, liar = [first, *rest[:3]], rest[3]
 
     def done():
@@ -66,9 +66,9 @@ def test_four_daemons_learn_in_spite_of_a_fifth_that_lies(network):
     assert "the job expects at most 1, this peer tolerates 1 (rule nna)" in ctl(first, "topology")
     assert f"{liar.peer_id[:8]}  ignored by the rule for" in ctl(first, "train", "status")
     # Its owner leaves it out for good, by name, and takes that back.
-    assert "blocked  True" in ctl(first, "block", "p4")
+    assert "blocked  True" in ctl(first, "block", "peer-4")
     assert "blocked" in ctl(first, "train", "status").splitlines()[-1]
-    assert "blocked  False" in ctl(first, "unblock", "p4")
+    assert "blocked  False" in ctl(first, "unblock", "peer-4")
     assert liar.peer_id in first.call("node.status")["neighbours"]
 
 

@@ -67,4 +67,4 @@ def test_a_restored_peer_is_the_same_and_goes_on(network):
         assert again.peer_id == alice.peer_id
         wait_until(lambda: again.call("train.status")["state"] == "training", 60, "training")
         assert again.call("train.status")["round"] >= saved - 5
-        assert len(again.call("overlay.members")) == 2
+        wait_until(lambda: len(again.call("overlay.members")) == 2, 60, "alice finds bob")
