@@ -179,9 +179,9 @@ def test_a_revoked_member_is_out_everywhere_and_stays_out(swarm):
     founder, issuer = swarm.found(2)
     code, words = ctl(issuer, "revoke", "p0", check=False)
     assert (code, "an issuer revokes only" in words) == (1, True)
-    out = swarm.start("p2", "--join", ctl(issuer, "invite").strip())
+    out = swarm.start("laptop", "--join", ctl(issuer, "invite").strip())
     whole(founder, issuer, out)
-    assert "revoked" in ctl(issuer, "revoke", "p2", "--reason", "lost laptop")
+    assert "revoked" in ctl(issuer, "revoke", "laptop", "--reason", "lost laptop")
     wait_until(
         lambda: links(out) == set() and out.peer_id not in links(founder) | links(issuer),
         KNOWN_S,
@@ -195,7 +195,7 @@ def test_a_revoked_member_is_out_everywhere_and_stays_out(swarm):
     wait_until(lambda: all(map(remembers_one, everybody)), KNOWN_S, "it is on their disks")
     swarm.kill(everybody)
     founder, issuer, out = swarm.start_all(
-        [lambda name=name: swarm.start(name) for name in ("p0", "p1", "p2")]
+        [lambda name=name: swarm.start(name) for name in ("p0", "p1", "laptop")]
     )
     whole(founder, issuer)
     wait_until(
@@ -218,7 +218,7 @@ def test_a_revoked_member_is_out_everywhere_and_stays_out(swarm):
 
     # With a new ticket it is somebody else.
     swarm.kill([issuer, out])
-    back = swarm.start("p2", "--join", founder.ticket)
+    back = swarm.start("laptop", "--join", founder.ticket)
     assert back.peer_id != out.peer_id
     whole(founder, back)
 
