@@ -223,6 +223,8 @@ def test_a_certificate_of_more_than_two_kibibytes_is_malformed(network, forged):
     large = forged("large", role=["x" * 60] * 30)
     assert len(large[0]) > MAX_CERTIFICATE_BYTES
     assert kind_of(large, network) == "malformed"
+    with pytest.raises(BadCertificate, match="more than 2 KiB"):
+        read_chain(large)
 
 
 # In time.
