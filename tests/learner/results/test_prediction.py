@@ -14,6 +14,7 @@ from learner.job.reading import job_from_table
 from learner.protocol.messages import Configure, Export
 from learner.results import right_answers
 from learner.results.prediction import answered
+from learner.results.row_notes import RowNotes
 from learner.session import Session
 
 COLUMNS = {
@@ -367,6 +368,13 @@ def test_a_note_on_one_part_names_its_lines(ward, tmp_path, in_parts):
     found = ask(ward, tmp_path / "new.csv", text)
     assert len(found["rows"]) == 500
     assert found["notes"][0].startswith("age: 1 cell is no number: old (line 250)")
+
+
+def test_a_note_without_lines_gets_those_of_its_part():
+    notes = RowNotes()
+    notes.begin(np.arange(2, 10), ["everywhere"])
+    notes.begin(np.arange(10, 20), ["everywhere", "only here"])
+    assert notes.said({}) == ["everywhere", "lines 10 to 19: only here"]
 
 
 def test_a_missing_folder_for_the_answers_is_named(tmp_path):
