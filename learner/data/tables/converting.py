@@ -302,6 +302,11 @@ class Conversion:
             text += "the job's author had no other number, and can write its typical and spread. "
         if on_codes:
             self._ask_for_factor(f"{text}{on_codes}. Else")
+        elif end := suspicions.fitting_end(known, self.column):
+            self._ask_for_factor(
+                f"{text}the {end} rows fit. If the unit changes within the table, convert the"
+                " others in your file. Else"
+            )
         else:
             self._ask_for_factor(
                 text + ("Else" if len(self.column.levels) == 1 else "another unit?")

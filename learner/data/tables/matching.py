@@ -338,7 +338,8 @@ def samples(found: Fit, encoding: CellEncoding | None = None) -> Samples:
     if not usable.any():
         raise ValueError(f"no row has a value for {named(targets)}")
     if left := int((~usable).sum()):
-        found.notes.append(f"{left} rows without {named(targets)} are left out")
+        some, are = (f"{left} rows", "are") if left > 1 else ("1 row", "is")
+        found.notes.append(f"{some} without {named(targets)} {are} left out")
     rows = slice(None) if not left else usable
     read = {name: values for name, values in found.values.items() if name not in targets}
     records = Records(

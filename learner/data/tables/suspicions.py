@@ -91,6 +91,16 @@ def other_unit(known: Numbers, column: Column) -> str:
     return f" ({float(f'{ratio:.2g}'):,.12g} times)" if 0 < ratio < math.inf else " "
 
 
+def fitting_end(known: Numbers, column: Column) -> str:
+    """'first' or 'last' if only the rows at that end seem to have the job's unit, else ''."""
+    if (count := max(FEWEST, len(known) // 10)) > len(known) / 2:
+        return ""
+    ends = {"first": known[:count], "last": known[-count:]}
+    fitting = [end for end, some in ends.items() if not other_unit(some, column)]
+    low, high = sorted(abs(middle(some, column)[0]) for some in ends.values())
+    return fitting[0] if len(fitting) == 1 and high > FACTOR * low else ""
+
+
 def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
     """Whether two sorted lists of different numbers seem to be codes of the same answers: 0 and 1
     beside 1 and 2, or 0 to 3 beside 1 to 4."""

@@ -37,7 +37,7 @@ def test_columns_and_values_match_by_name(fitted):
 def test_rows_without_the_predicted_value_are_left_out_and_said(fitted):
     found = fitted(HEAD + ROWS)
     samples(found)
-    assert "1 rows without outcome are left out" in found.notes
+    assert "1 row without outcome is left out" in found.notes
 
 
 @pytest.mark.parametrize(
