@@ -5,7 +5,7 @@ Rules kept here:
   another owner's table: what is odd is named, and counts as missing. Empty cells are named too;
 - a record without anything that the model reads gets no answer;
 - right answers are optional, and compared where they are;
-- a long text file is read in parts. Its notation and units are judged on a sample of all its rows.
+- a long text or Parquet file is read in parts. Its notation and units are judged on a sample.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 import re
 
 import numpy as np
+import pyarrow
 import pytest
 import torch
 from PIL import Image
+from pyarrow import parquet
 
 import gossipd
 from cli.results.answer_file import unnamed_file, write_csv
@@ -362,6 +364,40 @@ def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_par
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"])
 
 
+@pytest.mark.parametrize("row_group", [7, 130, 1000])
+def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_parts, row_group):
+    rows = [
+        {
+            "patient": f"{n:05}" if n > 150 else None,
+            "visits": [n],
+            "age": 900 if n == 333 else 20 + n % 70 if n % 45 else None,
+            "smoker": "perhaps" if n == 222 else ("no", "yes")[n % 2],
+            "outcome": ("home", "transfer")[n % 3 // 2],
+        }
+        for n in range(493)
+    ]
+    file = tmp_path / "new.parquet"
+    parquet.write_table(pyarrow.Table.from_pylist(rows), file, row_group_size=row_group)
+    whole = ask(ward, file, keep=["patient"])
+    in_parts()
+    sample = reading.read(str(file), in_parts=True)
+    assert [*map(len, sample.parts())] == [100, 100, 100, 100, 93]
+    ids = sample.columns["patient"]
+    assert [*ids] == [rows[line - 1]["patient"] or "" for line in sample.lines]
+    assert {*ids.texts} == {*ids}
+    found = ask(ward, file, keep=["patient"])
+    assert_same_rows(found, whole)
+    assert (found["notes"], found["figures"]) == (whole["notes"], whole["figures"])
+
+
+def test_long_parquet_has_its_dates_in_one_order(tmp_path, in_parts):
+    in_parts()
+    days = ["01/02/2024"] * 199 + ["13/02/2024"]
+    parquet.write_table(pyarrow.table({"day": days, "n": range(200)}), tmp_path / "a")
+    table = reading.read(str(tmp_path / "a"), in_parts=True)
+    assert table.columns["day"].counts == {"2024-02-01": 199, "2024-02-13": 1}
+
+
 def test_a_note_on_one_part_names_its_lines(ward, tmp_path, in_parts):
     in_parts()
     text = long_table(line_250="1,old,no,home") + "\n,,," * 200
@@ -387,6 +423,13 @@ def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
     text = "age,smoker\n" + "".join(f"{365 * (20 + n % 70)},no\n" for n in range(500))
     with pytest.raises(LearnerError, match="another unit"):
         ask(ward, tmp_path / "new.csv", text)
+
+
+@pytest.mark.parametrize(("end", "step"), [("first", 1), ("last", -1)])
+def test_a_unit_that_changes_within_a_table_is_named(ward, tmp_path, end, step):
+    rows = [f"{(365 if n > 200 else 1) * (20 + n % 70)},no" for n in range(500)]
+    with pytest.raises(LearnerError, match=f"the {end} rows fit. If the unit changes within"):
+        ask(ward, tmp_path / "new.csv", "\n".join(["age,smoker", *rows[::step]]))
 
 
 def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):

@@ -1,30 +1,152 @@
-"""Read Parquet files. Columns of lists and structures are left out."""
+"""Read Parquet files, whole or in parts as `text_parts` does. Columns of lists and structures are
+left out."""
 
 from __future__ import annotations
 
 import io
+import itertools
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import numpy
 
-from learner.data.tables.files import sizes, text_files
+from learner.data.tables.files import sizes, text_files, text_parts
 from learner.data.tables.files.cells import EXACT, Cells, Contents, of_numbers, of_places
 from learner.data.tables.files.notation import Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
 START = b"PAR1"
+BUFFER_BYTES = 1 << 16  # for each column; without a buffer, pyarrow loads a whole row group
+Fields = list[tuple[str, Any]]  # the name and type of each column
 
 
-def read(packed: Packed) -> Contents:
-    """Raises Unclear, OSError."""
-    import pyarrow
+def read(packed: Packed, *, in_parts: bool = False) -> Contents:
+    """`in_parts`: of a long file, a sample with `parts`. Raises Unclear, OSError."""
+    return (in_parts and _sample(packed)) or _contents(*stored_columns(packed))
 
+
+def stored_columns(packed: Packed) -> tuple[Fields, list[Any]]:
+    """The fields, and the cells of those that are not nested, last first. Raises Unclear."""
+    with _opened(packed, is_whole=True) as (file, fields):
+        return fields, _in_order(file.read([*_plain(fields)]), fields)
+
+
+@contextmanager
+def _opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
+    """pyarrow's file, if it is within the limits. Raises Unclear, also while it is read."""
+    from pyarrow import ArrowException, parquet, py_buffer
+
+    whole = packed.whole()
+    with io.BytesIO(whole) if isinstance(whole, bytes) else whole.open("rb") as raw:
+        sizes.check_parquet_footer(raw)
+    path = py_buffer(whole) if isinstance(whole, bytes) else whole
     try:
-        fields, table = stored_columns(packed)
+        with parquet.ParquetFile(path) as file:
+            facts, schema = file.metadata, file.schema_arrow
+        fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
+        sizes.check_parquet(facts, [*_plain(fields).values()], packed.size_bytes, is_whole=is_whole)
+        leaves = range(facts.num_columns)
+        buffers = {} if is_whole else {"buffer_size": BUFFER_BYTES, "pre_buffer": False}
+        # As dictionaries, so that a long text is in memory once, however many rows have it.
+        with parquet.ParquetFile(path, metadata=facts, read_dictionary=leaves, **buffers) as file:
+            yield file, fields
     except Unclear:
         raise
-    except (pyarrow.ArrowException, ValueError) as error:
+    except (ArrowException, ValueError) as error:
         raise Unclear(f"is no readable Parquet file ({error})") from error
+
+
+def _sample(packed: Packed) -> Contents | None:
+    """None if the file is short, or has texts that can be read in two ways."""
+    import pyarrow
+
+    with _opened(packed, is_whole=False) as (file, fields):
+        rows, names = file.metadata.num_rows, [*_plain(fields)]
+        if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
+            return None
+        length = count * math.ceil(rows / count**2)  # a multiple of the sample's step
+        sample = pyarrow.concat_tables(_compact(t[::count]) for t in _tables(file, names, length))
+    found = _contents(fields, _in_order(sample, fields))
+    texts = {n: c.texts for n, c in zip(found.names, found.columns, strict=True) if c is not None}
+    if text_parts.are_ambiguous(texts.values(), decimal="."):
+        return None
+    shared = {name: text_parts.few_of(some) for name, some in texts.items()}
+    found.lines = lambda some: [row * count + 1 for row in some]
+    found.parts = partial(_parts, packed, length, shared)
+    return found
+
+
+def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
+    def part(begin: int, table: Any) -> Contents:
+        found = _contents(fields, _in_order(_compact(table), fields))
+        found.columns = [
+            None if cells is None else text_parts.with_texts(cells, shared.get(name, ()))
+            for name, cells in zip(found.names, found.columns, strict=True)
+        ]
+        found.lines = lambda some: [begin + row + 1 for row in some]
+        found.rows_below = file.metadata.num_rows - begin - len(table)
+        return found
+
+    with _opened(packed, is_whole=False) as (file, fields):
+        yield from map(part, itertools.count(0, length), _tables(file, [*_plain(fields)], length))
+
+
+def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
+    """All rows, in tables of this length. pyarrow's batches may also end with a row group."""
+    from pyarrow import Table
+
+    held, rows = [], 0
+    for batch in file.iter_batches(length, columns=names, use_threads=False):
+        held.append(batch)
+        if (rows := rows + len(batch)) >= length:
+            table = Table.from_batches(held)
+            held, rows = table[length:].to_batches(), rows - length
+            text_parts.release_memory()
+            yield table[:length]
+    if rows:
+        yield Table.from_batches(held)
+
+
+def _compact(table: Any) -> Any:
+    """Without the texts that only other rows have."""
+    from pyarrow import DictionaryArray, chunked_array, types
+
+    def own(chunk: Any) -> Any:
+        used = chunk.indices.dictionary_encode()
+        return DictionaryArray.from_arrays(used.indices, chunk.dictionary.take(used.dictionary))
+
+    columns = [
+        chunked_array([*map(own, cells.chunks)]) if types.is_dictionary(cells.type) else cells
+        for cells in table.columns
+    ]
+    return table.from_arrays(columns, table.column_names)
+
+
+def _plain(fields: Fields) -> dict[str, Any]:
+    from pyarrow import types
+
+    return {name: kind for name, kind in fields if not types.is_nested(kind)}
+
+
+def _in_order(table: Any, fields: Fields) -> list[Any]:
+    """See `stored_columns`. A name may occur twice, and "a" also selects the parts of a nested
+    column "a"."""
+    from pyarrow import types
+
+    found: dict[str, list[Any]] = {}
+    for column, cells in zip(table.schema, table.columns, strict=True):
+        if not types.is_nested(column.type):
+            found.setdefault(column.name, []).append(cells)
+    return [found[name].pop() for name, kind in fields[::-1] if not types.is_nested(kind)]
+
+
+def _contents(fields: Fields, columns: list[Any]) -> Contents:
+    """It takes the cells out of `columns`, to need less memory."""
+    import pyarrow
+
     found = Contents([], [], [], mark=".")
     for name, kind in fields:
         left_out = f"{name}: {kind} is no single value in each row: left out"
@@ -32,7 +154,7 @@ def read(packed: Packed) -> Contents:
             found.notes.append(left_out)
             continue
         try:
-            cells = _cells(table.pop())
+            cells = _cells(columns.pop())
         except pyarrow.ArrowException:
             found.notes.append(left_out)
             continue
@@ -42,33 +164,6 @@ def read(packed: Packed) -> Contents:
         found.columns.append(None if is_typed else cells)
         found.names.append(tidy(name))
     return found
-
-
-def stored_columns(packed: Packed) -> tuple[list[tuple[str, Any]], list[Any]]:
-    """The name and type of each column, and the cells of those that are not nested, the last one
-    first. Raises Unclear, ArrowException."""
-    from pyarrow import parquet, py_buffer, types
-
-    whole = packed.whole()
-    with io.BytesIO(whole) if isinstance(whole, bytes) else whole.open("rb") as raw:
-        sizes.check_parquet_footer(raw)
-    path = py_buffer(whole) if isinstance(whole, bytes) else whole
-    with parquet.ParquetFile(path) as file:
-        facts, schema = file.metadata, file.schema_arrow
-    fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
-    plain = {name: kind for name, kind in fields if not types.is_nested(kind)}
-    sizes.check_parquet(facts, [*plain.values()], packed.size_bytes)
-    leaves = range(facts.num_columns)
-    # As dictionaries, so that a long text is in memory once, however many rows have it.
-    with parquet.ParquetFile(path, metadata=facts, read_dictionary=leaves) as file:
-        table = file.read([*plain])
-    # A name may occur twice, and "a" also selects the parts of a nested column "a".
-    named = zip(table.schema, table.columns, strict=True)
-    found: dict[str, list[Any]] = {}
-    for column, cells in named:
-        if not types.is_nested(column.type):
-            found.setdefault(column.name, []).append(cells)
-    return fields, [found[name].pop() for name, kind in fields[::-1] if not types.is_nested(kind)]
 
 
 def _cells(column: Any) -> Cells:

@@ -109,8 +109,8 @@ def read(
     source: str, own: OwnTable | None = None, *, preparation: int = NEWEST, in_parts: bool = False
 ) -> Table:
     """The table in a file; PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip
-    archive. `in_parts`: of a long text file, the result is an even sample, whose `parts` reads all
-    rows; the sample and a part may have none. Raises Unclear, OSError."""
+    archive. `in_parts`: of a long text or Parquet file, the result is an even sample, whose `parts`
+    reads all rows; the sample and a part may have none. Raises Unclear, OSError."""
     own = own or OwnTable()
 
     def finished(contents: Contents) -> Table:
@@ -134,7 +134,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts:
     elif packed.member and packed.sheet:
         raise Unclear(f"has no {packed.sheet}; its table is {packed.member}")
     elif start.startswith(parquet.START):
-        found = parquet.read(packed)
+        found = parquet.read(packed, in_parts=in_parts)
     elif form := statistics.format_of(start):
         found = statistics.read(packed, form)
     elif json_lines.is_json(start):

@@ -53,9 +53,9 @@ def check_parquet_footer(file: IO[bytes]) -> None:
         )
 
 
-def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int) -> None:
-    """`facts`: pyarrow's FileMetaData; `kinds`: the types of the columns that are read. Raises
-    Unclear."""
+def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole: bool) -> None:
+    """`facts`: pyarrow's FileMetaData; `kinds`: the types of the columns that are read;
+    `is_whole`: all rows must fit into the memory, not only a part. Raises Unclear."""
     check_columns(len(kinds))
     groups = [facts.row_group(number) for number in range(facts.num_row_groups)]
     # Bytes of a fixed length are repeated in each row, and count as several cells.
@@ -69,7 +69,7 @@ def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int) -> None:
     unpacked = sum(abs(group.total_byte_size) for group in groups)
     if excess := beyond_expansion(unpacked, size_bytes):
         raise Unclear(f"{excess}; write it without compression")
-    check_cells(cells)
+    check_cells(cells if is_whole else min(cells, width * part_rows(max(1, len(kinds)))))
 
 
 def _fixed_bytes(kind: Any) -> int:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -34,16 +34,23 @@ SMALLER_BLOCKS = 8  # times, than in the first reading
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
     """As `text_files.read`; of a long file, a sample with `parts`."""
     file, columns = text_files.read_through(packed, decimal, preparation, may_sample=True)
-    doubts = [DAY_OR_MONTH] + [THOUSAND_OR_FRACTION] * (not decimal)
-    if file.step > 1 and any(
-        any(map(doubt.match, one.texts)) for one in columns for doubt in doubts
-    ):
+    if file.step > 1 and are_ambiguous((one.texts for one in columns), decimal):
         return text_files.read(packed, decimal, preparation)
     found = file.contents(columns, file.written)
     if file.step > 1:
-        shared = [one.texts[:: len(one.texts) // SHARED_TEXTS + 1] for one in columns]
-        found.parts = partial(_parts, file, shared)
+        found.parts = partial(_parts, file, [few_of(one.texts) for one in columns])
     return found
+
+
+def are_ambiguous(columns: Iterable[Sequence[str]], decimal: str) -> bool:
+    """Whether a text of these columns can be read in two ways. `decimal`: the mark, if known."""
+    doubts = [DAY_OR_MONTH] + [THOUSAND_OR_FRACTION] * (not decimal)
+    return any(any(map(doubt.match, texts)) for texts in columns for doubt in doubts)
+
+
+def few_of(texts: Sequence[str]) -> Sequence[str]:
+    """The texts of the sample's column that all parts list."""
+    return texts[:: len(texts) // SHARED_TEXTS + 1]
 
 
 def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
@@ -66,9 +73,9 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
             for column, cells in zip(columns, block.columns, strict=True):
                 column.add(cells, rows)
         typed.drop_until(end)
-        _release_memory()
+        release_memory()
         whole = [
-            _with(column.cells(), texts) for column, texts in zip(columns, shared, strict=True)
+            with_texts(column.cells(), texts) for column, texts in zip(columns, shared, strict=True)
         ]
         found, own = file.contents(whole, partial(written, begin, end)), [*islice(lines, length)]
         found.lines, found.rows_below = lambda rows: [own[row] for row in rows], file.rows - end
@@ -79,10 +86,11 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
         closing(_Blocks(file, ["string"] * len(types))) as as_written,
     ):
         yield from map(part, ends, ends[1:])
-    _release_memory()
+    release_memory()
 
 
-def _with(cells: Cells, texts: Sequence[str]) -> Cells:
+def with_texts(cells: Cells, texts: Sequence[str]) -> Cells:
+    """A part's column that also lists these texts."""
     return of_places([*cells.texts, *texts], cells.places) if texts else cells
 
 
@@ -130,7 +138,7 @@ def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
             done -= len(block)
 
 
-def _release_memory() -> None:
+def release_memory() -> None:
     """pyarrow keeps what it has freed, where numpy and PyTorch cannot use it."""
     import pyarrow
 
