@@ -61,7 +61,16 @@ class Model:
 
     def assume_site(self, site: str) -> None:
         """Answer with the base rate of one of the `sites`. At first, and with '', the model answers
-        for a new site, with the median of their intercepts. Raises ValueError."""
+        for a new site, with the median of their intercepts. Risks by a time are always those of
+        the site that exported the model. Raises ValueError."""
+        if site and "baseline" in self.facts:
+            own = str(self.facts.get("figures_at", "the site that exported it"))
+            if site.casefold() == own.casefold():
+                return
+            raise ValueError(
+                f"this file gives the risks at {printable(own)}; for those at {site!r}, use the"
+                " file that was exported there"
+            )
         known = {name.casefold(): name for name in self.sites}
         if site and site.casefold() not in known:
             others = f"name one of {printable(', '.join(self.sites))}, or " * bool(known)

@@ -73,7 +73,7 @@ def answered(
     if not records:
         return {"facts": model.facts}
     model.assume_site(site)
-    notes = [_assumed_site(model)] if model.sites else []
+    notes = _assumed_site(model)
     build = _failures_of(network)(partial(_build, model, network, code))
     if isinstance(model, BareModel):
         notes += complete(
@@ -159,13 +159,17 @@ def _rows(answers: Iterable[Answered], most: int | None, descriptor: int | None)
     return {"rows": rows, **({"count": count, "first_right": right} if count > len(rows) else {})}
 
 
-def _assumed_site(model: gossipd.Model) -> str:
+def _assumed_site(model: gossipd.Model) -> list[str]:
+    if "baseline" in model.facts and (own := model.facts.get("figures_at")):
+        return [f"{own} exported the model; for records of another site, use that site's export"]
     if model.site:
-        return f"the answers assume the base rate of {model.site}"
-    return (
+        return [f"the answers assume the base rate of {model.site}"]
+    if not model.sites:
+        return []
+    return [
         "the answers assume a new site, with a typical base rate; for records of"
         f" {', '.join(model.sites)}, add --site NAME"
-    )
+    ]
 
 
 @contextmanager

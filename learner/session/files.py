@@ -195,6 +195,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
         return found
     if job.model.site_intercepts:
         found |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
+    elif data.site:
+        found["figures_at"] = data.site
     if job.model.base:
         found["base"] = job.model.pinned | (
             {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}

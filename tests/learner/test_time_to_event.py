@@ -60,7 +60,9 @@ def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
     text = draft_job(f"csv:{table}", ["state"], "", OwnTable(), 1, time="time (days)")
     job = job_from_toml(text.replace("passes = 30", "rounds = 8"), source="the draft")
     learner, run = Learner(), str(tmp_path / "3-0123456789abcdef")
-    commands = [messages.Configure(job.to_json(), f"csv:{table}", "", 0, run, False, 1)]
+    commands = [
+        messages.Configure(job.to_json(), f"csv:{table}", "", 0, run, False, 1, site="Bonn")
+    ]
     for number in range(1, 9):
         commands += [messages.RunLocal(number), messages.Mix(number, 1.0, ())]
     for command in [*commands, messages.Export(str(file))]:
@@ -71,7 +73,10 @@ def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
     young, old = model.predict({"age": 50}), model.predict({"age": 70})
     assert young["hazard ratio"] < 0.7 < 1.4 < old["hazard ratio"]
     assert old["risk by 365 days"] == pytest.approx(1 - numpy.exp(-0.365 * numpy.e), abs=0.12)
-    found = answered(str(file), str(table), {})
+    with pytest.raises(ValueError, match="risks at Bonn; for those at 'Cork', use the file"):
+        answered(str(file), str(table), {}, site="Cork")
+    found = answered(str(file), str(table), {}, site="bonn")
+    assert found["notes"][0].startswith("Bonn exported the model")
     assert found["rows"][0]["values"] == pytest.approx(
         model.predict({"age": lines[0].split(",")[0]}), rel=1e-5
     )

@@ -57,8 +57,8 @@ class Configuration:
         return checkpoint_dir(self._config.data_dir, posted.run)
 
     def has_site_changed(self) -> bool:
-        """Whether the learner trains another intercept than this peer's, which has got its site
-        since. True once for each change."""
+        """Whether this peer has got another site than its learner was told. True once for each
+        change."""
         posted = self._board.posted
         if posted is None or self._site in (None, self._site_in(posted.job)):
             return False
@@ -66,8 +66,10 @@ class Configuration:
         return True
 
     def _site_in(self, job: Job) -> str:
+        """This peer's site, if the model has an intercept or a baseline hazard for it."""
         me, sites = self._local.overlay.my_id, self._local.sites
-        return next((one for one in job.model.site_intercepts if me in sites.members_of(one)), "")
+        named = job.study.sites if job.data.task.has_events else job.model.site_intercepts
+        return next((one for one in named if me in sites.members_of(one)), "")
 
     # Before the learner loads the job.
 
