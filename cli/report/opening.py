@@ -10,7 +10,14 @@ from cli.report.contributions import warnings
 from cli.report.document import Answer, Block, Items, Paragraph
 from cli.report.facts import Facts
 from cli.report.study import no_results
-from learner.metadata.in_short import InShort, associations, of_one_site, of_study, question
+from learner.metadata.in_short import (
+    InShort,
+    associations,
+    of_one_site,
+    of_study,
+    on_within,
+    question,
+)
 
 NOT_COVERED = (
     "This job is private. Its ε covers the models that were sent, but not this report: the figures"
@@ -36,10 +43,10 @@ SCALES = {
 def opening(facts: Facts) -> list[Block]:
     """The section "Question and answer"."""
     job, answer = facts.job["job"], facts.answer
-    asked = f"{job.get('study', {}).get('purpose', '')} {question(job)}".strip()
+    asked = job.get("study", {}).get("purpose", ""), question(job)
     is_own = facts.trains and not answer.get("evaluation")
     found = _own_answer(facts) if is_own else of_study(answer)
-    blocks: list[Block] = [Paragraph(asked)]
+    blocks: list[Block] = [Paragraph(text) for text in asked if text]
     if found.sentences:
         figures = [(one.title, one.value, one.note) for one in found.figures]
         blocks.append(Answer(" ".join(found.sentences), figures))
@@ -47,6 +54,7 @@ def opening(facts: Facts) -> list[Block]:
         blocks.append(Paragraph(NO_FIGURE))
     main = (answer.get("evaluation") or facts.comparison).get("main", "")
     more = [SCALES.get(main, "") * bool(found.figures), facts.verdict * is_own]
+    more.append(on_within(answer.get("evaluation") or {}))
     if facts.trains and answer.get("regression"):
         more.append(associations(answer))
     if any(more):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from daemon.job.local_job import LocalJob
 from daemon.steps.state import View
 from daemon.steps.wording import for_page
+from learner.metadata.in_short import on_within
 from learner.metadata.study_evaluation import ALONE, NEW_SITE
 
 MEANINGS = {
@@ -32,6 +33,7 @@ def beside_answer(job: LocalJob) -> View:
     main = (evaluation or job.local.progress.last or {}).get("main", "")
     meanings = [
         MEANINGS.get(main),
+        on_within(evaluation),
         GAIN * (ALONE in evaluation.get("joint_minus", ())),
         ELSEWHERE * (NEW_SITE in evaluation.get("within_sites", ())),
     ]

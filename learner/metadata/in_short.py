@@ -17,6 +17,8 @@ from learner.metadata.study_evaluation import (
     ALONE,
     CONSTANT,
     HELD_OUT,
+    JOINT,
+    KNOWING_SITE,
     NEW_SITE,
     Figure,
     StudyEvaluation,
@@ -25,6 +27,7 @@ from learner.metadata.study_evaluation import (
 Json = Mapping[str, Any]
 Tone = Literal["good", "quiet", "attention"]
 
+MOST_FIGURES = 4
 NAMED = 3  # terms of a regression in a sentence
 TONES: dict[str, Tone] = {"ahead": "good", "behind": "attention"}
 STANDINGS = {1: "ahead", 0: "unclear", -1: "behind"}
@@ -33,6 +36,10 @@ AGAINST_CONSTANT = {
     "unclear": "It is not shown to be better than giving all records of a site the same answer.",
     "behind": "It is worse than giving all records of a site the same answer.",
 }
+WITHIN = (
+    "“Within sites” compares a record only with others of its site. The figure over all sites also"
+    " gains from their different base rates, so models are compared within sites."
+)
 DOUBTS = {
     "unclear": "These records do not settle whether the model is useful.",
     "behind": "These records do not show that the model is useful.",
@@ -84,6 +91,12 @@ def standing(found: StudyEvaluation) -> str:
     return "" if side is None else STANDINGS[side]
 
 
+def on_within(evaluation: Json) -> str:
+    """What the figure within sites means, if `of_study` shows one."""
+    main, within = evaluation.get("main"), evaluation.get("within_sites", {}).get(JOINT, ())
+    return WITHIN if main in KNOWING_SITE and main in within else ""
+
+
 def of_study(answer: Json) -> InShort:
     """From a study's answer (`learner.metadata.answer`): its evaluation, or else its statistics."""
     if answer.get("records") is None:
@@ -95,18 +108,22 @@ def of_study(answer: Json) -> InShort:
     if (figure := found.figures.get(main := found.main)) is None:
         return InShort(["The study has no figure for its model; its report says why."])
     records, title = "held-out " * (found.method == HELD_OUT) + "records", title_of(main)
-    sentences = [_first(main, figure, found.unit, f"{found.records:,} {records} of {sites} sites")]
+    basis = f"{found.records:,} {records} of {sites} sites"
+    figures = [_key_figure(title, main, figure, found.unit)]
+    if main in KNOWING_SITE and (within := found.within_sites.get(JOINT, {}).get(main)):
+        figures.append(_key_figure(f"{title} within sites", main, within, found.unit))
+        basis += f", and {figures[-1].value} within sites"
+    sentences = [_first(main, figure, found.unit, basis)]
     if stands := standing(found):
         sentences.append(_judged(AGAINST_CONSTANT[stands], found, CONSTANT))
     if (side := _side(found, ALONE)) is not None:
         sentences.append(_judged(AGAINST_ALONE[side], found, ALONE))
-    figures = [_key_figure(title, main, figure, found.unit)]
     if gain := found.joint_minus.get(ALONE, {}).get(main):
         figures.append(_key_figure("Joint minus own model", main, gain, found.unit))
     if new := found.within_sites.get(NEW_SITE, {}).get(main):
         figures.append(_key_figure(f"{title} at a new site", main, new, found.unit))
     figures.append(KeyFigure(records.capitalize(), f"{found.records:,}", f"at {sites} sites"))
-    return InShort(sentences, figures, TONES.get(stands, "quiet"))
+    return InShort(sentences, figures[:MOST_FIGURES], TONES.get(stands, "quiet"))
 
 
 def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShort:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 CROSS_VALIDATION, HELD_OUT = "cross-validation", "held-out"
 JOINT, CONSTANT, ALONE, NEW_SITE = "joint", "constant", "alone", "new_site"
+KNOWING_SITE = ("auroc", "r2")  # over all sites, they rise where base rates differ
 TITLES = {
     JOINT: "the joint model",
     CONSTANT: "the constant answer",
@@ -105,7 +106,7 @@ def sentences(found: StudyEvaluation) -> list[str]:
     if figure.low is None:
         lines.append("They are too few for an interval.")
     within = found.within_sites.get(JOINT, {})
-    if main in ("auroc", "r2"):
+    if main in KNOWING_SITE:
         rest = f"; within sites it is {within[main].text(main)}" if main in within else ""
         lines.append(f"This {title} includes knowing the site, where base rates differ{rest}.")
     elif main == "c_index":
@@ -135,8 +136,9 @@ def _compared(found: StudyEvaluation, other: str, name: str) -> str:
     gain, side = gains[name], gains[name].side(name)
     verdict = {1: "better", 0: "not shown to be better or worse", -1: "worse"}[side]
     mine, theirs = (shown(name, found.within_sites[one][name].value) for one in (JOINT, other))
+    whom = TITLES[other] + ", on average" * (other == ALONE)
     text = (
-        f"Within sites, the joint model is {verdict} than {TITLES[other]}: {title_of(name)} {mine}"
+        f"Within sites, the joint model is {verdict} than {whom}: {title_of(name)} {mine}"
         f" against {theirs}, a difference of {gain.text(name)}."
     )
     if (by_loss := gains["loss"].side("loss")) not in (0, side):

@@ -2,8 +2,8 @@ from dataclasses import asdict
 
 import pytest
 
-from learner.metadata.in_short import of_one_site, of_study
-from learner.metadata.study_evaluation import ALONE, CONSTANT, Figure, StudyEvaluation
+from learner.metadata.in_short import of_one_site, of_study, on_within
+from learner.metadata.study_evaluation import ALONE, CONSTANT, JOINT, Figure, StudyEvaluation
 from tests.learner.statistics.site_tables import answer, cohort
 
 ABOUT = {"records": 240, "sites": ["A", "B", "C"]}
@@ -26,6 +26,17 @@ def test_only_an_interval_shows_a_gain(main, gain, tone, words):
     short = of_study(ABOUT | {"evaluation": found.to_json()})
     assert (short.tone, len(short.sentences)) == (tone, 3)
     assert words in " ".join(short.sentences)
+
+
+@pytest.mark.parametrize(("main", "differs"), [("auroc", True), ("r2", True), ("c_index", False)])
+def test_a_figure_that_gains_from_base_rates_does_not_stand_alone(main, differs):
+    figures, within = {main: Figure(0.739)}, {JOINT: {main: Figure(0.622)}}
+    found = StudyEvaluation(
+        "held-out", 48, 48, main, figures=figures, within_sites=within
+    ).to_json()
+    short = of_study(ABOUT | {"evaluation": found})
+    assert short.sentences[0].endswith(", and 0.622 within sites.") == differs
+    assert (short.figures[1].value == "0.622") == bool(on_within(found)) == differs
 
 
 def test_a_withheld_evaluation_has_no_figure():
