@@ -68,7 +68,7 @@ class Configuration:
     def _site_in(self, job: Job) -> str:
         """This peer's site, if the model has an intercept or a baseline hazard for it."""
         me, sites = self._local.overlay.my_id, self._local.sites
-        named = job.study.sites if job.data.task.has_events else job.model.site_intercepts
+        named = job.model.site_intercepts or (job.study.sites if job.data.task.has_events else ())
         return next((one for one in named if me in sites.members_of(one)), "")
 
     # Before the learner loads the job.
