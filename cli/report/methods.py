@@ -16,6 +16,10 @@ from learner.job.algorithms import traits_of
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
+RAISED = "Steps and batches were raised if they gave fewer than {} passes over all records."
+SCALES = (
+    "Typical values are the job's rough scales for the inputs. They do not describe the cohort."
+)
 MOST_COLUMNS = 100
 
 
@@ -61,11 +65,12 @@ def summary(facts: Facts) -> str:
         f"{who} trained {trained}{_versions(facts)}. The records stayed at the sites.",
         origin(facts.contributions),
         _base(model),
+        "" if is_script else _gaps(job["data"].get("columns", {})),
         _own_data(facts),
         _rounds(facts),
         f"In each, a site did {work}{mixing}.",
         "All sites scaled their changes to the same number of steps (FedNova)." if round_s else "",
-        f"Steps and batches were set for {passes} passes over all records." if passes else "",
+        RAISED.format(passes) if passes else "",
         "" if is_script else _penalty(job),
         f"These layers stayed at each site: {personal}." if personal else "",
         "Each site had an intercept of its own." if model.get("site_intercepts") else "",
@@ -76,6 +81,18 @@ def summary(facts: Facts) -> str:
         f"The final tensors have the SHA-256 {digest}." if digest else "",
     ]
     return " ".join(filter(None, sentences))
+
+
+def _gaps(columns: dict[str, Any]) -> str:
+    """How the model reads missing and unlisted values; see `gossipd.inputs.columns`."""
+    inputs = [one for one in columns.values() if _use(one) == "input"]
+    said = []
+    if numbers := [one for one in inputs if one.get("kind", "number") == "number"]:
+        marked = ", with a missing indicator" * all(one.get("flag") for one in numbers)
+        said.append(f"For the model, a missing number was set to its typical value{marked}.")
+    if any(one.get("kind") == "category" and not one.get("buckets") for one in inputs):
+        said.append("It had no input for a category's value that the job does not list.")
+    return " ".join(said)
 
 
 def _base(model: dict[str, Any]) -> str:
@@ -230,7 +247,7 @@ def columns(facts: Facts) -> list[Block]:
              _use(column))
             for name, column in list(known.items())[:MOST_COLUMNS]
         ]  # fmt: skip
-        blocks.append(Table(("column", "kind", "unit", "typical values", "use"), rows))
+        blocks.append(Table(("column", "kind", "unit", "typical values", "use"), rows, SCALES))
         if len(known) > MOST_COLUMNS:
             blocks.append(Paragraph(f"And {len(known) - MOST_COLUMNS} more columns."))
     if data.get("classes"):
