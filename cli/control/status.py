@@ -13,6 +13,7 @@ from cli.tables import duration, pairs, size, table
 from cli.terminal import painted
 from gossipd.bases.pin import megabytes
 from gossipd.client import Target, call
+from overlay.addresses import NOWHERE
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
@@ -68,11 +69,12 @@ def status(answer: dict[str, Any]) -> str:
     """`gossipctl status`."""
     answer = LATER | answer
     train, job = answer["train"], answer["job"]
+    listen = "nowhere" if answer["listen"] == NOWHERE else answer["listen"]
     lines = [
         ("peer", f"{answer['peer'][:SHORT]} ({answer['name']})"),
         ("network", answer["network"][:SHORT] or _still_joining(answer)),
         ("role", _role(answer)),
-        ("listens", answer["listen"] + ("" if answer["encrypted"] else PLAIN)),
+        ("listens", listen + ("" if answer["encrypted"] else PLAIN)),
         ("members", answer["members"]),
         ("links", _links(answer)),
         ("reach", answer["reach"]["found"] if answer["reach"] else None),

@@ -49,7 +49,7 @@ RESUMED = "Training starts when it is here. After a cut or a restart, the downlo
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
 UNREADABLE = "job.unreadable"
 UPGRADE = "It may need a later version: upgrade gossipd here. The reason: gossipctl events."
-NOT_YET = "So far the model is no better than guessing, which is usual in the first rounds."
+NOT_YET = "So far the model is not shown to be better than guessing, as is usual early on."
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 

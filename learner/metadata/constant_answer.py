@@ -78,6 +78,8 @@ def is_unclear(scores: Scores) -> bool:
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
     held_out, training = _over(scores.all.get("loss"), scores), _over(training_loss, scores)
     rate, decay, more = _lines(job)
+    if job.study.evaluation != "none":
+        more = "the study's answer, after training, rests on the records of all sites"
     if not job.data.task.has_own_losses:  # the loss of a batch is not that of all records
         training = math.nan
     if job.data.task.has_events and (events := scores.counts["all"][-1]) < FEW_EVENTS:

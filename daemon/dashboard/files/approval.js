@@ -7,7 +7,7 @@ import { facts, h, list, notes } from "./elements.js";
 import { field } from "./forms.js";
 import { capital } from "./words.js";
 
-const TO_DECLINE = "To decline, do not approve, and tell the site that asks. It can go on without you.";
+const TO_DECLINE = "To decline, do not approve, and tell the site that asks.";
 
 export function risks({ summary, warnings }) {
   return [summary.length > 0 && h(".note.stack.close", h("h2", "In short"), list(summary)), notes(warnings, "attention")];

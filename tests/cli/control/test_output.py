@@ -133,6 +133,11 @@ def test_a_founder_that_was_a_deputy_is_a_founder_only(members, status):
         assert lines_of(show_status(status | answer))["role"].strip().startswith(f"{shown}, cert")
 
 
+def test_status_shows_no_address_of_a_site_that_only_dials(status):
+    shown = lines_of(show_status(status | {"listen": "wss://127.0.0.1:0"}))
+    assert shown["listens"].strip() == "nowhere"
+
+
 def test_status_warns_about_missing_encryption(status):
     plain = {"encrypted": False, "role": None, "certificate_expires_at": None}
     shown = lines_of(show_status(status | plain))

@@ -46,6 +46,12 @@ def test_a_lead_that_an_interval_may_show_is_not_denied():
     assert "overfitting" in told
 
 
+def test_a_small_site_of_a_study_is_not_told_to_add_records():
+    study = replace(JOB, study=replace(JOB.study, sites=("A", "B"), evaluation="held-out"))
+    assert "too few to tell: add records" in shortfall(scores(groups=20), 0.7, JOB)
+    assert "too few to tell: the study's answer" in shortfall(scores(groups=20), 0.7, study)
+
+
 def test_a_private_job_with_a_rare_outcome_is_told_to_clip_less():
     private = job_from_table({"privacy": {"mechanism": "records"}}, source="job.toml")
     even = scores(0.9)
