@@ -45,7 +45,7 @@ def choose(name: str) -> torch.device:
         remedy = f"The names are auto, cpu, {', '.join(ACCELERATORS)}, or such as cuda:1"
     raise LearnerError(
         "model",
-        f"--device or learner.device: there is no working {name} on this machine; it has:"
+        f"there is no working {name} on this machine (--device or learner.device); it has:"
         f" {working}. {remedy}",
     )
 
