@@ -203,7 +203,7 @@ class _TableReader:
         self.columns = meaning.read(columns) if (columns := model.facts.get("columns")) else {}
         self.notes = RowNotes()
         self._guesses: list[Problem] | None = None  # of the sample
-        self._unsampled: set[str] = set()  # columns of which it has no value
+        self._sampled: set[str] = set()  # columns of which it has a value
 
     def judge(self, sample: Table) -> None:
         """Guess units and codes from the sample, because the parts of a sorted table are far from
@@ -212,7 +212,7 @@ class _TableReader:
             found = fit(sample, self.columns, self._own, is_split=False)
             self._refuse(_sorted_out(found, len(sample))[0])
             self._guesses = [problem for problem in found.problems if problem.is_guess]
-            self._unsampled = {n for n, values in found.values.items() if numpy.isnan(values).all()}
+            self._sampled = {n for n, some in found.values.items() if not numpy.isnan(some).all()}
         sample.columns.clear()
 
     def portions(self, table: Table) -> Iterator[Portion]:
@@ -251,7 +251,7 @@ class _TableReader:
         cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
         found = fit(table, columns, self._own, is_split=False)
         if self._guesses is not None:
-            own = [p for p in found.problems if not p.is_guess or p.column in self._unsampled]
+            own = [p for p in found.problems if not p.is_guess or p.column not in self._sampled]
             found.problems = own + self._guesses
         fatal, odd = _sorted_out(found, count)
         self._refuse(fatal)
@@ -266,7 +266,8 @@ class _TableReader:
         empty = {
             name: usable & numpy.isnan(found.values[name]) & missing(some)
             for name in names
-            if 0 < found.missing.get(name, 0) < count and (some := cells[name]) is not None
+            if found.missing.get(name) and (some := cells[name]) is not None
+            if found.missing[name] < count or name in self._sampled
         }
         notes.add_empty(empty)
         return found, usable, right

@@ -304,8 +304,8 @@ class Conversion:
             self._ask_for_factor(f"{text}{on_codes}. Else")
         elif end := suspicions.fitting_end(known, self.column):
             self._ask_for_factor(
-                f"{text}the {end} rows fit. If the unit changes within the table, convert the"
-                " others in your file. Else"
+                f"{text}the {end} rows seem to fit. If the unit changes within the table, convert"
+                " the others in your file. Else"
             )
         else:
             self._ask_for_factor(

@@ -95,6 +95,8 @@ def fitting_end(known: Numbers, column: Column) -> str:
     """'first' or 'last' if only the rows at that end seem to have the job's unit, else ''."""
     if (count := max(FEWEST, len(known) // 10)) > len(known) / 2:
         return ""
+    if (steps := numpy.diff(known)).min() >= 0 or steps.max() <= 0:  # sorted by this column
+        return ""
     ends = {"first": known[:count], "last": known[-count:]}
     fitting = [end for end, some in ends.items() if not other_unit(some, column)]
     low, high = sorted(abs(middle(some, column)[0]) for some in ends.values())

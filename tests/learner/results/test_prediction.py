@@ -428,8 +428,36 @@ def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
 @pytest.mark.parametrize(("end", "step"), [("first", 1), ("last", -1)])
 def test_a_unit_that_changes_within_a_table_is_named(ward, tmp_path, end, step):
     rows = [f"{(365 if n > 200 else 1) * (20 + n % 70)},no" for n in range(500)]
-    with pytest.raises(LearnerError, match=f"the {end} rows fit. If the unit changes within"):
+    with pytest.raises(LearnerError, match=f"the {end} rows seem to fit. If the unit changes"):
         ask(ward, tmp_path / "new.csv", "\n".join(["age,smoker", *rows[::step]]))
+
+
+def test_the_small_numbers_of_a_sorted_table_are_no_second_unit(ward, tmp_path):
+    with pytest.raises(LearnerError, match="another unit"):
+        ask(ward, tmp_path / "new.csv", "age,smoker" + "".join(f"\n{2 * n},no" for n in range(500)))
+
+
+def test_a_part_without_values_counts_among_the_empty_cells(ward, tmp_path, in_parts):
+    text = long_table(**{f"line_{n}": f"{n},,no,home" for n in range(2, 223)})
+    whole = ask(ward, tmp_path / "new.csv", text)
+    in_parts()
+    assert whole["notes"][0].startswith("age: 228 cells are empty")
+    assert ask(ward, tmp_path / "new.csv")["notes"][-2:] == whole["notes"]
+
+
+def test_bytes_that_are_no_text_leave_no_part_without_its_ids(ward, tmp_path, in_parts):
+    in_parts()
+    columns = {"patient": [b"a"] * 199 + [b"\xfc"], "age": [50] * 200, "smoker": ["no"] * 200}
+    parquet.write_table(pyarrow.table(columns), tmp_path / "a")
+    with pytest.raises(LearnerError, match="has no column 'patient'"):
+        ask(ward, tmp_path / "a", keep=["patient"])
+
+
+def test_a_damaged_page_of_parquet_is_named(ward, tmp_path):
+    parquet.write_table(pyarrow.table({"age": [50], "smoker": ["no"]}), file := tmp_path / "a")
+    file.write_bytes(b"PAR1\xff\xff\xff\xff" + file.read_bytes()[8:])
+    with pytest.raises(LearnerError, match=r"(?s)no readable Parquet file.*write it again"):
+        ask(ward, file)
 
 
 def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):

@@ -1,5 +1,7 @@
 """Read Parquet files, whole or in parts as `text_parts` does. Columns of lists and structures are
-left out."""
+left out.
+
+Beside a part, the different texts of its row group are in memory: for ids, one for each row."""
 
 from __future__ import annotations
 
@@ -55,17 +57,23 @@ def _opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
             yield file, fields
     except Unclear:
         raise
-    except (ArrowException, ValueError) as error:
-        raise Unclear(f"is no readable Parquet file ({error})") from error
+    except (ArrowException, ValueError, OSError) as error:
+        if getattr(error, "errno", None):  # of the system; pyarrow's own have no number
+            raise
+        remedy = "write it again, without DELTA encodings for texts, or as .csv"
+        raise Unclear(f"is no readable Parquet file ({str(error).strip()}); {remedy}") from error
 
 
 def _sample(packed: Packed) -> Contents | None:
-    """None if the file is short, or has texts that can be read in two ways."""
+    """None if the file is short, or if one cell may decide about a column: among texts that can be
+    read in two ways, and among bytes, which are left out unless all are UTF-8."""
     import pyarrow
 
     with _opened(packed, is_whole=False) as (file, fields):
         rows, names = file.metadata.num_rows, [*_plain(fields)]
         if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
+            return None
+        if any("binary" in str(kind) for kind in _plain(fields).values()):
             return None
         length = count * math.ceil(rows / count**2)  # a multiple of the sample's step
         sample = pyarrow.concat_tables(_compact(t[::count]) for t in _tables(file, names, length))
