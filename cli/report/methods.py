@@ -11,12 +11,21 @@ from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import duration, moment, number
 from gossipd.bases.pin import PICTURES, Base
+from gossipd.inputs.columns import WRITTEN
 from gossipd.inputs.value_labels import with_label
 from learner.job.algorithms import traits_of
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
-RAISED = "Steps and batches were raised if they gave fewer than {} passes over all records."
+MISSING = (
+    "The model gets a missing number as the job's typical one, a missing yes or no as between"
+    " the two, and a missing category as none of its values. Where the job's column has a flag, one"
+    " more input says that the value is missing."
+)
+GROWTH = (
+    "Steps and batches grow with the number of records, up to a limit, aiming at {} or more passes"
+    " over all records."
+)
 SCALES = (
     "Typical values are the job's rough scales for the inputs. They do not describe the cohort."
 )
@@ -70,7 +79,7 @@ def summary(facts: Facts) -> str:
         _rounds(facts),
         f"In each, a site did {work}{mixing}.",
         "All sites scaled their changes to the same number of steps (FedNova)." if round_s else "",
-        RAISED.format(passes) if passes else "",
+        GROWTH.format(passes) if passes else "",
         "" if is_script else _penalty(job),
         f"These layers stayed at each site: {personal}." if personal else "",
         "Each site had an intercept of its own." if model.get("site_intercepts") else "",
@@ -86,12 +95,9 @@ def summary(facts: Facts) -> str:
 def _gaps(columns: dict[str, Any]) -> str:
     """How the model reads missing and unlisted values; see `gossipd.inputs.columns`."""
     inputs = [one for one in columns.values() if _use(one) == "input"]
-    said = []
-    if numbers := [one for one in inputs if one.get("kind", "number") == "number"]:
-        marked = ", with a missing indicator" * all(one.get("flag") for one in numbers)
-        said.append(f"For the model, a missing number was set to its typical value{marked}.")
+    said = [MISSING] * any(one.get("kind") not in WRITTEN for one in inputs)
     if any(one.get("kind") == "category" and not one.get("buckets") for one in inputs):
-        said.append("It had no input for a category's value that the job does not list.")
+        said.append("A value that the job does not list has no input of its own.")
     return " ".join(said)
 
 

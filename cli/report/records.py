@@ -13,11 +13,6 @@ from gossipd.tasks.metrics import title_of
 MOST_ROWS = 100  # of classes, and of columns
 HEAD = ("training", "held out")
 NOT_TRAINED = ("today, not held out", "today, held out")
-MISSING = (
-    "The model gets a missing number as the job's typical one, a missing yes or no as between"
-    " the two, and a missing category as none of its values. Where the job's column has a flag, one"
-    " more input says that the value is missing."
-)
 
 
 def records(facts: Facts) -> list[Block]:
@@ -50,8 +45,6 @@ def records(facts: Facts) -> list[Block]:
         blocks.append(
             Paragraph(f"{len(missing) - MOST_ROWS} more columns miss no more than these.")
         )
-    if missing:
-        blocks.append(Paragraph(MISSING))
     if left_out := found.get("rows_without_target"):
         blocks.append(Paragraph(f"Left out, because the outcome is missing: {left_out} rows."))
     return blocks

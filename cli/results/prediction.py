@@ -61,7 +61,8 @@ def add_commands(commands: Commands) -> None:
         "--site",
         default="",
         metavar="NAME",
-        help="the site of the study whose base rate the answers assume (default: a new site)",
+        help="the site of the study whose base rate the answers assume (default: a new site; for"
+        " survival, the site that exported the model)",
     )
     command.add_argument(
         "--device", default="auto", help="such as cpu or cuda (default: a GPU if there is one)"

@@ -16,7 +16,7 @@ REMEDIES = {
     ),
     Standing.TWICE: "The founder revokes one of them: gossipctl revoke PEER.",
     Standing.TOO_OLD: "Ask {site} to upgrade gossipd.",
-    Standing.NOT_APPROVED: "The owner at {site} approves on the page, or: gossipctl job approve.",
+    Standing.NOT_APPROVED: "The owner at {site} approves in a browser, or: gossipctl job approve.",
     Standing.MISFIT: "The owner at {site} sees what to correct with: gossipctl status.",
 }
 MOMENTARY = (Standing.NOT_LINKED, Standing.NOT_READY)

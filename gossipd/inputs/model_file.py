@@ -63,16 +63,19 @@ class Model:
         """Answer with the base rate of one of the `sites`. At first, and with '', the model answers
         for a new site, with the median of their intercepts. Risks by a time are always those of
         the site that exported the model. Raises ValueError."""
-        if site and "baseline" in self.facts:
-            own = str(self.facts.get("figures_at", "the site that exported it"))
-            if site.casefold() == own.casefold():
-                return
-            raise ValueError(
-                f"this file gives the risks at {printable(own)}; for those at {site!r}, use the"
-                " file that was exported there"
-            )
         known = {name.casefold(): name for name in self.sites}
-        if site and site.casefold() not in known:
+        if site and "baseline" in self.facts:
+            if not (own := str(self.facts.get("figures_at", ""))):
+                raise ValueError(
+                    "this file gives the risks at the site that exported it, which it does not"
+                    " name; if these are the risks that you want, name no site"
+                )
+            if site.casefold() != own.casefold():
+                raise ValueError(
+                    f"this file gives the risks at {printable(own)} only; if {site!r} is another"
+                    " site of the study, use the file that was exported there"
+                )
+        elif site and site.casefold() not in known:
             others = f"name one of {printable(', '.join(self.sites))}, or " * bool(known)
             raise ValueError(f"the model has no intercept for {site!r}: {others}name no site")
         self._site = known.get(site.casefold(), "")

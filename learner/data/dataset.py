@@ -101,7 +101,7 @@ class Dataset:
     bases_dir: str = ""
     """Where it is: a peer's folder of bases, '' for this user's."""
     site: str = ""
-    """The site in `model.site_intercepts` whose records these are, or ''."""
+    """The site whose records these are, if it has an intercept or a baseline hazard; else ''."""
 
     def __post_init__(self) -> None:
         if len(self.choosing) != len(self.y_test):

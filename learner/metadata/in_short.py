@@ -37,8 +37,8 @@ AGAINST_CONSTANT = {
     "behind": "It is worse than giving all records of a site the same answer.",
 }
 WITHIN = (
-    "“Within sites” compares a record only with others of its site. The figure over all sites also"
-    " gains from their different base rates, so models are compared within sites."
+    "“Within sites” compares a record only with others of its site. The figure over all sites can"
+    " also gain from different base rates, so models are compared within sites."
 )
 DOUBTS = {
     "unclear": "These records do not settle whether the model is useful.",

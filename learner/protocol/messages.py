@@ -53,7 +53,7 @@ class Configure:
     own: dict[str, Any] = field(default_factory=dict)
     least_records: int = 0  # behind a figure in a model's file (share.least_records)
     bases: str = ""  # the directory of pretrained models, which has the job's if it needs one
-    site: str = ""  # this peer's, if it is in `model.site_intercepts`
+    site: str = ""  # this peer's, if it has an intercept or a baseline hazard
 
 
 @dataclass(frozen=True, slots=True)

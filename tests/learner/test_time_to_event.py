@@ -73,7 +73,7 @@ def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
     young, old = model.predict({"age": 50}), model.predict({"age": 70})
     assert young["hazard ratio"] < 0.7 < 1.4 < old["hazard ratio"]
     assert old["risk by 365 days"] == pytest.approx(1 - numpy.exp(-0.365 * numpy.e), abs=0.12)
-    with pytest.raises(ValueError, match="risks at Bonn; for those at 'Cork', use the file"):
+    with pytest.raises(ValueError, match="risks at Bonn only; if 'Cork' is another site"):
         answered(str(file), str(table), {}, site="Cork")
     found = answered(str(file), str(table), {}, site="bonn")
     assert found["notes"][0].startswith("Bonn exported the model")
@@ -101,6 +101,8 @@ def test_a_file_has_no_baseline_of_too_few_records(tmp_path, least, has_baseline
         reply, _ = learner.answer(command, bytearray())
         assert not isinstance(reply, messages.Failed), reply
     assert ("baseline" in facts_in(file)) == has_baseline
+    with pytest.raises(ValueError, match="does not name" if has_baseline else "no intercept"):
+        gossipd.load(file).assume_site("Bonn")
 
 
 def test_the_held_out_loss_does_not_depend_on_the_portions():

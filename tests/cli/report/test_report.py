@@ -203,14 +203,14 @@ def test_a_report_says_what_follows_the_records_of_all_sites(answers, report):
     job["training"]["passes"], job["optimizer"]["penalty"] = 30, 40.0
     summary = sections(report())["Methods"]
     assert "at least 7 optimizer steps with batches of at least 32 records" in summary
-    assert "fewer than 30 passes over all records. The L2 penalty was 40 divided by" in summary
+    assert "30 or more passes over all records. The L2 penalty was 40 divided by" in summary
 
 
 def test_the_methods_say_how_the_model_reads_gaps_and_other_values(answers, report):
     assert "missing" not in sections(report())["Methods"]
     columns = {"age": {"kind": "number", "flag": True}, "ward": {"kind": "category"}}
     answers.results["job.show"]["job"]["data"]["columns"] = columns
-    assert "with a missing indicator. It had no input for" in sections(report())["Methods"]
+    assert "the value is missing. A value that the job" in sections(report())["Methods"]
 
 
 def test_the_methods_name_the_pretrained_model(answers, report, tmp_path):
