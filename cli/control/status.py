@@ -13,7 +13,6 @@ from cli.tables import duration, pairs, size, table
 from cli.terminal import painted
 from gossipd.bases.pin import megabytes
 from gossipd.client import Target, call
-from overlay.addresses import NOWHERE
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
@@ -69,7 +68,8 @@ def status(answer: dict[str, Any]) -> str:
     """`gossipctl status`."""
     answer = LATER | answer
     train, job = answer["train"], answer["job"]
-    listen = "nowhere" if answer["listen"] == NOWHERE else answer["listen"]
+    # Port 0 is `overlay.addresses.NOWHERE`, whose module needs the daemon's libraries.
+    listen = "nowhere" if answer["listen"].endswith(":0") else answer["listen"]
     lines = [
         ("peer", f"{answer['peer'][:SHORT]} ({answer['name']})"),
         ("network", answer["network"][:SHORT] or _still_joining(answer)),
