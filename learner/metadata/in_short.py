@@ -27,7 +27,6 @@ from learner.metadata.study_evaluation import (
 Json = Mapping[str, Any]
 Tone = Literal["good", "quiet", "attention"]
 
-MOST_FIGURES = 4
 NAMED = 3  # terms of a regression in a sentence
 TONES: dict[str, Tone] = {"ahead": "good", "behind": "attention"}
 STANDINGS = {1: "ahead", 0: "unclear", -1: "behind"}
@@ -111,8 +110,9 @@ def of_study(answer: Json) -> InShort:
     basis = f"{found.records:,} {records} of {sites} sites"
     figures = [_key_figure(title, main, figure, found.unit)]
     if main in KNOWING_SITE and (within := found.within_sites.get(JOINT, {}).get(main)):
-        figures.append(_key_figure(f"{title} within sites", main, within, found.unit))
-        basis += f", and {figures[-1].value} within sites"
+        said = f"{shown(main, within.value)} within sites"
+        figures[0] = replace(figures[0], note="; ".join(filter(None, [figures[0].note, said])))
+        basis += f", and {said}"
     sentences = [_first(main, figure, found.unit, basis)]
     if stands := standing(found):
         sentences.append(_judged(AGAINST_CONSTANT[stands], found, CONSTANT))
@@ -123,7 +123,7 @@ def of_study(answer: Json) -> InShort:
     if new := found.within_sites.get(NEW_SITE, {}).get(main):
         figures.append(_key_figure(f"{title} at a new site", main, new, found.unit))
     figures.append(KeyFigure(records.capitalize(), f"{found.records:,}", f"at {sites} sites"))
-    return InShort(sentences, figures[:MOST_FIGURES], TONES.get(stands, "quiet"))
+    return InShort(sentences, figures, TONES.get(stands, "quiet"))
 
 
 def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShort:

@@ -36,7 +36,7 @@ def test_a_figure_that_gains_from_base_rates_does_not_stand_alone(main, differs)
     ).to_json()
     short = of_study(ABOUT | {"evaluation": found})
     assert short.sentences[0].endswith(", and 0.622 within sites.") == differs
-    assert (short.figures[1].value == "0.622") == bool(on_within(found)) == differs
+    assert (short.figures[0].note == "0.622 within sites") == bool(on_within(found)) == differs
 
 
 def test_a_withheld_evaluation_has_no_figure():
