@@ -91,7 +91,7 @@ def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Ite
     def part(begin: int, table: Any) -> Contents:
         found = _contents(fields, _in_order(_compact(table), fields))
         found.columns = [
-            None if cells is None else text_parts.with_texts(cells, shared.get(name, ()))
+            None if cells is None else text_parts.also_listing(cells, shared.get(name, ()))
             for name, cells in zip(found.names, found.columns, strict=True)
         ]
         found.lines = lambda some: [begin + row + 1 for row in some]

@@ -75,7 +75,8 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
         typed.drop_until(end)
         release_memory()
         whole = [
-            with_texts(column.cells(), texts) for column, texts in zip(columns, shared, strict=True)
+            also_listing(column.cells(), texts)
+            for column, texts in zip(columns, shared, strict=True)
         ]
         found, own = file.contents(whole, partial(written, begin, end)), [*islice(lines, length)]
         found.lines, found.rows_below = lambda rows: [own[row] for row in rows], file.rows - end
@@ -89,7 +90,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
     release_memory()
 
 
-def with_texts(cells: Cells, texts: Sequence[str]) -> Cells:
+def also_listing(cells: Cells, texts: Sequence[str]) -> Cells:
     """A part's column that also lists these texts."""
     return of_places([*cells.texts, *texts], cells.places) if texts else cells
 
