@@ -26,7 +26,9 @@ from gossipd.tasks.intervals import (
     LEAST_GROUPS,
     LEAST_MISTAKES,
     LEAST_OF_CLASS,
+    POSITIVE,
     SHARE,
+    Bounds,
     Moments,
     interval,
 )
@@ -52,6 +54,7 @@ from learner.statistics.fixed_point import Floats, total_of_floats, totals_of_fl
 POOLED, MINUS = "pooled", "joint minus "
 Key = tuple[str, str]  # a model, POOLED, or MINUS and a model; and a metric
 LARGEST_OUTPUT = 1e8  # the squares of larger ones may not fit a total
+ROUNDING = 1e-5  # a loss of zero can be computed as so much less
 DIGITS = 7  # the last bits of exp and pow differ between machines
 
 
@@ -65,6 +68,7 @@ class _Counts:
     of_classes: tuple[int, ...]
     least: int
     failed: tuple[str, ...]
+    loss_bounds: Bounds
 
     def withholds(self, name: str) -> bool:
         return bool(why_withheld(name, self.least, self.groups, self.of_classes))
@@ -137,15 +141,19 @@ def _counted(answers: Answers, scoring: Scoring, group: Group) -> Computation[_C
     task, groups = scoring.task, int(answers.groups.max()) + 1
     classes = torch.unique(task.strata(answers.y) * groups + answers.groups) // groups
     each = classes.bincount(minlength=max(2, answers.outputs[JOINT].shape[1])).tolist()
+    # A task of one's own, such as a density, can have negative losses.
+    losses = torch.cat([task.losses(one, answers.y) for one in answers.outputs.values()])
     totals = yield from totals_of_floats(
-        [len(answers.y), groups],
+        [len(answers.y), groups, bool((losses < -ROUNDING).any())],
         each if task.has_classes else each[1:] if task.has_events else [],
         group.least_records * (np.arange(len(group.sites)) == group.own),
         [not (one.abs() < LARGEST_OUTPUT).all() for one in answers.outputs.values()],
     )
-    (records, groups), of_classes, limits, failures = (one.astype(int).tolist() for one in totals)
+    sums, of_classes, limits, failures = (one.astype(int).tolist() for one in totals)
+    records, groups, negative = sums
     failed = tuple(name for name, count in zip(answers.outputs, failures, strict=True) if count)
-    return _Counts(records, groups, tuple(of_classes), max(limits), failed)
+    loss_bounds = ANY if negative else POSITIVE
+    return _Counts(records, groups, tuple(of_classes), max(limits), failed, loss_bounds)
 
 
 def _of_several_sites(ratios: Mapping[Key, Ratio], least: int) -> Computation[dict[Key, Ratio]]:
@@ -221,7 +229,8 @@ def _figure(key: Key, value: float, moments: Moments, counts: _Counts) -> Figure
     is_exact = which == CONSTANT and name != "accuracy" and moments.error < 1e-12
     if is_few or is_exact or math.isnan(moments.fourth):
         return Figure(_rounded(value), *[_rounded(value)] * 2 * is_exact)
-    bounds, is_difference = bounds_of(name) or ANY, which.startswith(MINUS)
+    bounds = counts.loss_bounds if name == "loss" else bounds_of(name) or ANY
+    is_difference = which.startswith(MINUS)
     groups = counts.groups if name in MEANS_OVER_ALL else rarest
     records = counts.records if name in ("sensitivity", "specificity") else counts.rows(groups)
     low, high = interval(

@@ -176,3 +176,22 @@ def test_a_model_without_mistakes_has_an_interval_for_its_auroc_but_not_for_its_
     found = evaluated(outputs, outputs.argmax(1)).figures
     assert (found["auroc"].value, found["loss"].low) == (1, None)
     assert 0.95 < found["auroc"].low < 1
+
+
+def test_the_loss_and_the_log_loss_have_one_interval():
+    found = evaluated(*yes_no())
+    for figures in (found.figures, *found.within_sites.values(), *found.joint_minus.values()):
+        assert figures["loss"] == figures["log_loss"]
+
+
+@pytest.mark.parametrize("offset", [0.0, -1e-7, -0.5])
+def test_a_loss_interval_reaches_below_zero_only_if_a_loss_does(offset):
+    class Shifted(type(TASKS["value"])):
+        def losses(self, outputs, y):
+            return super().losses(outputs, y) + offset
+
+    y = torch.linspace(-1, 1, 400)[:, None]
+    outputs = y + 1
+    outputs[0], outputs[-1] = y[0], 100.0  # the first site has the least loss, the last an outlier
+    found = evaluated(outputs, y, Scoring(Shifted()), alone=outputs)
+    assert (found.figures["loss"].low < 0) == (offset == -0.5)
