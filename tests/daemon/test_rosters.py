@@ -14,9 +14,13 @@ from daemon.control.errors import RpcError
 from daemon.job.posting import member_versions, readiness
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.training.checkpoint_folders import saved_runs
+from learner.drafts.drafted_job import draft_job
 from learner.job import reasons
+from learner.job.columns import OwnTable
+from learner.job.reading import job_from_toml
 from learner.job.settings import Gossip, Partition, Privacy, Study
 from learner.protocol.messages import Configure
+from learner.results.comparison.models import facts_in
 from overlay.enrolment.messages import Denied
 from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import read_ticket
@@ -91,6 +95,26 @@ async def founded(start, job, *sites, **sections):
 
 
 # The roster.
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("times", ["", "days"], ids=["intercept", "baseline hazard"])
+async def test_an_export_names_the_site_of_its_daemon(peers, tmp_path, times):
+    rows = [f"{40 + n % 37},{('alive', 'dead')[n % 2]},{1 + n * 7 % 90}" for n in range(120)]
+    (table := tmp_path / "cohort.csv").write_text("\n".join(["age,state,days", *rows]))
+    data, sites = {"source": f"csv:{table}"}, SITES[:2]
+    text = draft_job(data["source"], ["state"], "", OwnTable(), 2, time=times, sites=sites)
+    job = changed(job_from_toml(text, source="the draft"), passes=0, rounds=2)
+    job = dataclasses.replace(job, study=Study(sites=sites))
+    async with peers(certified=True) as start:
+        a = await start("a", job=job, data=data)
+        await a.until(lambda: a.credentials.site)
+        b = await start("b", site=sites[1], data=data)
+        await approve(b)
+        await finished([a, b])
+        for peer, site in zip((a, b), sites, strict=True):
+            await peer.call("model.export", path=str(file := tmp_path / f"{site}.safetensors"))
+            assert facts_in(file)["figures_at"] == site
 
 
 @pytest.mark.long
