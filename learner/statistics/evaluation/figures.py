@@ -54,7 +54,7 @@ from learner.statistics.fixed_point import Floats, total_of_floats, totals_of_fl
 POOLED, MINUS = "pooled", "joint minus "
 Key = tuple[str, str]  # a model, POOLED, or MINUS and a model; and a metric
 LARGEST_OUTPUT = 1e8  # the squares of larger ones may not fit a total
-ROUNDING = 1e-5  # a loss of zero can be computed as so much less
+ROUNDING = 1e-5  # rounding can put a loss of zero this far below zero
 DIGITS = 7  # the last bits of exp and pow differ between machines
 
 
@@ -141,13 +141,14 @@ def _counted(answers: Answers, scoring: Scoring, group: Group) -> Computation[_C
     task, groups = scoring.task, int(answers.groups.max()) + 1
     classes = torch.unique(task.strata(answers.y) * groups + answers.groups) // groups
     each = classes.bincount(minlength=max(2, answers.outputs[JOINT].shape[1])).tolist()
+    usable = {n: one for n, one in answers.outputs.items() if (one.abs() < LARGEST_OUTPUT).all()}
     # A task of one's own, such as a density, can have negative losses.
-    losses = torch.cat([task.losses(one, answers.y) for one in answers.outputs.values()])
+    has_negative = any(task.losses(one, answers.y).min() < -ROUNDING for one in usable.values())
     totals = yield from totals_of_floats(
-        [len(answers.y), groups, bool((losses < -ROUNDING).any())],
+        [len(answers.y), groups, has_negative],
         each if task.has_classes else each[1:] if task.has_events else [],
         group.least_records * (np.arange(len(group.sites)) == group.own),
-        [not (one.abs() < LARGEST_OUTPUT).all() for one in answers.outputs.values()],
+        [name not in usable for name in answers.outputs],
     )
     sums, of_classes, limits, failures = (one.astype(int).tolist() for one in totals)
     records, groups, negative = sums

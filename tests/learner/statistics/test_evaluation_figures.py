@@ -188,10 +188,11 @@ def test_the_loss_and_the_log_loss_have_one_interval():
 def test_a_loss_interval_reaches_below_zero_only_if_a_loss_does(offset):
     class Shifted(type(TASKS["value"])):
         def losses(self, outputs, y):
+            assert outputs.isfinite().all()  # as torch.distributions does
             return super().losses(outputs, y) + offset
 
     y = torch.linspace(-1, 1, 400)[:, None]
     outputs = y + 1
     outputs[0], outputs[-1] = y[0], 100.0  # the first site has the least loss, the last an outlier
-    found = evaluated(outputs, y, Scoring(Shifted()), alone=outputs)
+    found = evaluated(outputs, y, Scoring(Shifted()), alone=outputs * torch.nan)
     assert (found.figures["loss"].low < 0) == (offset == -0.5)
