@@ -184,7 +184,8 @@ def _table(
 ) -> Generator[Portion]:
     for name in keep:
         if name not in table.columns:
-            hint = suggestion(name, table.columns)
+            why = (note for note in table.notes if note.startswith(f"{name}: "))
+            hint = next(why, "") or suggestion(name, table.columns)
             raise LearnerError("data", f"{source} has no column {name!r} ({hint})")
     reader = _TableReader(model, source, own, keep)
     if table.parts is not None:
@@ -250,6 +251,7 @@ class _TableReader:
         here = matched([name for name in columns if name not in renamed], table.columns)
         cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
         found = fit(table, columns, self._own, is_split=False)
+        is_part = self._guesses is not None
         if self._guesses is not None:
             own = [p for p in found.problems if not p.is_guess or p.column not in self._sampled]
             found.problems = own + self._guesses
@@ -262,12 +264,13 @@ class _TableReader:
         for name in names:
             usable |= ~numpy.isnan(found.values[name])
             notes.far[name].add(notes.lines[unusual(columns[name], found.values[name])])
-        # Other cells without a value, and columns without any, are named above.
+        # Other cells without a value, and columns without any, are named above. A column that is
+        # empty in one part may have values in another.
         empty = {
             name: usable & numpy.isnan(found.values[name]) & missing(some)
             for name in names
             if found.missing.get(name) and (some := cells[name]) is not None
-            if found.missing[name] < count or name in self._sampled
+            if found.missing[name] < count or is_part
         }
         notes.add_empty(empty)
         return found, usable, right

@@ -96,7 +96,9 @@ def fitting_end(known: Numbers, column: Column) -> str:
     if (count := max(FEWEST, len(known) // 10)) > len(known) / 2:
         return ""
     if (steps := numpy.diff(known)).min() >= 0 or steps.max() <= 0:  # sorted by this column
-        return ""
+        inner = numpy.sort(abs(known))[count - 1 : 1 - count]
+        if not ((inner[:-1] > 0) & (inner[1:] > FACTOR * inner[:-1])).any():  # and without a jump
+            return ""
     ends = {"first": known[:count], "last": known[-count:]}
     fitting = [end for end, some in ends.items() if not other_unit(some, column)]
     low, high = sorted(abs(middle(some, column)[0]) for some in ends.values())

@@ -426,8 +426,10 @@ def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
 
 
 @pytest.mark.parametrize(("end", "step"), [("first", 1), ("last", -1)])
-def test_a_unit_that_changes_within_a_table_is_named(ward, tmp_path, end, step):
-    rows = [f"{(365 if n > 200 else 1) * (20 + n % 70)},no" for n in range(500)]
+@pytest.mark.parametrize("order", [list, sorted])
+def test_a_unit_that_changes_within_a_table_is_named(ward, tmp_path, end, step, order):
+    ages = order((365 if n > 200 else 1) * (40 + n % 40) for n in range(500))
+    rows = [f"{age},no" for age in ages]
     with pytest.raises(LearnerError, match=f"the {end} rows seem to fit. If the unit changes"):
         ask(ward, tmp_path / "new.csv", "\n".join(["age,smoker", *rows[::step]]))
 
@@ -445,18 +447,32 @@ def test_a_part_without_values_counts_among_the_empty_cells(ward, tmp_path, in_p
     assert ask(ward, tmp_path / "new.csv")["notes"][-2:] == whole["notes"]
 
 
+def test_empty_cells_are_counted_also_if_the_sample_has_no_value(ward, tmp_path, in_parts):
+    in_parts()
+    text = long_table(**{f"line_{n}": f"{n},,no,home" for n in range(2, 502) if n != 304})
+    assert ask(ward, tmp_path / "new.csv", text)["notes"][-2].startswith("age: 499 cells are empty")
+
+
+@pytest.mark.parametrize("encoding", ["DELTA_BYTE_ARRAY", "DELTA_LENGTH_BYTE_ARRAY"])
+def test_an_unsupported_encoding_of_parquet_is_named(ward, tmp_path, encoding):
+    table, file = pyarrow.table({"age": [50], "smoker": ["no"]}), tmp_path / "a"
+    parquet.write_table(table, file, use_dictionary=False, column_encoding={"smoker": encoding})
+    with pytest.raises(LearnerError, match="has DELTA-encoded texts"):
+        ask(ward, file)
+
+
 def test_bytes_that_are_no_text_leave_no_part_without_its_ids(ward, tmp_path, in_parts):
     in_parts()
     columns = {"patient": [b"a"] * 199 + [b"\xfc"], "age": [50] * 200, "smoker": ["no"] * 200}
     parquet.write_table(pyarrow.table(columns), tmp_path / "a")
-    with pytest.raises(LearnerError, match="has no column 'patient'"):
+    with pytest.raises(LearnerError, match="patient: its bytes are not all UTF-8"):
         ask(ward, tmp_path / "a", keep=["patient"])
 
 
 def test_a_damaged_page_of_parquet_is_named(ward, tmp_path):
     parquet.write_table(pyarrow.table({"age": [50], "smoker": ["no"]}), file := tmp_path / "a")
     file.write_bytes(b"PAR1\xff\xff\xff\xff" + file.read_bytes()[8:])
-    with pytest.raises(LearnerError, match=r"(?s)no readable Parquet file.*write it again"):
+    with pytest.raises(LearnerError, match=r"no readable Parquet file.*copy or write it again$"):
         ask(ward, file)
 
 

@@ -1,7 +1,7 @@
 """Read Parquet files, whole or in parts as `text_parts` does. Columns of lists and structures are
 left out.
 
-Beside a part, the different texts of its row group are in memory: for ids, one for each row."""
+Reading a part loads all distinct texts of its row group, so a column of ids needs more memory."""
 
 from __future__ import annotations
 
@@ -60,13 +60,15 @@ def _opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     except (ArrowException, ValueError, OSError) as error:
         if getattr(error, "errno", None):  # of the system; pyarrow's own have no number
             raise
-        remedy = "write it again, without DELTA encodings for texts, or as .csv"
-        raise Unclear(f"is no readable Parquet file ({str(error).strip()}); {remedy}") from error
+        if "DictAccumulator for Delta" in (cause := " ".join(str(error).split())):
+            remedy = "write it again with PLAIN or dictionary encoding, or as .csv"
+            raise Unclear(f"has DELTA-encoded texts, which are not supported; {remedy}") from error
+        raise Unclear(f"is no readable Parquet file ({cause}); copy or write it again") from error
 
 
 def _sample(packed: Packed) -> Contents | None:
-    """None if the file is short, or if one cell may decide about a column: among texts that can be
-    read in two ways, and among bytes, which are left out unless all are UTF-8."""
+    """None if the file is short, or if a sample cannot tell how to read it. That is so with texts
+    such as 01/02/2024, and with a column of bytes, which is left out unless all are UTF-8."""
     import pyarrow
 
     with _opened(packed, is_whole=False) as (file, fields):
@@ -164,7 +166,8 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
         try:
             cells = _cells(columns.pop())
         except pyarrow.ArrowException:
-            found.notes.append(left_out)
+            no_text = f"{name}: its bytes are not all UTF-8 text: left out"
+            found.notes.append(no_text if "binary" in str(kind) else left_out)
             continue
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
