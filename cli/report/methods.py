@@ -11,19 +11,19 @@ from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import duration, moment, number
 from gossipd.bases.pin import PICTURES, Base
-from gossipd.inputs.columns import WRITTEN
 from gossipd.inputs.value_labels import with_label
 from learner.job.algorithms import traits_of
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
-MISSING = (
-    "The model gets a missing number as the job's typical one, a missing yes or no as between"
-    " the two, and a missing category as none of its values. Where the job's column has a flag, one"
-    " more input says that the value is missing."
-)
+MISSING = {
+    "number": "a missing number as the job's typical one",
+    "date": "a missing date as the job's typical one",
+    "yes/no": "a missing yes or no as between the two",
+    "category": "a missing category as none of its values",
+}
 GROWTH = (
-    "Steps and batches grow with the number of records, up to a limit, aiming at {} or more passes"
+    "Steps and batches grew with the number of records, up to a limit, aiming at {} or more passes"
     " over all records."
 )
 SCALES = (
@@ -95,9 +95,13 @@ def summary(facts: Facts) -> str:
 def _gaps(columns: dict[str, Any]) -> str:
     """How the model reads missing and unlisted values; see `gossipd.inputs.columns`."""
     inputs = [one for one in columns.values() if _use(one) == "input"]
-    said = [MISSING] * any(one.get("kind") not in WRITTEN for one in inputs)
+    kinds, said = {one.get("kind", "number") for one in inputs}, []
+    if ways := [way for kind, way in MISSING.items() if kind in kinds]:
+        said.append(f"The model read {'; '.join(ways)}.")
+    if flags := sum(bool(one.get("flag")) for one in inputs):
+        said.append(f"It had a missing indicator for {flags} of {len(inputs)} input columns.")
     if any(one.get("kind") == "category" and not one.get("buckets") for one in inputs):
-        said.append("A value that the job does not list has no input of its own.")
+        said.append("A category that the job does not list had no input of its own.")
     return " ".join(said)
 
 

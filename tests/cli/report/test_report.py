@@ -210,7 +210,9 @@ def test_the_methods_say_how_the_model_reads_gaps_and_other_values(answers, repo
     assert "missing" not in sections(report())["Methods"]
     columns = {"age": {"kind": "number", "flag": True}, "ward": {"kind": "category"}}
     answers.results["job.show"]["job"]["data"]["columns"] = columns
-    assert "the value is missing. A value that the job" in sections(report())["Methods"]
+    methods = sections(report())["Methods"]
+    assert "typical one; a missing category" in methods
+    assert "indicator for 1 of 2 input columns. A category that the job" in methods
 
 
 def test_the_methods_name_the_pretrained_model(answers, report, tmp_path):
