@@ -76,7 +76,7 @@ def shown(answer: dict[str, Any]) -> str:
     for title, parts in (("SITE", answer["sites"]), (inherited, answer["inherited"])):
         if parts:
             rows = [(one["name"], records_of(one), rounds_of(one), _note(one)) for one in parts]
-            blocks.append(table((title, "RECORDS", "ROUNDS", ""), rows))
+            blocks.append(table((title, "TRAINING RECORDS", "ROUNDS", ""), rows))
     notes = [f"The record may omit sites or data, because {gap}." for gap in answer["gaps"]]
     if answer["sites"] and not answer["signed_by"]:
         notes.append(

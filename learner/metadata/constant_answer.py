@@ -53,8 +53,7 @@ def shortfall(
             shown(name, of[name], scores.unit) for of in (scores.all, scores.constant)
         )
         is_higher = is_larger_better(name) and scores.all[name] > scores.constant[name]
-        chance = ", which may be chance" if is_likely else ", which chance explains"
-        chance *= is_higher and scores.lead < LEAD
+        chance = ", which may be chance" * (is_higher and scores.lead < LEAD)
         found += f" ({title_of(name)} {model} against {constant}{chance})"
     if mixing_cost > FAR and scores.groups >= FEW:
         remedy = "see who harms it with gossipctl train status, or set robust.liars = 1"
