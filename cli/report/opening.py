@@ -13,6 +13,7 @@ from cli.report.study import no_results
 from learner.metadata.in_short import (
     InShort,
     associations,
+    cautions,
     of_one_site,
     of_study,
     on_within,
@@ -84,7 +85,7 @@ def _own_answer(facts: Facts) -> InShort:
 def _warnings(facts: Facts) -> Iterator[str]:
     if facts.answer and facts.answer["records"] is None:
         yield no_results(facts.answer)
-    yield from facts.answer.get("notes", ())
+    yield from cautions(facts.answer)
     notes = facts.record.get("notes") or facts.status.get("data_notes") or ()
     if codes := [f"{found[2]} in {found[1]}" for found in map(CODES.match, notes) if found]:
         listed = re.sub(r" \(\d+ rows?\)", "", "; ".join(codes))  # counts may be small

@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.job.local_job import LocalJob
 from daemon.steps.state import View
 from daemon.steps.wording import for_page
-from learner.metadata.in_short import on_within
+from learner.metadata.in_short import cautions, on_within
 from learner.metadata.study_evaluation import ALONE, NEW_SITE
 
 MEANINGS = {
@@ -20,14 +20,14 @@ GAIN = (
     "“Joint minus own model” is what a site gains over training on its own records alone. If the"
     " interval includes 0, the difference may be chance."
 )
-ELSEWHERE = "“At a new site” is how a model does at a site whose records it has never seen."
+ELSEWHERE = "“At a new site” is how a model does within a site whose records it has never seen."
 ALL_DONE = "All sites have the answer. You can stop gossipd and switch this computer off."
 
 
 def beside_answer(job: LocalJob) -> View:
     """Its `warnings`, the `meanings` of its figures, and whether this peer is still `needed`."""
     answer = job.study.answer if job.study else {}
-    warnings, evaluation = [*answer.get("notes", ())], answer.get("evaluation") or {}
+    warnings, evaluation = cautions(answer), answer.get("evaluation") or {}
     if evaluation and (fit := answer.get("regression_fit")) and fit["failure"]:
         warnings.append(f"There is no regression: {fit['failure']}.")
     main = (evaluation or job.local.progress.last or {}).get("main", "")

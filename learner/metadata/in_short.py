@@ -1,4 +1,4 @@
-"""A run's question, and its answer in at most three sentences and four figures.
+"""A run's question, and its answer in at most three sentences and five figures.
 
 The status, the page and the report all begin with these words. They have no commands, and claim a
 difference only where its interval shows one. No numpy.
@@ -38,6 +38,10 @@ AGAINST_CONSTANT = {
 WITHIN = (
     "“Within sites” compares a record only with others of its site. The figure over all sites can"
     " also gain from different base rates, so models are compared within sites."
+)
+WORSE_ELSEWHERE = (
+    "The model's predictions are clearly less exact at a site that did not train it. Before a new"
+    " site uses them, it should check their calibration on its own records."
 )
 DOUBTS = {
     "unclear": "These records do not settle whether the model is useful.",
@@ -96,6 +100,14 @@ def on_within(evaluation: Json) -> str:
     return WITHIN if main in KNOWING_SITE and main in within else ""
 
 
+def cautions(answer: Json) -> list[str]:
+    """The warnings that belong beside a study's answer. A model can rank a new site's records
+    well, and still give all of them too high a risk."""
+    gains = (answer.get("evaluation") or {}).get("joint_minus", {}).get(NEW_SITE, {})
+    is_worse = "loss" in gains and Figure(**gains["loss"]).side("loss") > 0
+    return [*answer.get("notes", ()), *[WORSE_ELSEWHERE] * is_worse]
+
+
 def of_study(answer: Json) -> InShort:
     """From a study's answer (`learner.metadata.answer`): its evaluation, or else its statistics."""
     if answer.get("records") is None:
@@ -110,18 +122,17 @@ def of_study(answer: Json) -> InShort:
     basis = f"{found.records:,} {records} of {sites} sites"
     figures = [_key_figure(title, main, figure, found.unit)]
     if main in KNOWING_SITE and (within := found.within_sites.get(JOINT, {}).get(main)):
-        said = f"{shown(main, within.value)} within sites"
-        figures[0] = replace(figures[0], note="; ".join(filter(None, [figures[0].note, said])))
-        basis += f", and {said}"
+        figures.append(_key_figure(f"{title} within sites", main, within, found.unit))
+        basis += f", and {figures[-1].value} within sites"
     sentences = [_first(main, figure, found.unit, basis)]
     if stands := standing(found):
         sentences.append(_judged(AGAINST_CONSTANT[stands], found, CONSTANT))
     if (side := _side(found, ALONE)) is not None:
         sentences.append(_judged(AGAINST_ALONE[side], found, ALONE))
-    if gain := found.joint_minus.get(ALONE, {}).get(main):
-        figures.append(_key_figure("Joint minus own model", main, gain, found.unit))
     if new := found.within_sites.get(NEW_SITE, {}).get(main):
         figures.append(_key_figure(f"{title} at a new site", main, new, found.unit))
+    if gain := found.joint_minus.get(ALONE, {}).get(main):
+        figures.append(_key_figure("Joint minus own model", main, gain, found.unit))
     figures.append(KeyFigure(records.capitalize(), f"{found.records:,}", f"at {sites} sites"))
     return InShort(sentences, figures, TONES.get(stands, "quiet"))
 

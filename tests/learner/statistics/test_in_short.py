@@ -2,8 +2,15 @@ from dataclasses import asdict
 
 import pytest
 
-from learner.metadata.in_short import of_one_site, of_study, on_within
-from learner.metadata.study_evaluation import ALONE, CONSTANT, JOINT, Figure, StudyEvaluation
+from learner.metadata.in_short import cautions, of_one_site, of_study, on_within
+from learner.metadata.study_evaluation import (
+    ALONE,
+    CONSTANT,
+    JOINT,
+    NEW_SITE,
+    Figure,
+    StudyEvaluation,
+)
 from tests.learner.statistics.site_tables import answer, cohort
 
 ABOUT = {"records": 240, "sites": ["A", "B", "C"]}
@@ -30,13 +37,21 @@ def test_only_an_interval_shows_a_gain(main, gain, tone, words):
 
 @pytest.mark.parametrize(("main", "differs"), [("auroc", True), ("r2", True), ("c_index", False)])
 def test_a_figure_that_gains_from_base_rates_does_not_stand_alone(main, differs):
-    figures, within = {main: Figure(0.739)}, {JOINT: {main: Figure(0.622)}}
+    figures, within = {main: Figure(0.739)}, {JOINT: {main: Figure(0.622, 0.551, 0.693)}}
     found = StudyEvaluation(
         "held-out", 48, 48, main, figures=figures, within_sites=within
     ).to_json()
     short = of_study(ABOUT | {"evaluation": found})
     assert short.sentences[0].endswith(", and 0.622 within sites.") == differs
-    assert (short.figures[0].note == "0.622 within sites") == bool(on_within(found)) == differs
+    assert short.figures[1].note.endswith("0.551 to 0.693") == bool(on_within(found)) == differs
+    assert short.figures[-1].value == "48"
+
+
+@pytest.mark.parametrize(("high", "warns"), [(-0.2, True), (0.1, False), (None, False)])
+def test_a_worse_loss_at_a_new_site_is_a_warning_also_with_the_same_auroc(high, warns):
+    gains = {NEW_SITE: {"auroc": Figure(0.0, -0.1, 0.1), "loss": Figure(-0.3, -0.4, high)}}
+    found = StudyEvaluation("cross-validation", 48, 48, "auroc", joint_minus=gains).to_json()
+    assert ("calibration" in "".join(cautions({"evaluation": found}))) == warns
 
 
 def test_a_withheld_evaluation_has_no_figure():
