@@ -142,7 +142,7 @@ def _counted(answers: Answers, scoring: Scoring, group: Group) -> Computation[_C
     classes = torch.unique(task.strata(answers.y) * groups + answers.groups) // groups
     each = classes.bincount(minlength=max(2, answers.outputs[JOINT].shape[1])).tolist()
     usable = {n: one for n, one in answers.outputs.items() if (one.abs() < LARGEST_OUTPUT).all()}
-    # A task of one's own, such as a density, can have negative losses.
+    # Densities can have negative losses, and so can Cox's terms with tied times.
     has_negative = any(task.losses(one, answers.y).min() < -ROUNDING for one in usable.values())
     totals = yield from totals_of_floats(
         [len(answers.y), groups, has_negative],
