@@ -5,6 +5,9 @@ port the other dials, as seen from outside: that of its connection to a member i
 routers keep one port for all connections from one socket address; with those that choose a random
 one for each connection, this never succeeds.
 
+An attempt also fails if the kernel has given the same port to a connection with another target.
+The callers try again, each time over a new connection to the member in between.
+
 Sources: RFC 5128, section 3.4 (hole punching); RFC 9293, section 3.5 (simultaneous open).
 """
 

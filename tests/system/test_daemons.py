@@ -8,12 +8,14 @@ import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
 from cli.local.daemons import PeerFailed, local_peer
 from gossipd.client import ControlError
 from overlay.addresses import split_address
+from tests.ports import reserved_port
 from tests.system.swarm import assert_sound, incarnation, is_whole, on_disk, open_swarm, states
 from tests.system.waiting import wait_until
 
@@ -131,10 +133,10 @@ def linked_by(first, second):
 @pytest.mark.long
 def test_a_join_that_nobody_answers_says_so(network):
     peer = network.start("a", "--no-learner")
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        port = unused.getsockname()[1]
-    with pytest.raises(ControlError, match=r"refused.*is a gossipd running there"):
+    with (
+        reserved_port() as port,
+        pytest.raises(ControlError, match=r"refused.*is a gossipd running there"),
+    ):
         peer.call("overlay.join", address=f"wss://127.0.0.1:{port}")
     with pytest.raises(ControlError, match="write wss://host:port"):
         peer.call("overlay.join", address="somewhere")
@@ -217,17 +219,14 @@ def test_a_tracker_runs_where_torch_is_not_installed(tmp_path):
 
 @pytest.mark.long
 def test_daemons_that_were_all_told_to_join_each_other_found_one_network(swarm):
-    ports = []
-    for _ in range(4):
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            ports.append(probe.getsockname()[1])
-    join = [flag for port in ports for flag in ("--join", f"ws://127.0.0.1:{port}")]
+    with ExitStack() as stack:
+        ports = [stack.enter_context(reserved_port()) for _ in range(4)]
+        join = [flag for port in ports for flag in ("--join", f"ws://127.0.0.1:{port}")]
 
-    def start(port):
-        return swarm.start(f"p{port}", "--insecure", "--listen", f"127.0.0.1:{port}", *join)
+        def start(port):
+            return swarm.start(f"p{port}", "--insecure", "--listen", f"127.0.0.1:{port}", *join)
 
-    peers = swarm.start_all([lambda port=port: start(port) for port in ports])
+        peers = swarm.start_all([lambda port=port: start(port) for port in ports])
     wait_until(lambda: mesh(peers), 15, "a full mesh of four")
     networks = {peer.call("node.status")["network"] for peer in peers}
     assert len(networks) == 1

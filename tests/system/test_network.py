@@ -2,7 +2,6 @@
 
 import dataclasses
 import shutil
-import socket
 import subprocess
 import sys
 import time
@@ -14,6 +13,7 @@ from cli.local.daemons import local_peer
 from daemon.version import VERSION
 from gossipd.client import ControlError
 from overlay.enrolment.tickets import read_ticket
+from tests.ports import reserved_port
 from tests.system.swarm import is_whole, links, on_disk, open_swarm
 from tests.system.waiting import wait_until
 
@@ -39,12 +39,6 @@ def ctl(peer, *words, check=True):
 
 def whole(*peers):
     wait_until(lambda: is_whole(peers), KNOWN_S, "one network, linked as it should be")
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 def refused(name, folder, *flags):
@@ -97,8 +91,9 @@ def test_a_ticket_outlives_its_makers_address(swarm):
     invited = first.call("network.invite")
     assert invited["addresses"] == [first.address, second.address]
     wait_until(lambda: on_disk(first, "SELECT count(*) FROM members"), 5, "a stored member")
-    swarm.kill([first])
-    moved = swarm.start("first", "--listen", f"127.0.0.1:{free_port()}")
+    with reserved_port() as port:
+        swarm.kill([first])
+        moved = swarm.start("first", "--listen", f"127.0.0.1:{port}")
     assert moved.address != first.address
     whole(moved, second)
     whole(moved, second, swarm.start("third", "--join", invited["ticket"]))

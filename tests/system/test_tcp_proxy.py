@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from tests.ports import reserved_port
 from tests.system.tcp_proxy import BLACK_HOLE, Behaviour, TcpProxy
 from tests.system.waiting import wait_until
 
@@ -179,8 +180,7 @@ def test_connections_wait_until_it_is_known_who_stands_behind(echo):
 
 
 def test_a_server_that_is_gone_looks_like_a_reset(proxy):
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        proxy.stand_before(unused.getsockname()[1])
-    with pytest.raises(ConnectionResetError), dial(proxy) as sock:  # while it dials or after
-        sock.recv(1)
+    with reserved_port() as port:
+        proxy.stand_before(port)
+        with pytest.raises(ConnectionResetError), dial(proxy) as sock:  # while it dials or after
+            sock.recv(1)

@@ -1,0 +1,14 @@
+"""Ports on loopback for tests that run beside other tests."""
+
+import socket
+from contextlib import contextmanager
+
+
+@contextmanager
+def reserved_port():
+    """A port that refuses connections, and that Linux gives to no other program meanwhile. A server
+    that is told the port can listen on it, with SO_REUSEADDR."""
+    with socket.socket() as holder:
+        holder.bind(("127.0.0.1", 0))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        yield holder.getsockname()[1]
