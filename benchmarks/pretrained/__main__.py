@@ -36,6 +36,7 @@ from pathlib import Path
 import torch
 
 import gossipd
+from benchmarks.helpers.processes import tree_cpu_s
 from benchmarks.pretrained import growth, network
 from benchmarks.real_tables.joint import trained_on
 from cli.local.daemons import PeerFailed, interrupt_on_sigterm
@@ -131,7 +132,7 @@ def measure(
     with ExitStack() as stack:
         peers = network.start(folder, owners, stack)
         network.finish(peers, files[0])
-        cpu_s = max(map(network.cpu_s, peers))
+        cpu_s = max(tree_cpu_s([peer.process.pid]) for peer in peers)
         if with_privacy:
             network.submit(peers, _private(folder))
             network.finish(peers, files[1])

@@ -9,13 +9,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks.helpers.job_files import set_rounds
-from benchmarks.helpers.processes import TICKS_PER_S, descendants
 from cli.local.daemons import JOB_S, LocalPeer, PeerFailed, is_finished, local_peer, wait_until
 from learner.job.reading import job_from_toml
 from learner.job.settings import Job
 
 LIMIT_S = 3600.0
-CPU_FIELDS = slice(11, 15)  # of /proc/PID/stat after the name: its own times, and its children's
 
 
 def draft(folder: Path, data: Path, flags: Sequence[str], rounds: int = 0) -> Job:
@@ -67,10 +65,3 @@ def _have_finished(peers: Sequence[LocalPeer]) -> bool:
 def _gossipctl(peer: LocalPeer, *words: str) -> None:
     command = [sys.executable, "-m", "cli.gossipctl", "--data-dir", str(peer.data_dir), *words]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=LIMIT_S)
-
-
-def cpu_s(peer: LocalPeer) -> float:
-    """Of the daemon since its start and of all its processes, also those that have ended."""
-    pids = peer.process.pid, *descendants(peer.process.pid)
-    stats = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-    return sum(int(ticks) for stat in stats for ticks in stat[CPU_FIELDS]) / TICKS_PER_S
