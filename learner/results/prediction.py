@@ -28,7 +28,8 @@ from learner.job.columns import OwnTable
 from learner.protocol.answers import Answered
 from learner.questions import Predict
 from learner.results.bare_weights import complete
-from learner.results.new_records import PORTION, Portion, portions
+from learner.results.new_records import PORTION, portions
+from learner.results.portion import Portion
 from learner.results.right_answers import RightAnswers
 from learner.training.device import choose
 

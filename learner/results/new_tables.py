@@ -1,0 +1,268 @@
+"""Read a table of new records for an exported model.
+
+Rules kept here:
+- a table is compared with the model's columns as in training, but a few odd rows do not make it
+  another owner's table: what is odd is named, and counts as missing. Empty cells are named too;
+- a record without anything that the model reads gets no answer;
+- a long text or Parquet file is read in parts. Its notation and units are judged on a sample.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy
+import torch
+
+from gossipd import Model
+from gossipd.exports.with_base import ModelWithBase
+from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns
+from gossipd.tasks import task_named
+from learner.data.disk.encoding import CellEncoding
+from learner.data.tables import picture_inputs
+from learner.data.tables.converting import Problem
+from learner.data.tables.encoding import as_rule, unusual
+from learner.data.tables.events import happened, time_and_event
+from learner.data.tables.files.cells import Mask, Places, of_texts
+from learner.data.tables.files.reading import Table, missing
+from learner.data.tables.matching import Fit, fit, inputs
+from learner.data.tables.source import OWN_SETTINGS, parts_of
+from learner.data.tables.suspicions import FEWEST
+from learner.errors import LearnerError
+from learner.job import columns as meaning
+from learner.job import reasons
+from learner.job.columns import OwnTable
+from learner.results.portion import Portion, on_brightness, wanted_records
+from learner.results.row_notes import RowNotes
+from learner.schema import suggestion
+
+TEXTS_AT_ONCE = 1024
+MOST_PROBLEMS = 4
+# The rows of a portion: about so many inputs, but enough rows to pay for the work on each column.
+INPUTS_AT_ONCE, FEWEST_ROWS, MOST_ROWS = 1 << 20, 1024, 4096
+
+
+def table_portions(
+    model: Model, table: Table, source: str, own: OwnTable, keep: Sequence[str], notes: list[str]
+) -> Generator[Portion]:
+    """The usable rows. After the last, `notes` say what is odd. Raises LearnerError."""
+    for name in keep:
+        if name not in table.columns:
+            why = (note for note in table.notes if note.startswith(f"{name}: "))
+            hint = next(why, "") or suggestion(name, table.columns)
+            raise LearnerError("data", f"{source} has no column {name!r} ({hint})")
+    reader = _TableReader(model, source, own, keep)
+    if table.parts is not None:
+        reader.judge(table)
+    for part in parts_of(table, source, own):
+        yield from reader.portions(part)
+        part.columns.clear()  # before the next part takes its memory
+    notes += reader.notes.said(reader.columns)
+
+
+class _TableReader:
+    """Makes portions of a table, or of each of its parts."""
+
+    def __init__(self, model: Model, source: str, own: OwnTable, keep: Sequence[str]) -> None:
+        self._model, self._source, self._own, self._keep = model, source, own, keep
+        self.columns = meaning.read(columns) if (columns := model.facts.get("columns")) else {}
+        self.notes = RowNotes()
+        self._guesses: list[Problem] | None = None  # of the sample
+        self._sampled: set[str] = set()  # columns of which it has a value
+
+    def judge(self, sample: Table) -> None:
+        """Guess units and codes from the sample, because the parts of a sorted table are far from
+        typical. Raises LearnerError."""
+        if self.columns and len(sample) >= FEWEST:
+            found = fit(sample, self.columns, self._own, is_split=False)
+            self._refuse(_sorted_out(found, len(sample))[0])
+            self._guesses = [problem for problem in found.problems if problem.is_guess]
+            self._sampled = {n for n, some in found.values.items() if not numpy.isnan(some).all()}
+        sample.columns.clear()
+
+    def portions(self, table: Table) -> Iterator[Portion]:
+        """Raises LearnerError."""
+        table, lines = table.with_known_lines()
+        self.notes.begin(lines, table.notes)
+        if not len(table):
+            return
+        kept = {name: table.columns[name].written for name in self._keep if name in table.columns}
+        if self.columns:
+            found, usable, right = self._by_columns(table)
+            x = self._by_base(found, usable)
+        else:
+            x, usable, right = _by_names(self._model, table, self._source)
+        self.notes.unread.add(lines[~usable])
+        places = numpy.flatnonzero(usable)
+        step = min(MOST_ROWS, max(FEWEST_ROWS, INPUTS_AT_ONCE // self._model.facts["shape"][0]))
+        for start in range(0, len(places), step):
+            chosen = places[start : start + step]
+            some = _inputs(found, chosen) if x is None else x[start : start + step]
+            yield Portion(
+                [f"line {line}" for line in lines[chosen].tolist()],
+                torch.from_numpy(numpy.ascontiguousarray(some)).float(),
+                [right[place] for place in chosen.tolist()],
+                {  # a part lacks a column that has neither a name nor cells there
+                    name: [*kept[name].only(chosen)] if name in kept else [""] * len(chosen)
+                    for name in self._keep
+                },
+            )
+
+    def _by_columns(self, table: Table) -> tuple[Fit, Mask, list[Any]]:
+        """The values of the columns, which rows are usable, and the right answers of all rows."""
+        count, columns, notes = len(table), self.columns, self.notes
+        renamed = self._own.for_table(table.columns).names
+        here = matched([name for name in columns if name not in renamed], table.columns)
+        cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
+        found = fit(table, columns, self._own, is_split=False)
+        is_part = self._guesses is not None
+        if self._guesses is not None:
+            own = [p for p in found.problems if not p.is_guess or p.column not in self._sampled]
+            found.problems = own + self._guesses
+        fatal, odd = _sorted_out(found, count)
+        self._refuse(fatal)
+        notes.of_table += [*found.notes, *odd]
+        right = _right(found, count)
+        names = read_columns({name: as_rule(column) for name, column in columns.items()})
+        usable = numpy.zeros(count, numpy.bool_)
+        for name in names:
+            usable |= ~numpy.isnan(found.values[name])
+            notes.far[name].add(notes.lines[unusual(columns[name], found.values[name])])
+        # Other cells without a value, and columns without any, are named above. A column that is
+        # empty in one part may have values in another.
+        empty = {
+            name: usable & numpy.isnan(found.values[name]) & missing(some)
+            for name in names
+            if found.missing.get(name) and (some := cells[name]) is not None
+            if found.missing[name] < count or is_part
+        }
+        notes.add_empty(empty)
+        return found, usable, right
+
+    def _by_base(self, found: Fit, usable: Mask) -> Any:
+        """The inputs of all usable rows, so that equal cells are encoded once; None without a base.
+        It takes rows with a damaged picture out of `usable`."""
+        if not isinstance(model := self._model, ModelWithBase):
+            return None
+        if picture_columns(model.facts["columns"]):
+            encoding, is_damaged = _table_pictures(model, found, self.notes.of_base)
+            usable &= ~is_damaged
+            return inputs(found, usable, encoding)
+        cuts = {name: model.cut(texts) for name, texts in found.texts.items()}
+        self.notes.of_base += [f"{name}: {cut}" for name, cut in cuts.items() if cut.texts]
+        return inputs(found, usable, _Texts(model))
+
+    def _refuse(self, problems: Sequence[Problem]) -> None:
+        """Raises LearnerError if there are any."""
+        if not problems:
+            return
+        more = len(problems) - MOST_PROBLEMS
+        shown = "; ".join(map(str, problems[:MOST_PROBLEMS])) + f"; and {more} more" * (more > 0)
+        if OWN_SETTINGS in shown:
+            shown += f" (in {self._own.file}, and name it with --config)"
+        if any(problem.code == reasons.NO_COLUMN for problem in problems):
+            shown += "; what was not measured may be an empty column"
+        raise LearnerError("data", f"{self._source} does not fit the model. {shown}")
+
+
+def _inputs(found: Fit, rows: Places) -> Any:
+    """Those of some rows, float32 [n, inputs]."""
+    values = {name: column[rows] for name, column in found.values.items()}
+    texts = {name: of_texts([*cells.only(rows)]) for name, cells in found.texts.items()}
+    return inputs(replace(found, values=values, texts=texts), numpy.ones(len(rows), numpy.bool_))
+
+
+def _table_pictures(
+    model: ModelWithBase, found: Fit, notes: list[str]
+) -> tuple[CellEncoding, Mask]:
+    """The features of a table's pictures, and the rows with one that cannot be read."""
+    columns = [found.texts[name] for name in picture_inputs.columns_of(found)]
+    paths = sorted({path for cells in columns for path in cells.counts if path})
+    x, damaged = model.picture_inputs(paths)
+    notes += [f"{paths[at]} is not readable as a picture ({why})" for at, why in damaged.items()]
+    notes += on_brightness(model, [*map(Path, paths)])
+    read = [path for at, path in enumerate(paths) if at not in damaged]
+    rows = [cells.rows_with(paths[at] for at in damaged) for cells in columns]
+    places = {path: at for at, path in enumerate(read)}
+    return picture_inputs.ByPath(x, places, model.base.width), numpy.logical_or.reduce(rows)
+
+
+class _Texts:
+    """A `CellEncoding` of texts."""
+
+    def __init__(self, model: ModelWithBase) -> None:
+        self._model, self.width = model, model.text_width
+
+    def texts(self, texts: Sequence[str]) -> Iterator[Any]:
+        for start in range(0, len(texts), TEXTS_AT_ONCE):
+            yield from self._model.encoded(texts[start : start + TEXTS_AT_ONCE]).numpy()
+
+
+def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[str]]:
+    """The problems for which no record can be answered, and what to say of the others."""
+    fatal, odd = [], []
+    are_cells = (reasons.EMPTY, reasons.KIND, reasons.VALUES)
+    for problem in found.problems:
+        if found.columns[problem.column].predict:
+            found.values.pop(problem.column, None)
+            if problem.code not in (reasons.NO_COLUMN, reasons.EMPTY):
+                odd.append(f"the right answers are not compared: {problem}")
+        elif problem.code in are_cells or (problem.is_guess and count < FEWEST):
+            odd.append(str(problem))
+        else:
+            fatal.append(problem)
+    return fatal, odd
+
+
+def _right(found: Fit, count: int) -> list[Any]:
+    """For each row the right answer, None if it is not there."""
+    targets = {name: column for name, column in found.columns.items() if column.predict}
+    if not targets.keys() <= found.values.keys():
+        return [None] * count
+    if pair := time_and_event(targets):
+        targets = {name: targets[name] for name in pair}
+        found.values[pair[1]] = happened(targets[pair[1]], found.values[pair[1]])
+    values = {name: found.values.pop(name).tolist() for name in targets}
+    first, column = next(iter(targets.items()))
+    if len(targets) == 1 and column.kind != "number":
+        classes = column.classes
+        if column.kind == "yes/no":
+            return [None if v != v else classes[v > 0] for v in values[first]]
+        return [None if not v >= 0 else classes[int(v)] for v in values[first]]
+    rows = zip(*values.values(), strict=True)
+    return [
+        None if any(v != v for v in row) else dict(zip(targets, map(float, row), strict=True))
+        for row in rows
+    ]
+
+
+def _by_names(model: Model, table: Table, source: str) -> tuple[Any, Any, list[Any]]:
+    """For a table of plain numbers: the inputs of the usable rows, and else the same."""
+    here = {plain(name): name for name in table.columns}
+    if absent := [name for name in model.facts["inputs"] if name not in here]:
+        raise LearnerError(
+            "data", f"{source} has no column {', '.join(absent[:MOST_PROBLEMS])}; give"
+            f" {wanted_records(model)}",
+        )  # fmt: skip
+    x = numpy.stack([_numbers(table, here[name]) for name in model.facts["inputs"]], 1)
+    usable = numpy.isfinite(x).all(1)
+    targets = [name for name in model.facts.get("predicts", ()) if plain(name) in here]
+    right: list[Any] = [None] * len(table)
+    if targets and task_named(model.facts["target"]).has_classes:
+        texts = table.columns[here[plain(targets[0])]]
+        right = [text if text in model.classes or not model.classes else None for text in texts]
+    elif targets and targets == [*model.facts["predicts"]]:
+        y = numpy.stack([_numbers(table, here[plain(name)]) for name in targets], 1)
+        right = [
+            dict(zip(targets, row.tolist(), strict=True)) if numpy.isfinite(row).all() else None
+            for row in y
+        ]
+    return x[usable], usable, right
+
+
+def _numbers(table: Table, name: str) -> Any:
+    cells = table.columns[name]
+    return cells.converted(number) if cells.numbers is None else cells.numbers

@@ -1,0 +1,51 @@
+"""What the readers of new records share: their result, and what they say of unfit records."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from torch import Tensor
+
+from gossipd import Model
+from gossipd.exports.with_base import ModelWithBase
+from gossipd.inputs.columns import read_columns
+from gossipd.inputs.preparation import WHOLE
+from learner.data.disk import brightness
+
+
+@dataclass(slots=True)
+class Portion:
+    """Some records: what each is called, and their inputs, float32 [n, …]. `right`: the right
+    answer as far as it is known, the name of a class, or numbers by name. `kept`: the texts of the
+    columns to show beside the answers."""
+
+    names: list[str]
+    x: Tensor
+    right: list[Any]
+    kept: dict[str, list[str]]
+
+
+def wanted_records(model: Model) -> str:
+    """What a model needs instead."""
+    if columns := model.facts.get("columns"):
+        return f"a table with the columns {', '.join(read_columns(columns))}"
+    if names := model.facts.get("inputs"):
+        return f"a table with the columns {', '.join(names)}"
+    if isinstance(model, ModelWithBase):
+        return "a picture or a folder of pictures"
+    shape = ", ".join(map(str, model.facts["shape"]))
+    pictures = "a picture, a folder of pictures, or " if model.facts.get("images") else ""
+    return f"{pictures}an .npz file with an array x [n, {shape}]"
+
+
+def on_brightness(model: Model, files: Sequence[Path]) -> list[str]:
+    """A note if the pictures are unlike those of training."""
+    if model.preparation < WHOLE:
+        return []
+    look = model.facts["images"]
+    found = brightness.survey(files, look.get("white", 0.0), look.get("window", ()))
+    why = brightness.difference(found, model.facts.get("brightness", ()))
+    return [f"the answers may be wrong: {why}"] * bool(why)
