@@ -22,7 +22,7 @@ from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.results.new_tables import table_portions
-from learner.results.portion import Portion, on_brightness, wanted_records
+from learner.results.portion import Portion, brightness_notes, wanted_records
 
 PORTION = 64  # records that are answered at a time
 
@@ -58,7 +58,7 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Generator[Portion]:
             "data", f"the model needs more than a picture; give {wanted_records(model)}"
         )
     files = _pictures_in(path, model, notes) if path.is_dir() else [path]
-    notes += on_brightness(model, files)
+    notes += brightness_notes(model, files)
     for start in range(0, len(files), PORTION):
         some = files[start : start + PORTION]
         x, damaged = model.picture_inputs(some)

@@ -35,7 +35,7 @@ from learner.errors import LearnerError
 from learner.job import columns as meaning
 from learner.job import reasons
 from learner.job.columns import OwnTable
-from learner.results.portion import Portion, on_brightness, wanted_records
+from learner.results.portion import Portion, brightness_notes, wanted_records
 from learner.results.row_notes import RowNotes
 from learner.schema import suggestion
 
@@ -183,7 +183,7 @@ def _table_pictures(
     paths = sorted({path for cells in columns for path in cells.counts if path})
     x, damaged = model.picture_inputs(paths)
     notes += [f"{paths[at]} is not readable as a picture ({why})" for at, why in damaged.items()]
-    notes += on_brightness(model, [*map(Path, paths)])
+    notes += brightness_notes(model, [*map(Path, paths)])
     read = [path for at, path in enumerate(paths) if at not in damaged]
     rows = [cells.rows_with(paths[at] for at in damaged) for cells in columns]
     places = {path: at for at, path in enumerate(read)}

@@ -29,7 +29,7 @@ class Portion:
 
 
 def wanted_records(model: Model) -> str:
-    """What a model needs instead."""
+    """The records that a model reads, for an error message."""
     if columns := model.facts.get("columns"):
         return f"a table with the columns {', '.join(read_columns(columns))}"
     if names := model.facts.get("inputs"):
@@ -41,7 +41,7 @@ def wanted_records(model: Model) -> str:
     return f"{pictures}an .npz file with an array x [n, {shape}]"
 
 
-def on_brightness(model: Model, files: Sequence[Path]) -> list[str]:
+def brightness_notes(model: Model, files: Sequence[Path]) -> list[str]:
     """A note if the pictures are unlike those of training."""
     if model.preparation < WHOLE:
         return []
