@@ -147,7 +147,9 @@ class DashboardApp:
         check_origin(scope)
         if (body := await read_body(receive)) is None:
             return
-        user = user_of(tuple(scope["client"]), tuple(scope["server"]))
+        user = await trio.to_thread.run_sync(
+            user_of, tuple(scope["client"]), tuple(scope["server"])
+        )
         found = self._sessions.begin(body.decode(errors="replace"), user)
         if found is None:
             raise NotAdmitted(401, USED)

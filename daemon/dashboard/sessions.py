@@ -2,7 +2,8 @@
 
 Rules kept here:
 - a link works once, within LINK_S, and only for a program of the user who asked for it: other users
-  of the machine can see a browser's command line;
+  of the machine can see a browser's command line. Where the system does not name a connection's
+  user, the link alone suffices;
 - a browser that opened one gets a token, which it keeps as long as the tab is open;
 - both are kept in memory only, and never logged.
 """
