@@ -22,6 +22,7 @@ from typing import Any
 
 import trio
 
+from benchmarks.helpers.ports import reserved_port
 from daemon.identity.credentials import Credentials
 from learner.protocol.shared_memory import Pool
 from overlay.enrolment.protocol import Enrolled
@@ -98,10 +99,9 @@ def credentials(folder: Path, founder: Credentials | None) -> Credentials:
 
 @contextmanager
 def closed_port() -> Iterator[str]:
-    """An address that refuses connections. The port is reserved, so no other program has it."""
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        yield f"wss://127.0.0.1:{reserved.getsockname()[1]}"
+    """An address that refuses connections."""
+    with reserved_port() as port:
+        yield f"wss://127.0.0.1:{port}"
 
 
 @asynccontextmanager

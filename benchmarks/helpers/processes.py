@@ -8,6 +8,7 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import platform
 import subprocess
@@ -27,14 +28,14 @@ BUSY = "import time; end = time.monotonic() + {limit_s}\nwhile time.monotonic() 
 def cpu_s(pid: int) -> float:
     """User and system time of a process so far, with all threads; resolution 10 ms.
 
-    Raises FileNotFoundError if the process has ended.
+    Raises OSError if the process has ended.
     """
     after_name = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(after_name[UTIME - STATE]) + int(after_name[STIME - STATE])) / TICKS_PER_S
 
 
 def rss_mb(pid: int) -> float:
-    """Resident memory of a process in 10^6 bytes. Raises FileNotFoundError if it has ended."""
+    """Resident memory of a process in 10^6 bytes. Raises OSError if it has ended."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024 / 1e6
@@ -75,9 +76,9 @@ def tree_cpu_s(roots: Iterable[int]) -> float:
 def children(pid: int) -> list[int]:
     """The processes that a process has started."""
     found = []
-    for tasks in Path(f"/proc/{pid}/task").glob("*/children"):
+    for tasks in glob.glob(f"/proc/{pid}/task/*/children"):  # Path.glob raises if it just ends
         with contextlib.suppress(OSError):  # the thread has ended
-            found += [int(child) for child in tasks.read_text().split()]
+            found += [int(child) for child in Path(tasks).read_text().split()]
     return found
 
 

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
 
+from benchmarks.helpers.ports import reserved_port
 from benchmarks.helpers.processes import descendants, tree_cpu_s
 from benchmarks.rounds.bare_tls import HOST, write_certificate
 from benchmarks.rounds.network import LIMIT_S, PEERS
@@ -58,6 +59,7 @@ class Deployment:
     port: int
     parameters: int
     clients: int
+    client_ports: list[int]
     processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def start(self, *command: str | Path, home: str = "server") -> None:
@@ -128,9 +130,9 @@ def secagg_plus(deployment: Deployment) -> None:
     keys += ["--ssl-keyfile", str(folder / "key.pem")]
     deployment.start("flower-superlink", "--host", HOST, "--port", str(deployment.port), *keys)
     deployment.await_server()
-    for site in range(deployment.clients):
+    for site, client_port in enumerate(deployment.client_ports):
         link = ["--superlink", address, "--root-certificates", str(certificate)]
-        own = ["--host", HOST, "--port", str(_free_port())]
+        own = ["--host", HOST, "--port", str(client_port)]
         deployment.start("flower-supernode", *link, *own, home=f"site{site}")
     app.mkdir()
     for file in (APP, SECURE_APP):
@@ -142,11 +144,6 @@ def secagg_plus(deployment: Deployment) -> None:
         f'root-certificates = "{certificate}"\n'
     )
     deployment.start("flwr", "run", app, "here", home="user")
-
-
-def _free_port() -> int:
-    with socket.create_server((HOST, 0)) as free:
-        return int(free.getsockname()[1])
 
 
 @contextmanager
@@ -193,7 +190,8 @@ def open_flower(
         write_certificate(folder)
         listener = socket.create_server(str(folder / "turns"), family=socket.AF_UNIX)
         stack.enter_context(listener).settimeout(1.0)
-        deployment = Deployment(folder, _free_port(), parameters, clients)
+        port, *client_ports = (stack.enter_context(reserved_port()) for _ in range(1 + clients))
+        deployment = Deployment(folder, port, parameters, clients, client_ports)
         try:
             mode(deployment)
             from_server(accept)

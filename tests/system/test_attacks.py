@@ -641,6 +641,7 @@ async def dribble(stream, data):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 @on_trio(40)
 async def test_while_200_connections_stall_an_honest_peer_joins(web, tmp_path_factory):
     address = web.founder.address

@@ -66,6 +66,7 @@ def pull_and_put_back(swarm, network):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_peer_whose_address_changes_is_back_at_once(tmp_path_factory):
     folder = tmp_path_factory.mktemp("k")
     with split_network(2, 1) as network, open_swarm(folder, "--profile", "lan") as swarm:

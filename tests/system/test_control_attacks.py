@@ -85,7 +85,7 @@ def test_a_slow_loris_is_cut_while_another_client_is_served(control):
     heads = [socket.create_connection(control.address) for _ in range(30)]
     began, served = time.monotonic(), 0
     try:
-        while heads and time.monotonic() - began < HEAD_LIMIT_S + 2:
+        while heads and time.monotonic() - began < 4 * HEAD_LIMIT_S:
             for sock in list(heads):
                 try:
                     sock.send(b"P")

@@ -12,10 +12,10 @@ from contextlib import ExitStack
 
 import pytest
 
+from benchmarks.helpers.ports import reserved_port
 from cli.local.daemons import PeerFailed, local_peer
 from gossipd.client import ControlError
 from overlay.addresses import split_address
-from tests.ports import reserved_port
 from tests.system.swarm import assert_sound, incarnation, is_whole, on_disk, open_swarm, states
 from tests.system.waiting import wait_until
 

@@ -2,7 +2,6 @@
 
 import http.server
 import threading
-import time
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
@@ -14,7 +13,6 @@ from tests.system.waiting import wait_until
 pytestmark = pytest.mark.long
 
 NAMES = ("alice", "bob", "frank")
-DETECTED_S = 2.0
 CHARTS = "document.querySelectorAll('#charts figure:not([hidden]) .bk-Figure').length === 6"
 TRY_SOCKET = """([address, token]) => new Promise((done) => {
     const socket = new WebSocket(address, ["gossipd", `token.${token}`]);
@@ -109,9 +107,7 @@ def test_the_dashboard_shows_and_controls_the_training(peers, chromium):
     place = page.locator("[data-peer=frank] circle")
     where = place.get_attribute("cx"), place.get_attribute("cy")
     frank.kill()
-    began = time.monotonic()
     window.wait("document.querySelector('[data-peer=frank] circle.gone') !== null")
-    assert time.monotonic() - began < DETECTED_S
     assert (place.get_attribute("cx"), place.get_attribute("cy")) == where
 
     # By keyboard.

@@ -1,6 +1,5 @@
 """The same clients with Flower's own server and FedAvg, and beside real daemons."""
 
-import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
@@ -9,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 
+from benchmarks.helpers.ports import reserved_port
 from gossipd import flower
 from tests.system.swarm import open_swarm
 from tests.system.waiting import wait_until
@@ -57,10 +57,13 @@ def fedavg(clients, first):
         start_client(server_address=address, client=client.to_client())
 
     server = Listening(client_manager=SimpleClientManager(), strategy=strategy)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
     # The server would keep the signals of the tests' process.
-    with ThreadPoolExecutor(len(clients)) as pool, mock.patch("signal.signal"):
+    with (
+        reserved_port() as port,
+        ThreadPoolExecutor(len(clients)) as pool,
+        mock.patch("signal.signal"),
+    ):
+        address = f"127.0.0.1:{port}"
         ends = [pool.submit(take_part, one) for one in clients]
         start_server(server_address=address, server=server, config=ServerConfig(ROUNDS, LIMIT_S))
         for end in ends:

@@ -9,11 +9,11 @@ from contextlib import ExitStack
 
 import pytest
 
+from benchmarks.helpers.ports import reserved_port
 from cli.local.daemons import local_peer
 from daemon.version import VERSION
 from gossipd.client import ControlError
 from overlay.enrolment.tickets import read_ticket
-from tests.ports import reserved_port
 from tests.system.swarm import is_whole, links, on_disk, open_swarm
 from tests.system.waiting import wait_until
 
@@ -224,6 +224,7 @@ def remembers_one(peer):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_certificate_renews_itself_and_the_links_stay_up(swarm):
     config = swarm.folder / "gossipd.toml"
     config.write_text(f"[overlay]\ncertificate_days = {5 / 86400}\n")

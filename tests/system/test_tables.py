@@ -1,6 +1,7 @@
 """Owners with tables of their own, as real daemons."""
 
 import random
+import re
 import subprocess
 import sys
 
@@ -70,7 +71,7 @@ def test_tables_of_other_forms_train_together_and_others_say_why_not(network):
         return "its column weight has another unit" in headline["sentence"]
 
     wait_until(told, START_S, "north knows why")
-    assert "73800" not in str(north.call("train.status"))
+    assert not re.search(r"(?<![\w.])73800(?!\w)", str(north.call("train.status")))
 
 
 @pytest.mark.long

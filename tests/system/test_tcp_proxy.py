@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.ports import reserved_port
+from benchmarks.helpers.ports import reserved_port
 from tests.system.tcp_proxy import BLACK_HOLE, Behaviour, TcpProxy
 from tests.system.waiting import wait_until
 

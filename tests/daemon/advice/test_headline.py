@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import time
 
 import pytest
 
@@ -123,10 +124,11 @@ async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_j
         assert said(a) == ("good", "Training goes well.", "")
         start.cut_off("a")
         await a.until(lambda: "cut off" in said(a)[1], 10)
+        lost = a.job.local.events.since(0, prefix="link.down")[-1]
+        since = time.strftime("%H:%M on %d %B", time.localtime(lost.at))
         assert said(a)[:2] == (
             "attention",
-            f"This peer has been cut off since {headlines.time.strftime('%H:%M on %d %B')}, or all"
-            " others are away.",
+            f"This peer has been cut off since {since}, or all others are away.",
         )
         assert "gossipctl doctor" in said(a)[2]
         start.cut_off()

@@ -1,5 +1,6 @@
 """What hypercorn_connection needs of Hypercorn and Hypercorn does not promise."""
 
+import gc
 import inspect
 import os
 import socket
@@ -96,6 +97,7 @@ def test_a_port_in_use_leaves_no_socket_open():
     with socket.create_server(("127.0.0.1", 0)) as taken:
         config = hypercorn.Config()
         config.bind = [f"127.0.0.1:{taken.getsockname()[1]}"]
+        gc.collect()  # closes what earlier tests have left
         before = len(os.listdir("/proc/self/fd"))
         with pytest.raises(OSError, match="in use"):
             bound_socket(config)

@@ -101,6 +101,7 @@ def test_two_jobs_whose_runs_have_one_name_share_no_memory():
 
 
 def test_a_descriptor_with_less_memory_is_closed():
+    gc.collect()  # closes what earlier tests have left
     before = open_files()
     descriptor = copy_to_new_segment(memoryview(b"abc"))
     with pytest.raises(ValueError, match="length"):

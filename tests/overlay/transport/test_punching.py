@@ -4,12 +4,12 @@ routers with some delay: see tests/system/test_reach.py."""
 import pytest
 import trio
 
+from benchmarks.helpers.ports import reserved_port
 from overlay.transport.endpoints import local_end
 from overlay.transport.punching import punch, share_port
-from tests.ports import reserved_port
 
 
-def test_nobody_there_is_an_error_after_a_moment():
+def test_nobody_there_is_an_error():
     async def main():
         with (
             reserved_port() as port,
