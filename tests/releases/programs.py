@@ -45,6 +45,7 @@ RELEASES = (
     Release("10f101a", "0.1.0", 12),
     Release("0396abb", "0.1.0", 17),
     Release("f1725ee7", "0.2.0", 18),
+    Release("eed4b687", "0.3.0", 19),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 
