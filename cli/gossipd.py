@@ -63,13 +63,13 @@ def _become_lab(arguments: list[str]) -> None:
     if not arguments or not {"-h", "--help"}.isdisjoint(arguments):
         # Its help loads none either, and another interpreter would take longer than the text.
         sys.argv = ["gossipd lab", *(arguments or ["--help"])]
-        runpy.run_module("learner.study", run_name="__main__")
+        runpy.run_module("learner.experiments", run_name="__main__")
     from learner.protocol.libraries import NO_TORCH, lacks_torch
 
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
     # -P: a module of the current folder may be called `learner` as well.
-    program = [sys.executable, "-P", "-m", "learner.study"]
+    program = [sys.executable, "-P", "-m", "learner.experiments"]
     # It prints text from outside as well, for which `accept_all_text` has no effect there.
     output = {"PYTHONIOENCODING": f"{sys.stdout.encoding}:backslashreplace"}
     os.execve(sys.executable, [*program, *arguments], {**os.environ, **output})

@@ -42,10 +42,11 @@ from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
 from daemon.job.training.places import Places
 from daemon.job.training.supervisor import StartLearner
-from daemon.results.comparisons import follow_changes
 from daemon.results.run_record import keep_record
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
+from daemon.study.comparisons import follow_changes
+from daemon.study.extension import StudyExtension
 from learner.job.settings import Job
 from overlay.runtime import Overlay
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -109,7 +110,9 @@ class Catalogue:
         self.sent = SentLog(store, self.report)
         self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps())
         self.bases = BaseDirectory(config.bases_dir)
-        self.first = LocalJob(self._local, config, start_learner(config), self._places, self.bases)
+        self.first = LocalJob(
+            self._local, config, start_learner(config), self._places, self.bases, StudyExtension
+        )
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
         self.name_of, self.news = self._local.name_of, self._local.news
@@ -182,7 +185,9 @@ class Catalogue:
             _config_of(self._config, job, terms),
         )
         start_learner = self._start_learner(config)
-        local_job = LocalJob(peer, config, start_learner, self._places, self.bases, self._local)
+        local_job = LocalJob(
+            peer, config, start_learner, self._places, self.bases, StudyExtension, self._local
+        )
         return _Added(local_job, peer, terms)
 
     def _touch(self) -> None:

@@ -19,10 +19,10 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import take_site
 from daemon.job.training.supervisor import StartLearner
+from daemon.page.steps.state import Steps
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview
 from daemon.site_tickets import SiteTickets
-from daemon.steps.state import Steps
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
 from learner.schema import SchemaError

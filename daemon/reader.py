@@ -46,12 +46,12 @@ from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.control.jsonrpc import Method
 from daemon.control.listener import serve
 from daemon.control.transfers import Transfers
-from daemon.dashboard.sessions import Sessions
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.job.local_job import LocalJob
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
+from daemon.page.sessions import Sessions
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.backup import DATABASE
@@ -250,7 +250,7 @@ async def _restore_progress(job: LocalJob) -> None:
     if job.posted is None:
         return
     if not job.posted.job.trains:
-        progress.state = "finished" if job.study and job.study.answer else "stopped"
+        progress.state = "finished" if job.extension.is_complete else "stopped"
         return
     progress.rounds = job.posted.job.training.rounds
     for saved in await StoredRuns(job).all():

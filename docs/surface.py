@@ -31,10 +31,10 @@ from learner import imports
 from learner.algorithms import ALGORITHMS
 from learner.algorithms.base import Algorithm
 from learner.algorithms.finishing import Finishes
+from learner.experiments import __main__ as lab
 from learner.job.algorithms import Traits
 from learner.job.settings import Job
 from learner.schema import default_of, settable, toml_value
-from learner.study import __main__ as lab
 from learner.training.local_training import LocalTraining
 
 ROOT = Path(__file__).parents[1]

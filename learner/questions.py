@@ -247,7 +247,7 @@ class Compare(Question[Table]):
 class DrawLandscape(Question[Table]):
     """Draw the loss around the models in `folder` into `picture`. The answer has the cost."""
 
-    answered_by = "learner.study.live:answer"
+    answered_by = "learner.experiments.live:answer"
 
     folder: str
     picture: str

@@ -23,6 +23,7 @@ MEETING_PLACE = "learner/lab/weights.py"
 PURE_GRAPHS = ("overlay.topology", "overlay.wire.records")
 # Decisions without I/O: they run live and in the simulator.
 SANS_IO = ("identity", "wire", "topology", "membership", "detection", "machine")
+DAEMON_LAYERS = ("api", "page", "results", "study", "job")  # each imports only later ones
 FORBIDDEN = {
     # Other people's programs import it, and have modules called `cli` or `learner` themselves.
     "gossipd": ("cli", "daemon", "learner", "overlay", "trio"),
@@ -86,6 +87,21 @@ def test_a_job_knows_neither_the_node_nor_other_jobs():
         for name in sorted(imports(path))
         if name.startswith(above)
     ]
+    assert offences == []
+
+
+@pytest.mark.parametrize("layer", DAEMON_LAYERS[1:])
+def test_a_layer_of_the_daemon_imports_none_above_it(layer):
+    """So a job knows neither the study nor the page."""
+    above = tuple(f"daemon.{name}" for name in DAEMON_LAYERS[: DAEMON_LAYERS.index(layer)])
+    paths = sorted((ROOT / "daemon" / layer).rglob("*.py"))
+    offences = [
+        f"{path.relative_to(ROOT)} imports {name}"
+        for path in paths
+        for name in sorted(imports(path))
+        if name.startswith(above)
+    ]
+    assert paths
     assert offences == []
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from cli.report.document import Block, Paragraph, Plot, Table
 from cli.report.facts import Facts
-from daemon.results.sites_in_words import difference, estimate
+from daemon.study.sites_in_words import difference, estimate
 from gossipd.tasks.metrics import title_of
 
 SIDE_BY_SIDE = ("constant", "alone", "last", "at home")  # on the same records

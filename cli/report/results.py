@@ -9,7 +9,7 @@ from cli.report.comparison import JOINT, models, named, title
 from cli.report.document import Block, Chart, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import number
-from daemon.results.sites_in_words import in_words
+from daemon.study.sites_in_words import in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 
 MOST_REPORTED = 12  # charts of the task's metrics, or of a training script's figures

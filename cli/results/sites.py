@@ -9,7 +9,7 @@ from typing import Any
 from cli.control.command import Arguments, Commands, shows
 from cli.printable import printable
 from cli.tables import table
-from daemon.results.sites_in_words import in_words
+from daemon.study.sites_in_words import in_words
 from gossipd.client import ControlError, Target, call
 
 WIDTH = 100  # of a line of text

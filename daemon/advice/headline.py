@@ -25,6 +25,7 @@ from daemon.job.monitors.absences import Absence, absences
 from daemon.job.monitors.evaluator import harmful
 from daemon.job.state.progress import Progress
 from daemon.node import Node
+from daemon.study.extension import study_run
 from learner.job.reasons import NO_BASE
 from learner.metadata.in_short import Tone, of_one_site, of_study
 
@@ -177,7 +178,8 @@ def _training(job: LocalJob) -> Headline:
 
 def _of_study(job: LocalJob) -> Headline | None:
     """All sites' records say more than the few that this site has held out."""
-    study, progress = job.study, job.local.progress
+    study = study_run(job)
+    progress = job.local.progress
     if study is None or progress.state not in ("finished", "waiting"):
         return None
     stage, trains = study.stage(), study.job.trains

@@ -17,15 +17,15 @@ from daemon.control.jsonrpc import Method
 from daemon.control.listener import Tls, serve
 from daemon.control.named_tokens import NamedTokens
 from daemon.control.transfers import Transfers
-from daemon.dashboard.app import DashboardApp, PageGate
-from daemon.dashboard.downloads import Downloads
-from daemon.dashboard.methods import PageService
-from daemon.dashboard.sessions import Sessions
-from daemon.dashboard.transfers import PageTransfers
 from daemon.events import EventLog
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
-from daemon.storage.uploads import Uploads
+from daemon.page.app import DashboardApp, PageGate
+from daemon.page.downloads import Downloads
+from daemon.page.methods import PageService
+from daemon.page.sessions import Sessions
+from daemon.page.steps.uploads import Uploads
+from daemon.page.transfers import PageTransfers
 from overlay.addresses import joined_address, split_address
 
 

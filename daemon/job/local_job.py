@@ -6,7 +6,6 @@ neighbours' messages to its parts, and executes the owner's commands.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import trio
@@ -47,17 +46,14 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import DuplicateAnnouncement
 from daemon.job.state.trust import DUPLICATE
-from daemon.job.totals.exchange import WAYS as OF_TOTALS
-from daemon.job.totals.group import LAST_GROUP
-from daemon.job.totals.study import StudyRun
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
+from daemon.job.training.extension import Extension, MakeExtension
 from daemon.job.training.places import Places
 from daemon.job.training.run import Exchanges, Run
 from daemon.job.training.supervisor import StartLearner, Supervisor
 from learner.job.settings import Job
 from learner.job.wires import with_wire
-from learner.metadata.answer import has_totals
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
@@ -77,6 +73,7 @@ class LocalJob:
         start_learner: StartLearner,
         places: Places,
         bases: BaseDirectory,
+        make_extension: MakeExtension,
         first: LocalPeer | None = None,
     ) -> None:
         """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
@@ -99,7 +96,7 @@ class LocalJob:
                 code=config.learner.code,
                 file=config.file,
                 max_base_gb=config.bases.max_gb,
-                last_group=lambda: local.store.get(LAST_GROUP),
+                last_group=lambda: self.extension.last_group(),
             ),
             authors,
             self._on_posted,
@@ -107,7 +104,9 @@ class LocalJob:
             config.learner.allow,
             first,
         )
-        self.board, self.approval_keeper = self.spreader.board, self.spreader.approval_keeper
+        self.board = self.spreader.board
+        self.approval_keeper = self.spreader.approval_keeper
+        self.extension: Extension = make_extension(local, self.notices, self.board, config.data_dir)
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self._readiness = Readiness(local, self.notices, self.board, first or local)
@@ -122,6 +121,7 @@ class LocalJob:
             places,
             self.base,
             self.notices,
+            self.extension,
         )
         self._has_learner = config.learner.enabled
         local.shares_metrics, local.least_records = config.share.metrics, config.share.least_records
@@ -155,11 +155,6 @@ class LocalJob:
         return self.local.stopped_for_all.startswith(FOR_GOOD)
 
     @property
-    def study(self) -> StudyRun | None:
-        """The totals and the answer of the current run."""
-        return None if self.posted is None else self._supervisor.study_of(self.posted)
-
-    @property
     def obstacle(self) -> str:
         """Why the current job may not run here, or ''."""
         if not self._has_learner:
@@ -191,7 +186,7 @@ class LocalJob:
                 nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
-                nursery.start_soon(self._supervisor.keep_totals)
+                nursery.start_soon(self.extension.run)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
 
@@ -386,10 +381,8 @@ class LocalJob:
             if want.scope != self.run:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
-        if want.stream in OF_TOTALS.streams and (study := self.study) is not None:
-            blob = await study.totals.provide(peer, want)
-            self.local.record_blob(peer, study.run, want.stream, replace(blob, version=0))
-            return blob
+        if want.stream in self.extension.streams:
+            return await self.extension.provide(peer, want)
         if want.stream == COLUMNS:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
@@ -410,8 +403,7 @@ class LocalJob:
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
             ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
-            local.gate.begin_run(posted.run, ways + OF_TOTALS if has_totals(posted.job) else ways)
-            self._supervisor.study_of(posted)  # ends that of the last run
+            local.gate.begin_run(posted.run, ways + self.extension.begin_run())
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]

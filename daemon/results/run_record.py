@@ -24,8 +24,8 @@ import trio
 from daemon.events import Event
 from daemon.job.local_job import LocalJob
 from daemon.job.state.contribution import events_key
-from daemon.results.sites import all_together, table
 from daemon.storage.job_store import JobStore
+from daemon.study.sites import all_together, table
 from daemon.version import VERSION
 from overlay.wire.messages import PROTOCOL_VERSION
 

@@ -17,9 +17,9 @@ from daemon.job.local_job import LocalJob
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, written_for
 from daemon.job.state.contribution import data_digest, read_tally
-from daemon.job.totals.study import job_key
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
+from daemon.study.totals.study_run import job_key
 from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
 from learner.job.settings import Job

@@ -15,8 +15,8 @@ from cli import gossipd
 from daemon import main as node
 from daemon.main import StartFailed
 from daemon.storage.lock import AlreadyRunning
+from learner.experiments.__main__ import parser as laboratory_parser
 from learner.job.reading import job_from_file
-from learner.study.__main__ import parser as laboratory_parser
 
 
 @pytest.fixture
@@ -198,7 +198,7 @@ def test_the_laboratory_gets_its_own_arguments(run, monkeypatch):
     monkeypatch.setattr(os, "execve", lambda program, *given: started.append(given))
     assert run("lab", "run", "x.toml", "--json")[0] == 0
     ((words, environment),) = started
-    assert words[3:] == ["learner.study", "run", "x.toml", "--json"]
+    assert words[3:] == ["learner.experiments", "run", "x.toml", "--json"]
     assert environment["PYTHONIOENCODING"].endswith(":backslashreplace")
 
 

@@ -34,7 +34,7 @@ SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets")
 TRAINERS = (*SCRIPT, "torchvision", "lightning", "peft", "transformers.trainer")
 PROGRAMS = (
     *("cli.gossipd", "cli.gossipctl", "daemon.reader"),
-    *("learner.worker", "learner.programs", "learner.study", "learner.lab.alone"),
+    *("learner.worker", "learner.programs", "learner.experiments", "learner.lab.alone"),
 )
 # The first of these packages that a program imports decides its server.
 BY_PACKAGE = {

@@ -8,9 +8,9 @@ from contextlib import closing
 import numpy as np
 import pytest
 
-from learner.study.__main__ import main
-from learner.study.store import reuse
-from learner.study.store.results import Results
+from learner.experiments.__main__ import main
+from learner.experiments.store import reuse
+from learner.experiments.store.results import Results
 from tests.releases.programs import COMMITS, observe
 
 pytestmark = pytest.mark.long

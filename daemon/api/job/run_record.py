@@ -14,11 +14,11 @@ from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.privacy.ledger import uncounted
 from daemon.job.state.spent import declared
 from daemon.job.training.failed_epsilon import failed_runs, notice
-from daemon.results.comparisons import whole_result
 from daemon.results.contributions import contributions
 from daemon.results.run_record import read_record
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
+from daemon.study.comparisons import whole_result
 
 
 @method("job.record", read_only=True)

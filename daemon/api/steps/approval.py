@@ -9,8 +9,8 @@ import sys
 from collections.abc import Iterator
 
 from daemon.advice import consent
-from daemon.steps.state import View
-from daemon.steps.wording import for_page, without_paths
+from daemon.page.steps.state import View
+from daemon.page.steps.wording import for_page, without_paths
 from gossipd.printable import printable_answer, printable_lines
 from learner.metadata.answer import PLAIN
 

@@ -25,10 +25,10 @@ from daemon.control.declaring import method
 from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from daemon.page.steps import doubts
+from daemon.page.steps.state import Chosen, Form, Invited, State, View
+from daemon.page.steps.wording import as_loss, field_of, for_page
 from daemon.previews import ATTACHMENTS_S
-from daemon.steps import doubts
-from daemon.steps.state import Chosen, Form, Invited, State, View
-from daemon.steps.wording import as_loss, field_of, for_page
 from learner.job.data_sources import TABLES, path_of, upload_with
 from learner.job.proposal import PARTS, merged
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json

@@ -30,7 +30,7 @@ from daemon.config.remembered import remember_also
 from daemon.control.declaring import method
 from daemon.job.bases.job_base import described
 from daemon.node import Node
-from daemon.steps.state import Form, View
+from daemon.page.steps.state import Form, View
 from gossipd.inputs.columns import one_line
 from learner.job.choices import KINDS, LEAST_EPSILON, MOST_EPSILON, Choices, sites_needed
 from learner.job.sections.study import MAX_TEXTS, Study, check_study, site_name

@@ -12,16 +12,16 @@ from typing import Any
 from daemon.address_watch import NAMED, own_addresses
 from daemon.advice.invitation import mail
 from daemon.api import tickets
-from daemon.api.job import study
 from daemon.api.steps.status import state_of, unused_invitations
 from daemon.api.steps.working import errors_at, working, wrong
+from daemon.api.study import study
 from daemon.config.settings import DEFAULT_PORT
 from daemon.control.declaring import method
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
-from daemon.steps.state import View
-from daemon.steps.wording import for_page
+from daemon.page.steps.state import View
+from daemon.page.steps.wording import for_page
 from learner.schema import as_table
 from overlay.addresses import is_address, is_loopback, joined_address, split_address
 

@@ -20,10 +20,11 @@ from daemon.control.errors import refused
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing, in_words, missing
 from daemon.node import Node
-from daemon.steps import doubts
-from daemon.steps.answer import beside_answer
-from daemon.steps.state import Chosen, View
-from daemon.steps.wording import OPTIONS, for_page
+from daemon.page.steps import doubts
+from daemon.page.steps.answer import beside_answer
+from daemon.page.steps.state import Chosen, View
+from daemon.page.steps.wording import OPTIONS, for_page
+from daemon.study.extension import study_run
 from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, path_of
 from learner.job.settings import Job
@@ -64,7 +65,8 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
     is_author = invited is None and not job.authors.own_objection()
     absent = [] if progress.has_begun else missing(progress.roster)
     names = [site.name for site in absent]
-    of_totals = job.study.stage().waits_for if job.study and step == "train" else ()
+    study = study_run(job)
+    of_totals = study.stage().waits_for if study and step == "train" else ()
     may_post = is_author and posted is not None and not job.board.unapproved
     return {
         "step": step,
@@ -107,7 +109,7 @@ def takes_data(job: LocalJob) -> bool:
 
 def is_summing(job: LocalJob) -> bool:
     """Whether the study's totals have begun and go on, so that other data would make them fail."""
-    if (study := job.study) is None or job.local.progress.state == "failed":
+    if (study := study_run(job)) is None or job.local.progress.state == "failed":
         return False
     return bool(study.totals.count) and study.stage().state in ("computing", "waiting")
 
@@ -124,7 +126,8 @@ def _step(node: Node, job: LocalJob) -> str:
         sums = secure_sums.described(job) if job.approval_keeper.departed() else None
         if job.board.unapproved or job.approval_keeper.needed() or (sums and sums["question"]):
             return "approve"
-    stage = job.study.stage().state if job.study else "none"
+    study = study_run(job)
+    stage = study.stage().state if study else "none"
     if stage == "done" or (stage == "none" and progress.state.startswith("finished")):
         return "answer"
     has_begun = progress.has_begun or progress.round or progress.state == "training"

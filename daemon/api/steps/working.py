@@ -18,8 +18,8 @@ import trio
 from daemon.control.errors import Code, RpcError
 from daemon.job.processes.programs import ask
 from daemon.node import Node
-from daemon.steps.wording import field_of, for_page
-from daemon.storage.uploads import NoUpload
+from daemon.page.steps.uploads import NoUpload
+from daemon.page.steps.wording import field_of, for_page
 from learner.programs import ProgramFailed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
 from learner.questions import Answer, Question

@@ -27,7 +27,6 @@ from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFa
 from daemon.job.processes.reach import reach_of
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.totals.study import StudyRun
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import (
     drop_older_checkpoints,
@@ -36,6 +35,7 @@ from daemon.job.training.checkpoint_folders import (
 )
 from daemon.job.training.configuration import Configuration
 from daemon.job.training.data_part import PartImpossible
+from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.places import Places
 from daemon.job.training.preparation import Choice
@@ -82,6 +82,7 @@ class Supervisor:
         places: Places,
         base: JobBase,
         notices: Notices,
+        extension: Extension,
     ) -> None:
         """`start_learner` opens a new learner for a run. It ends with its block, and is confined to
         the files of its `Reach` if it gets one."""
@@ -96,7 +97,7 @@ class Supervisor:
         self._rests = ""  # a finished run whose learner was ended to make room for another job
         self.script = ScriptProcess(local, board, config)
         self._stopped = False
-        self._study: StudyRun | None = None
+        self._extension = extension
         self._is_configured = False  # whether the learner could load the job
         self._failing_run = ""  # a run that the learner could not load, while it is retried
         self._failures = Failures(local, config.data_dir / "learner.log")
@@ -115,7 +116,7 @@ class Supervisor:
             if stopped:
                 await self.save(evaluates=True)
                 await self.finish_script("this peer's owner has stopped training")
-            elif self._study is not None and self._study.try_again():
+            elif self._extension.try_again():
                 self._rests = ""
             self._stopped = stopped
             self.restart()
@@ -127,8 +128,7 @@ class Supervisor:
         start it again when the job continues. Runs until cancelled."""
         local, was_stopped = self._local, ""
         while True:
-            computes = self._study is not None and self._study.needs_learner
-            is_done = local.progress.state in FINISHED and not computes
+            is_done = local.progress.state in FINISHED and not self._extension.needs_learner
             if is_done:
                 self._places.want(self._config.job, None)
             if local.progress.features is not None and not self._places.has(self._config.job):
@@ -149,19 +149,6 @@ class Supervisor:
                 self.restart()
             was_stopped = local.stopped_for_all
             await local.news()
-
-    def study_of(self, posted: PostedJob) -> StudyRun:
-        """The totals of the current job."""
-        if self._study is None or self._study.run != posted.run:
-            if self._study is not None:
-                self._study.close()
-            self._study = StudyRun(self._local, self._notices, posted, self._config.data_dir)
-        return self._study
-
-    async def keep_totals(self) -> None:
-        """Do the background work of each run's totals, until cancelled."""
-        while True:
-            await (self._local.news() if self._study is None else self._study.keep())
 
     def restart(self) -> None:
         """End the current run and start the next one."""
@@ -339,7 +326,7 @@ class Supervisor:
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Only now: if the newest checkpoint is damaged, the learner loads an older one.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
-                    nursery.start_soon(self.study_of(posted).compute, learner)
+                    nursery.start_soon(self._extension.compute, learner)
                     await self.current.train()
                     nursery.cancel_scope.cancel()
                 finally:
@@ -352,9 +339,10 @@ class Supervisor:
 
     async def _run_without_model(self, posted: PostedJob) -> None:
         """The same for a job that has only totals. Those of a script need no learner."""
-        local, progress, study = self._local, self._local.progress, self.study_of(posted)
+        local = self._local
+        progress = local.progress
         try:
-            if posted.job.has_statistics and not study.answer:
+            if posted.job.has_statistics and not self._extension.is_complete:
                 if self._failing_run != posted.run:
                     local.enter("starting")
                 version = posted.job.data.preparation or UNNAMED
@@ -364,10 +352,10 @@ class Supervisor:
                     await learner.call(ReadRows(told.job, told.source, told.own), RowsRead)
                     progress.is_ready = self._is_configured = True
                     local.enter("waiting", FOR_TOTALS)
-                    await study.compute(learner)
+                    await self._extension.compute(learner)
             self._failures.forget()
             progress.learner_pid, progress.is_ready = None, True
-            while not study.answer:
+            while not self._extension.is_complete:
                 local.enter("waiting", FOR_TOTALS)
                 await local.news()
             with contextlib.suppress(OSError):  # only so that `gossipctl model list` names the run

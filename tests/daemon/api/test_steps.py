@@ -17,10 +17,11 @@ from daemon.api.methods import declared
 from daemon.api.steps import data, founding, working
 from daemon.config.remembered import recall, remember, remember_also
 from daemon.control.errors import RpcError
+from daemon.page.steps.answer import beside_answer
+from daemon.page.steps.state import Steps
+from daemon.page.steps.wording import COMMAND, field_of, for_page
 from daemon.previews import preview
-from daemon.steps.answer import beside_answer
-from daemon.steps.state import Steps
-from daemon.steps.wording import COMMAND, field_of, for_page
+from daemon.study.extension import study_run
 from learner import programs
 from learner.data.tables.picture_paths import Finder
 
@@ -307,9 +308,9 @@ async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out
         found = await b.call("steps.approval", again=True)
         assert re.match(f"age: .* {follows}", found["warnings"][0])
         assert {"label": "from", "text": "chol, sex"} in found["parts"][1]["lines"]
-        b.job.study.answer = {"notes": ["The regression learns nothing from South."]}
-        assert beside_answer(b.job)["warnings"] == b.job.study.answer["notes"]
-        b.job.study.answer = {}
+        study_run(b.job).answer = {"notes": ["The regression learns nothing from South."]}
+        assert beside_answer(b.job)["warnings"] == study_run(b.job).answer["notes"]
+        study_run(b.job).answer = {}
 
 
 @pytest.mark.parametrize(

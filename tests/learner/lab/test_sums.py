@@ -6,9 +6,9 @@ import pytest
 import torch
 
 from learner.errors import LearnerError
+from learner.experiments.store.results import Results
 from learner.job.wires import with_wire
 from learner.lab import Conditions, Federation, Liars, Spec, build, run
-from learner.study.store.results import Results
 
 COMPLETE = {"gossip": {"topology": "complete"}}
 WHOLE = {"batch_size": 120}  # all records of a peer

@@ -6,7 +6,7 @@ import json
 import sys
 
 try:
-    from learner.study import __main__ as lab
+    from learner.experiments import __main__ as lab
 
     STORE = []
 except ImportError:  # 0410fba, which stores only together with a plot, and that takes long

@@ -10,14 +10,14 @@ from daemon.advice.headline import headline
 from daemon.job.monitors.constant_answer import NO_BETTER, ConstantAnswer
 from daemon.job.state.round_result import RoundResult
 from learner import lab
+from learner.experiments.commands.unattended import shown
+from learner.experiments.store.results import Results
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from learner.lab import Conditions, Federation, Liars
 from learner.lab.experiment import Spec, table
 from learner.metadata.constant_answer import is_ahead, shortfall
 from learner.protocol.messages import Evaluated, Scores
-from learner.study.commands.unattended import shown
-from learner.study.store.results import Results
 
 JOB = job_from_table({"training": {"rounds": 20}, "optimizer": {"lr": 0.1}}, source="job.toml")
 PENALISED = job_from_table({"optimizer": {"penalty": 40}}, source="job.toml")

@@ -1,0 +1,119 @@
+"""The control API's methods for a study's answer, and for the totals of an owner's script."""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import asdict
+from typing import Any
+
+import trio
+
+from daemon.control.declaring import method
+from daemon.control.errors import Code, RpcError, refused
+from daemon.job.local_job import LocalJob
+from daemon.results.stored_runs import StoredRuns
+from daemon.study.extension import study_run
+from daemon.study.totals.integers import WORD, TotalFailed
+from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer
+from learner.metadata.in_short import InShort, of_one_site, of_study, question
+from learner.schema import as_table
+
+WAIT_S = 2.0  # well below a client's timeout
+NO_FIGURE = "Training is finished, but this site has no figure on held-out records."
+NO_SCRIPT = (
+    "gossipd.total needs a job with study.sites and statistics.script (gossipd manual scripts)"
+)
+
+
+@method("job.results", read_only=True)
+async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
+    """The study's evaluation and statistics over all sites, of the current run or another one.
+
+    - `state`: none, not yet, computing, waiting, failed or done; `reason` says it in words
+    - `waits_for`: the sites that the next total needs; when done, those that have not ended yet
+    - `sites`, the number of their `totals`, and whether these were `masked`
+    - `records`, `evaluation` (docs/metrics.md), `regression` and the other statistics
+      (docs/statistics.md); null or empty until it is done
+    - `in_short`: the `question`, and the answer in up to three `sentences`, with `figures` and a
+      `tone`. Without an evaluation over all sites, a model's figures are this site's"""
+    study = study_run(job)
+    store = job.local.store
+    if study is None:
+        raise RpcError(Code.UNKNOWN_RUN, "there is no job yet, so there are no results")
+    if run in ("", study.run):
+        run, answer, stage = study.run, study.answer, study.stage()
+    elif answer := await store.in_thread(stored_answer, store, run):
+        stage = Stage("done")
+    else:
+        await StoredRuns(job).check(run)
+        stage = Stage("none", "this run has ended without an answer at this site")
+    empty: dict[str, Any] = {"records": None, "sites": [], "evaluation": None, "regression": []}
+    about = {"run": run, "waits_for": list(stage.waits_for)}
+    short = await _in_short(job, study, run, answer)
+    return empty | answer | asdict(stage) | about | {"in_short": short}
+
+
+async def _in_short(
+    job: LocalJob, study: StudyRun, run: str, answer: dict[str, Any]
+) -> dict[str, Any]:
+    found, progress = of_study(answer), job.local.progress
+    is_finished = run == progress.run and progress.state == "finished" and study.job.trains
+    if is_finished and not found.sentences and study.stage().state == "none":
+        found = of_one_site(progress.last or {}, progress.standing)
+        found = found if found.sentences else InShort([NO_FIGURE])
+    try:
+        asked = question(
+            as_table(study.job if run == study.run else await StoredRuns(job).job(run))
+        )
+    except RpcError:  # the answer outlives the checkpoints, which have the job
+        asked = ""
+    return {"question": asked, **asdict(found)}
+
+
+@method("job.total")
+async def total(
+    job: LocalJob, /, number: int, terms: str, label: str = "", run: str = ""
+) -> dict[str, Any]:
+    """Add this site's `terms` to the other sites', as gossipd.total does.
+
+    `terms` and `total` are little-endian int64 in base64. Totals have a `number` from 0, and the
+    same `label` at all sites. While `total` is null, `reason` says why: call again. From the second
+    total on, name the `run` of the first."""
+    try:
+        data = base64.b64decode(terms, validate=True)
+    except ValueError:
+        raise refused("terms must be base64") from None
+    if len(data) % WORD or not 0 <= number < 2**32:
+        raise refused("terms have 8 bytes each, and their number counts from 0")
+    with trio.move_on_after(WAIT_S):
+        while job.obstacle:
+            await job.local.news()
+        study = _of_script(job)
+        if run not in ("", study.run):
+            raise refused("the job was replaced after this script's first total; start it again")
+        try:
+            found = await study.total_for_script(number, data, label)
+        except TotalFailed as error:
+            raise refused(str(error)) from None
+        sites = list(study.group.sites)
+        return {"total": base64.b64encode(found).decode(), "run": study.run, "sites": sites}
+    return {"total": None, "reason": job.obstacle or _of_script(job).stage().reason}
+
+
+@method("job.end_totals")
+async def end_totals(job: LocalJob, /) -> dict[str, Any]:
+    """Tell the other sites that this site's script needs no more totals, if it has had any.
+
+    `waits_for` are the sites that may still need this daemon for their last one."""
+    study = _of_script(job)
+    if study.totals.count and not study.answer:
+        await study.end({})
+    return {"waits_for": list(study.stage().waits_for) if study.answer else []}
+
+
+def _of_script(job: LocalJob) -> StudyRun:
+    if (study := study_run(job)) is None or not study.job.statistics.script:
+        raise refused(NO_SCRIPT)
+    if not study.group.own:
+        raise refused(OUTSIDE)
+    return study

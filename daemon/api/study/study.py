@@ -1,0 +1,155 @@
+"""The control API's methods that post the current job again: to begin a study without some of its
+sites, and to train it anew.
+
+Rules kept here:
+- a repeat has another seed. That makes it a new training, also if it continues the last model, and
+  owners are asked once. With the same seed, a secure sum of other members would begin with the same
+  weights and nearly the same updates, which each learner refuses (`learner.sums.repeats`);
+- `training.min_peers` is lowered to the sites that are left, but a job for several sites is never
+  left to one;
+- an author's own job needs no approval, so only a job that may run here can be posted again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import replace
+from typing import Any
+
+from daemon.api.job.posting import post
+from daemon.control.declaring import method
+from daemon.control.errors import job_invalid, refused
+from daemon.job.local_job import LocalJob
+from daemon.job.posting.board import PostedJob
+from daemon.job.state.roster import Standing, fewest_sites, missing
+from daemon.study.extension import study_run
+from learner.job.sections.study import Study, check_study, site_name
+from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
+from learner.job.settings import Job
+from learner.metadata.answer import has_plain_totals
+from learner.schema import suggestion
+
+NO_ROSTER = "the job has no roster (study.sites), so it waits for no site"
+NO_MODEL = (
+    "the current version starts from fresh weights and has not begun, so it has no model to"
+    " continue: leave --continue out"
+)
+HAS_BEGUN = "the study has begun; to train it anew: gossipctl job repeat --without NAME"
+
+
+@method("job.begin")
+async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str, Any]:
+    """Let a study begin `without` some sites of its roster; by default those that are missing now.
+
+    That is a new version of the job. Owners who have approved the last one are asked again only if
+    `min_peers` had to be lowered, or totals would reveal more (`asks_again`).
+    The result is that of job.submit, with
+    `min_peers`, the `sites` for which the version waits, and those that it begins `without`."""
+    settings, progress = _posted(job).job, job.local.progress
+    study = settings.study
+    if not study.sites:
+        raise job_invalid(NO_ROSTER)
+    totals = study_run(job)
+    if progress.has_begun or (totals is not None and totals.group.keys):
+        raise refused(HAS_BEGUN)
+    names = _on_roster(without, study) if without else [s.name for s in missing(progress.roster)]
+    if not set(names) - set(study.without):
+        raise refused("the study does not wait for these sites; see: gossipctl status")
+    left_out = tuple(site for site in study.sites if site in (*names, *study.without))
+    changed = _for_sites(settings, replace(study, without=left_out))
+    loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
+    asks_again = (
+        changed.training != settings.training or loses_masks or job.board.changes_group(changed)
+    )
+    return await _post(job, changed) | {"without": list(left_out), "asks_again": asks_again}
+
+
+@method("job.repeat")
+async def repeat(
+    job: LocalJob, /, continues: bool = False, without: list[str] | None = None
+) -> dict[str, Any]:
+    """Train the job anew with today's sites and data. Earlier runs keep their models.
+
+    It begins with fresh weights, or with the last model if it `continues`. Sites that have joined
+    since are `added` to a roster. Those that have withdrawn, and those in `without`, are `dropped`.
+    The result is that of job.submit, with these two, `min_peers`, all `sites`, those of them that
+    are `away`, and the dropped ones that are `still_members`."""
+    posted, local = _posted(job), job.local
+    settings, study, roster = posted.job, posted.job.study, local.progress.roster
+    if without and not study.sites:
+        raise job_invalid(NO_ROSTER)
+    is_fresh = settings.training.start == "fresh" or posted.version == 1
+    if continues and roster and not local.progress.has_begun and is_fresh:
+        raise refused(NO_MODEL)
+    learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
+    new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
+    dropped = {site.name for site in roster if site.state is Standing.WITHDRAWN}
+    dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new))))
+    sites = tuple(site for site in (*study.sites, *new) if site not in dropped)
+    if study.sites:
+        settings = _for_sites(settings, replace(study, sites=sites, without=()))
+        if settings.model.site_intercepts and not continues:  # a continued model keeps its shape
+            settings = replace(settings, model=replace(settings.model, site_intercepts=sites))
+    else:
+        settings = _for_peers(settings, len(learners))
+    seed = int.from_bytes(hashlib.sha256(posted.run.encode()).digest()[:4]) >> 1
+    training = replace(settings.training, start="continue" if continues else "fresh")
+    return await _post(job, replace(settings, seed=seed, training=training)) | {
+        "continues": continues,
+        "added": [site for site in new if site in sites],
+        "dropped": [site for site in study.sites if site in dropped],
+        "still_members": sorted(dropped & {*map(local.sites.of, learners)}),
+        "away": [one.name for one in roster if one.name in sites and one.state is Standing.AWAY],
+    }
+
+
+def _posted(job: LocalJob) -> PostedJob:
+    """The current job. Raises RpcError unless this peer's owner may post it as its own."""
+    if (posted := job.posted) is None:
+        raise job_invalid("there is no job yet; submit one with: gossipctl job submit job.toml")
+    if posted.refused:
+        raise refused(posted.refused)
+    if reason := job.board.unapproved:
+        raise refused(f"{reason}; first look at it and approve it: gossipctl job approve")
+    return posted
+
+
+def _on_roster(typed: list[str], study: Study) -> list[str]:
+    """The names of these sites. Raises RpcError."""
+    names = [*map(site_name, typed)]
+    for name in names:
+        if name not in study.sites:
+            raise job_invalid(f"{name!r:.80} is not on the roster; {suggestion(name, study.sites)}")
+    return names
+
+
+def _for_sites(job: Job, study: Study) -> Job:
+    """The job with another roster. Raises RpcError if that is too short, or too long."""
+    count, before = len(study.expected), len(job.study.expected)
+    if count < (least := fewest_sites(job) if before > 1 else 1):
+        raise refused(
+            f"the job needs at least {least} sites, and {count} would be left. Invite another one"
+            " (gossipctl invite --site NAME), or change the job and submit it again"
+        )
+    if problems := check_study(study, "job"):
+        raise job_invalid(str(problems[0]))
+    wanted = job.training.min_peers
+    needs_all = job.privacy.secure_aggregation and wanted >= before
+    peers = min(count, MOST_MEMBERS) if needs_all else min(wanted, count)
+    return replace(job, study=study, training=replace(job.training, min_peers=peers))
+
+
+def _for_peers(job: Job, count: int) -> Job:
+    """The same for a job without a roster, which `count` peers can train now."""
+    peers = min(job.training.min_peers, max(count, fewest_sites(job)))
+    if job.privacy.secure_aggregation and whole_rounds(job, count):
+        peers = max(peers, min(count, MOST_MEMBERS))
+    return replace(job, training=replace(job.training, min_peers=peers))
+
+
+async def _post(job: LocalJob, settings: Job) -> dict[str, Any]:
+    return await post(job, settings) | {
+        "sites": list(settings.study.expected),
+        "min_peers": settings.peers_needed,
+        "fewest_sites": fewest_sites(settings),
+    }

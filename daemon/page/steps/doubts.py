@@ -1,0 +1,48 @@
+"""The owner's answers to doubts about a table (`learner.drafts.proposals.doubts`).
+
+Yes becomes a setting under [data], which ends the doubt. No holds for the chosen file alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from daemon.page.steps.state import Chosen, State, View
+
+ONLY_TWO = "No further spelling can be joined. Replace “{cell}” in your file, and choose it again."
+
+
+def unanswered(state: State) -> list[View]:
+    """The open doubts about those columns of the chosen data that the study uses."""
+    if (chosen := state.chosen) is None:
+        return []
+    found = [one for one in chosen.file.get("doubts", ()) if one["id"] not in chosen.dismissed]
+    if chosen.match:
+        return found
+    kinds = {one["heading"]: one["kind"] for one in (state.draft or {}).get("columns", ())}
+    if kinds and state.form.time:
+        kinds[state.form.censored_at] = "number"
+    return [one for one in found if kinds.get(one["heading"]) in one["kinds"]]
+
+
+def answered(chosen: Chosen, answers: Mapping[str, object]) -> Chosen:
+    """The data with these answers, by the doubts' ids. Raises ValueError with a message."""
+    known = {one["id"]: one for one in chosen.file.get("doubts", ())}
+    missing, values = (dict(chosen.given.get(key, {})) for key in ("missing", "values"))
+    dismissed = [*chosen.dismissed]
+    for key, is_so in answers.items():
+        if (doubt := known.get(key)) is None or not isinstance(is_so, bool):
+            raise ValueError("Answer one of the open questions with yes or no.")
+        heading, name, value = doubt["heading"], doubt["name"], doubt["value"]
+        if not is_so:
+            dismissed.append(key)
+        elif not value:
+            missing[heading] = [*missing.get(heading, ()), doubt["cell"]]
+        else:
+            words = values.get(name) or chosen.matching.get("values", {}).get(name, {})
+            if str(words.get(value, value)).casefold() != value.casefold():
+                raise ValueError(ONLY_TWO.format(**doubt))
+            values[name] = words | {value: doubt["cell"]}
+    given = chosen.given | {"missing": missing, "values": values}
+    return replace(chosen, given=given, dismissed=dismissed)

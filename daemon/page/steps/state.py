@@ -1,0 +1,151 @@
+"""What the owner has entered on the page, stored so that a reload or a restart loses nothing.
+
+The file has first rows and tickets. So only the owner can read it, and it lies among the uploads,
+which backups leave out.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+import trio
+
+from daemon.page.steps.uploads import ID, Uploads
+from daemon.storage import audit
+from learner.job.data_sources import missing_path, path_of, upload_with
+from learner.questions import DraftJob
+from overlay.identity.keys import write_secret
+
+log = logging.getLogger("gossipd")
+
+UNCLAIMED_S = 3600.0  # until then an upload may be arriving, or be for predictions
+
+View = dict[str, Any]  # goes to the page as it is
+
+
+@dataclass(frozen=True, slots=True)
+class Form:
+    """The page's inputs, also half-filled ones. Most are flags of `gossipd init`. Columns are named
+    by their headings. None of these names a file or code."""
+
+    ticket: str = ""
+    address: str = ""
+    outcome: str = ""
+    kind: Literal["", "category", "number"] = ""
+    classes: list[str] = field(default_factory=list)
+    time: str = ""
+    events: list[str] = field(default_factory=list)
+    since: str = ""
+    censored_at: str = ""
+    kinds: dict[str, str] = field(default_factory=dict)
+    descriptions: dict[str, str] = field(default_factory=dict)
+    units: dict[str, str] = field(default_factory=dict)
+    labels: dict[str, dict[str, str]] = field(default_factory=dict)
+    pretrained: bool = True
+    title: str = ""
+    purpose: str = ""
+    contact: str = ""
+    sites: list[str] = field(default_factory=list)
+    secure_aggregation: bool = False
+    epsilon: float = 0.0
+    statistics: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Chosen:
+    """Uploaded data that are not in use yet. `sheet` is that of a workbook, or the table in a
+    folder. `dismissed` are the ids of the doubts to which the owner has said no. The others are as
+    in `learner.questions.Shown`."""
+
+    upload: str
+    sheet: str = ""
+    given: View = field(default_factory=dict)
+    matching: View = field(default_factory=dict)
+    file: View = field(default_factory=dict)
+    match: View | None = None
+    dismissed: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Invited:
+    """A ticket that is not used yet, the JSON of its `job`, and the `study` of steps.status."""
+
+    ticket: str
+    job: str
+    study: View
+    site: str = ""  # that the mail addresses
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """`step` is the founder's, until the study is submitted. `invitations` are by their sites, and
+    for the `address` as the founder has typed it."""
+
+    revision: int = 0
+    form: Form = field(default_factory=Form)
+    step: str = "outcome"
+    invited: Invited | None = None
+    chosen: Chosen | None = None
+    draft: View | None = None
+    address: str = ""
+    invitations: dict[str, View] = field(default_factory=dict)
+    in_use: str = ""  # the upload with this peer's data
+    empty: list[str] = field(default_factory=list)  # the study's columns without a value in them
+
+    @property
+    def uploads(self) -> set[str]:
+        """The ids of those that are needed."""
+        return {self.in_use, self.chosen.upload if self.chosen else ""} - {""}
+
+
+class Steps:
+    """The state of one data directory. `busy` says what the holder of the `lock` does."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.uploads = Uploads(data_dir)
+        self.lock, self.busy = trio.Lock(), ""
+        self.drafted: tuple[DraftJob, str, View] | None = None  # between review and submission
+        self._file = self.uploads.folder / "steps.json"
+
+    @cached_property
+    def state(self) -> State:
+        """The current one."""
+        try:
+            return msgspec.convert(json.loads(self._file.read_bytes()), State)
+        except FileNotFoundError:
+            return State()
+        except (OSError, ValueError, msgspec.ValidationError) as error:
+            log.warning("%s cannot be read (%s), so the page's forms are empty", self._file, error)
+            return State()
+
+    def change(self, **changes: Any) -> None:
+        """Store other values of the state's fields. Raises OSError."""
+        state = replace(self.state, revision=self.state.revision + 1, **changes)
+        self._file.parent.mkdir(mode=0o700, exist_ok=True)
+        write_secret(self._file, json.dumps(asdict(state)).encode())
+        self.state = state
+
+    def tidy(self, source: str) -> None:
+        """At a start with these data, when no upload is arriving: delete all that are unused.
+        The one in use goes only if other data have replaced it, not after a typing error."""
+        in_use = upload.name if (upload := upload_with(path_of(source))) else ""
+        if in_use != self.state.in_use and path_of(source) and not missing_path(source):
+            self.state = replace(self.state, in_use=in_use, empty=[])
+        self.delete_unused({folder.name for folder in self.uploads.folder.glob("*")})
+
+    def delete_unused(self, before: set[str]) -> None:
+        """Delete the uploads that were needed only `before`, and old ones that never were."""
+        for folder in self.uploads.folder.glob("*"):
+            if ID.fullmatch(folder.name) and folder.name not in self.state.uploads:
+                with suppress(FileNotFoundError):  # a download has deleted it meanwhile
+                    if folder.name in before or time.time() - folder.stat().st_mtime > UNCLAIMED_S:
+                        audit.note(self.uploads.folder.parent, "upload.delete", upload=folder.name)
+                        self.uploads.remove(folder.name)

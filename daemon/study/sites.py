@@ -1,0 +1,90 @@
+"""The table of all sites whose owners show their figures, and its total.
+
+Rules kept here:
+- the total is of what all members see, so it is the same at each of them;
+- it is of one metric, and all its figures are of the same sites. It leaves out sites of earlier
+  releases, whose models were chosen on the records that report them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import msgspec
+
+from daemon.job.local_job import LocalJob
+from daemon.job.state.topics import RESULTS
+from daemon.study import comparisons
+from daemon.study.shown_figures import Main, Result
+from daemon.study.site_mean import Estimate, Part, total
+
+FIGURES = ("constant", "alone", "last", "at_home", "gain")  # of `Main`
+
+
+def table(job: LocalJob) -> list[dict[str, Any]]:
+    """The sites of the current run whose figures this peer's owner can see, by name."""
+    local, me, shown = job.local, job.local.overlay.my_id, _shown(job)
+    found = dict(shown)
+    if (own := comparisons.newest(job)) is not None and not own.is_outdated:
+        found[me] = own.result
+    sites = [
+        {
+            "peer": peer,
+            "name": local.name_of(peer),
+            "self": peer == me,
+            "shown": peer in shown,
+            "too_good": result.is_too_good,
+            **msgspec.to_builtins(result),
+        }
+        for peer, result in found.items()
+    ]
+    return sorted(sites, key=lambda site: (site["name"], site["peer"]))
+
+
+def all_together(job: LocalJob) -> dict[str, Any] | None:
+    """The total of the sites that show their figures; None if fewer than two of them count."""
+    counted = {
+        peer: (result, result.main)
+        for peer, result in sorted(_shown(job).items())
+        if result.main is not None and result.records and _is_complete(result.main)
+    }
+    metrics = Counter(main.metric for _, main in counted.values())
+    if max(metrics.values(), default=0) < 2:
+        return None
+    metric = metrics.most_common(1)[0][0]
+    counted = {peer: pair for peer, pair in counted.items() if pair[1].metric == metric}
+    sites = list(counted.values())
+
+    def of_all(name: str) -> Estimate | None:
+        parts = [Part(getattr(main, name), one.records, main.is_common) for one, main in sites]
+        return total(parts) if all(_has_interval(part.estimate) for part in parts) else None
+
+    common = [one.records for one, main in sites if main.is_common]
+    return {
+        "metric": metric,
+        "peers": list(counted),
+        "records": sum(one.records for one, _ in sites) - sum(common) + max(common, default=0),
+        "is_common": len(common) > 1,
+        "rounds": sorted({one.round for one, _ in sites}),
+        **{name: msgspec.to_builtins(of_all(name)) for name in FIGURES},
+    }
+
+
+def _is_complete(main: Main) -> bool:
+    return all(map(_has_interval, (main.alone, main.last, main.gain)))
+
+
+def _has_interval(estimate: Estimate | None) -> bool:
+    return estimate is not None and estimate.low is not None and estimate.high is not None
+
+
+def _shown(job: LocalJob) -> dict[str, Result]:
+    """What members show of the current run, by their ids."""
+    found = {}
+    for notice in job.notices.about(RESULTS, job.local.progress.run):
+        try:
+            found[notice.peer] = msgspec.json.decode(notice.text, type=Result)
+        except (msgspec.DecodeError, ValueError):  # made up, or of a later version
+            continue
+    return found

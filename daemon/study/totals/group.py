@@ -1,0 +1,132 @@
+"""The fixed group of a run's totals: the study's expected sites, each with one key.
+
+Rules kept here:
+- a site tells its public key in a signed notice when it is ready for totals. The keys of all sites
+  are stored before the first total, and never change. So no two totals differ by a site;
+- a member that replaces a site's has another key, and cannot go on with that site's totals;
+- with secure aggregation, the owner's approved members must make up the smallest group;
+- a notice says that its site has failed, but not why: the reason may quote its data.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+from typing import Annotated, Any
+
+import msgspec
+import trio
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from daemon.job.posting.board import PostedJob
+from daemon.job.posting.notices import Notices
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.topics import TOTALS
+from daemon.study.totals.integers import TotalFailed, cut
+from daemon.study.totals.journal import Journal
+from learner.protocol.sums import KEY_BYTES
+
+LAST_GROUP = "totals_with"  # in the store: the sites of the last group, with commas
+REPEAT = "begin anew: gossipctl job repeat"
+
+
+class SiteState(msgspec.Struct, frozen=True):
+    """A site's notice. `group` is the digest of all keys, once it has stored them. `ended_after`
+    so many totals, it needs no more."""
+
+    key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
+    group: str = ""
+    ended_after: int | None = None
+    has_failed: bool = False
+
+
+class FixedGroup:
+    """The sites of one run. `keys` is empty until `join` has returned."""
+
+    def __init__(
+        self, local: LocalPeer, notices: Notices, posted: PostedJob, journal: Journal
+    ) -> None:
+        self._local, self._notices, self._journal = local, notices, journal
+        self._needs_approval = posted.job.privacy.secure_aggregation
+        self.run, self.sites = posted.run, posted.job.study.expected
+        self.keys: list[bytes] = []
+
+    def member(self, site: str) -> str:
+        """The id of a site's member; '' unless it has exactly one."""
+        members = self._local.sites.members_of(site)
+        return members[0] if len(members) == 1 else ""
+
+    def site_of(self, peer: str) -> str:
+        """'' for a member outside the group."""
+        return next((site for site in self.sites if self.member(site) == peer), "")
+
+    @property
+    def own(self) -> str:
+        """This peer's site, as in `site_of`."""
+        return self.site_of(self._local.overlay.my_id)
+
+    @property
+    def digest(self) -> str:
+        """Names the run and the keys."""
+        return hashlib.sha256(self.run.encode() + b"".join(self.keys)).hexdigest()
+
+    def states(self) -> dict[str, SiteState]:
+        """What each site has told, in the group's order."""
+        told = {}
+        for notice in self._notices.about(TOTALS, self.run):
+            with contextlib.suppress(msgspec.DecodeError):  # then its site is waited for
+                told[notice.peer] = msgspec.json.decode(notice.text, type=SiteState)
+        return {site: told.get(self.member(site), SiteState()) for site in self.sites}
+
+    def tell(self, **changes: Any) -> None:
+        """Change this site's notice."""
+        last = self.states().get(self.own, SiteState())
+        is_current = self._local.progress.run == self.run
+        if is_current and (state := msgspec.structs.replace(last, **changes)) != last:
+            text = msgspec.json.encode(state).decode()
+            self._notices.send(self._notices.signed(TOTALS, text, run=self.run), at_once=True)
+            self._local.touch()
+
+    async def join(self) -> X25519PrivateKey:
+        """Wait until the group is fixed, and return this site's secret. Raises TotalFailed,
+        OSError."""
+        journal, in_thread = self._journal, trio.to_thread.run_sync
+        if len(self.sites) < (least := 3 if self._needs_approval else 2):
+            raise TotalFailed(f"this job's totals need {least} sites; add some to study.sites")
+        stored = await in_thread(journal.keep_first, "secret", os.urandom(KEY_BYTES))
+        secret = X25519PrivateKey.from_private_bytes(stored)
+        self.tell(key=secret.public_key().public_bytes_raw())
+        if not (keys := await in_thread(journal.read, "keys")):
+            while self.without_key() or self.lacks_approval:
+                await self._local.news()
+            keys = b"".join(state.key for state in self.states().values())
+            self._local.remember({LAST_GROUP: ",".join(self.sites)})
+            await in_thread(journal.keep_first, "keys", keys)
+        self.keys = cut(keys, len(self.sites))
+        self.tell(group=self.digest)
+        return secret
+
+    def without_key(self) -> list[str]:
+        """The sites that are not ready for totals."""
+        return [site for site, state in self.states().items() if len(state.key) != KEY_BYTES]
+
+    @property
+    def lacks_approval(self) -> bool:
+        """Whether too few of the sites' members count for this owner."""
+        approvals = self._local.approvals
+        if not self._needs_approval or approvals.named is None:
+            return False
+        needed = min(approvals.current.smallest, len(self.sites))
+        return len(approvals.named & {*map(self.member, self.sites)}) < needed
+
+    def check(self, number: int) -> None:
+        """Raises TotalFailed if the total with this number, from 0, can never be completed."""
+        for key, (site, state) in zip(self.keys, self.states().items(), strict=True):
+            if state.key not in (b"", key) or state.group not in ("", self.digest):
+                raise TotalFailed(f"a site's member was replaced after the first total; {REPEAT}")
+            if state.ended_after is not None and state.ended_after <= number:
+                raise TotalFailed(
+                    f"{site} has ended after {state.ended_after} totals, and this site asks for"
+                    f" more; run the same program at all sites, and {REPEAT}"
+                )

@@ -1,0 +1,269 @@
+"""Compute a run's answer from totals, whose terms come from the learner or the owner's script.
+
+Rules kept here:
+- a new learner or script begins at the first total, and gets the stored ones again;
+- a site that fails tells the others. They go on waiting, because its owner may mend it;
+- the answer is stored before this site says that it has ended;
+- until all sites have ended, this one keeps its totals and links to all, whatever the topology.
+  A script's totals stay until the next run, because they are all that is left of its answer.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from daemon.job.exchange.mixing_graph import topology_of
+from daemon.job.posting.board import PostedJob
+from daemon.job.posting.notices import Notices
+from daemon.job.processes.learner_process import Learner, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.roster import Standing
+from daemon.storage.job_store import JobStore
+from daemon.storage.store import StoreFailed
+from daemon.study.totals.exchange import Totals
+from daemon.study.totals.group import FixedGroup
+from daemon.study.totals.integers import TotalFailed
+from daemon.study.totals.journal import Journal
+from learner.metadata.answer import has_answer, has_totals
+from learner.protocol.messages import Compute, Computed, TakeTotal
+from overlay.topology.mixing_graph import Choice
+
+log = logging.getLogger("gossipd.train")
+
+AGAIN = "to try again: gossipctl train stop, then gossipctl train start"
+NOT_ASKED = "the job asks for no evaluation or statistics; gossipd init --sites drafts them"
+OUTSIDE = "this member is not among those that compute the totals; ask a site of the study"
+NEVER_WITHOUT = "they go on when all sites are there"
+OTHERWISE = ". Otherwise: gossipctl job repeat --without NAME"
+
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """See the method job.results. `reason` is 'what is so; what to do'."""
+
+    state: str
+    reason: str = ""
+    waits_for: tuple[str, ...] = ()
+
+
+def stored_answer(store: JobStore, run: str) -> dict[str, Any]:
+    """As in `learner.metadata.answer`; empty if there is none."""
+    answer: dict[str, Any] = json.loads(store.get(_key(run), "{}"))
+    return answer
+
+
+def job_key(run: str) -> str:
+    """Where the store has the job of an answered run that has no checkpoint to hold it."""
+    return f"record job {run}"
+
+
+def _key(run: str) -> str:
+    return f"record answer {run}"
+
+
+class StudyRun:
+    """The totals and the answer of one posted job, across the restarts of its learner."""
+
+    def __init__(self, local: LocalPeer, notices: Notices, posted: PostedJob, folder: Path) -> None:
+        self._local, self.job, self.run = local, posted.job, posted.run
+        self._journal = Journal(folder, posted.run)
+        self.group = FixedGroup(local, notices, posted, self._journal)
+        self.totals = Totals(local, self.group, self._journal)
+        self._take(stored_answer(local.store, posted.run))
+        self._failure = ""
+        self._scope = trio.CancelScope()
+        self._asked: tuple[int, bytes, str] | None = None  # by the script
+        self._given: bytes | TotalFailed | None = None  # to it
+
+    def _take(self, answer: dict[str, Any]) -> None:
+        self.answer = answer
+        if answer.get("standing") == "ahead":
+            self._local.progress.ahead_in = self.run
+            self._local.progress.follow_study()
+
+    # In the background.
+
+    async def keep(self) -> None:
+        """Keep the links and the journal as long as they are needed. Returns after `close`."""
+        with self._scope:
+            await self._tidy(is_needed=True)
+            async with trio.open_nursery() as nursery:
+                if self.job.statistics.script:
+                    nursery.start_soon(self._serve_script)
+                if has_totals(self.job):
+                    await self._link_until_all_end()
+                    await self._tidy(is_needed=self.job.statistics.script)
+                await trio.sleep_forever()
+
+    def close(self) -> None:
+        """Another run has begun."""
+        self._scope.cancel()
+
+    async def _link_until_all_end(self) -> None:
+        overlay, group, has_changed = self._local.overlay, self.group, False
+        while not self._scope.cancel_called and self._unfinished():
+            if self.answer:
+                group.tell(ended_after=self.answer["totals"])
+            is_fixed = group.own and group.states()[group.own].group
+            if is_fixed and self.job.gossip.topology != "complete":
+                if overlay.graph.choice != Choice("complete"):
+                    overlay.set_topology(Choice("complete"))
+                has_changed = True
+            await self._local.news()
+        if has_changed and not self._scope.cancel_called:
+            overlay.set_topology(topology_of(self.job.gossip))
+
+    async def _tidy(self, *, is_needed: bool) -> None:
+        try:
+            await trio.to_thread.run_sync(lambda: self._journal.tidy(is_needed=is_needed))
+        except OSError as error:
+            log.warning("totals that are no longer needed cannot be removed: %s", error)
+
+    def _unfinished(self) -> tuple[str, ...]:
+        return tuple(site for site, one in self.group.states().items() if one.ended_after is None)
+
+    # Terms from the learner.
+
+    @property
+    def needs_learner(self) -> bool:
+        """Whether this site has yet to compute the job's evaluation or statistics."""
+        return has_answer(self.job) and not (self.answer or self._failure or self._is_outside)
+
+    def try_again(self) -> bool:
+        """Forget a failure. Returns whether there was one."""
+        if has_failed := bool(self._failure):
+            self._fail("")
+        return has_failed
+
+    async def compute(self, learner: Learner) -> None:
+        """Wait for the end of training, and compute the answer. Raises LearnerDied."""
+        if self.answer or not has_answer(self.job):
+            return
+        local, group = self._local, self.group
+        self._fail("")
+        while self._is_outside or not self._is_due:
+            await local.news()
+        try:
+            await self.totals.join()
+            first = Compute(group.sites, group.sites.index(group.own), local.least_records)
+            (reply, terms), number = await learner.call(first, Computed), 0
+            while not reply.answer:
+                total = await self.totals.add(number, bytes(terms))
+                reply, terms = await learner.call(TakeTotal(), Computed, [total])
+                number += 1
+            await self.end(json.loads(reply.answer))
+        except TotalFailed as error:
+            self._fail(str(error))
+        except (LearnerFailed, StoreFailed, OSError) as error:
+            self._fail(f"{error}; {AGAIN}")
+
+    @property
+    def _is_due(self) -> bool:
+        progress = self._local.progress
+        if not self.job.trains:
+            return progress.has_begun or self.job.statistics.script
+        is_alone_for_good = progress.state == "finished alone" and not progress.may_resume
+        return progress.state == "finished" or is_alone_for_good
+
+    @property
+    def _is_outside(self) -> bool:
+        """Also true of a member that has replaced another one after the end."""
+        states, own = self.group.states(), self.group.own
+        if not own or states[own].key or not any(one.ended_after for one in states.values()):
+            return not own
+        return not self.answer and not self._journal.has("keys")
+
+    async def end(self, answer: dict[str, Any]) -> None:
+        """This site needs no more totals. Raises StoreFailed."""
+        sites, store, count = self.group.sites, self._local.store, self.totals.count
+        answer = answer | {"sites": list(sites), "masked": len(sites) > 2, "totals": count}
+        kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
+        await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
+        self._take(answer)
+        self.group.tell(ended_after=count)
+        self._local.report("study.answered", {"run": self.run, "totals": count})
+
+    def _fail(self, reason: str) -> None:
+        self._failure = reason
+        self.group.tell(has_failed=bool(reason))
+        if reason:
+            self._local.report("study.failed", {"run": self.run, "reason": reason})
+
+    # Terms from a script.
+
+    async def total_for_script(self, number: int, terms: bytes, label: str) -> bytes:
+        """As `Totals.add`, but the work goes on if the caller is cancelled. Raises TotalFailed."""
+        asked = number, terms, label
+        if self._asked != asked:
+            self._asked, self._given = asked, None
+            self._local.touch()
+        while self._given is None or self._asked != asked:
+            await self._local.news()
+        given, self._asked, self._given = self._given, None, None
+        if isinstance(given, TotalFailed):
+            raise given
+        return given
+
+    async def _serve_script(self) -> None:
+        while True:
+            asked = self._asked
+            async with trio.open_nursery() as nursery:
+                if asked is not None:
+                    nursery.start_soon(self._add_for_script, asked)
+                while self._asked is asked:
+                    await self._local.news()
+                nursery.cancel_scope.cancel()
+
+    async def _add_for_script(self, asked: tuple[int, bytes, str]) -> None:
+        self._fail("")
+        given: bytes | TotalFailed
+        try:
+            given = await self.totals.add(*asked)
+        except (TotalFailed, OSError) as error:
+            given = TotalFailed(str(error))
+            self._fail(str(error))
+        if self._asked is asked:
+            self._given = given
+            self._local.touch()
+
+    # For the owner.
+
+    def stage(self) -> Stage:
+        """How far the answer is."""
+        group = self.group
+        if self.answer:
+            reason = "the owners' script has computed its own totals, and has the results"
+            return Stage("done", reason * self.job.statistics.script, self._unfinished())
+        if not has_totals(self.job) or self._is_outside:
+            return Stage("none", OUTSIDE if has_totals(self.job) else NOT_ASKED)
+        if self._failure:
+            return Stage("failed", f"the study's totals have failed here: {self._failure}")
+        if failed := tuple(site for site, one in group.states().items() if one.has_failed):
+            remedy = "gossipctl status at that site says why, and what to do"
+            return Stage(
+                "failed", f"the totals have failed at {', '.join(failed)}; {remedy}", failed
+            )
+        if not self._is_due and not self.job.statistics.script:
+            reason = "training has not ended" if self.job.trains else "the study has not begun"
+            return Stage("not yet", f"{reason}; see: gossipctl status")
+        awaited = tuple(sorted(self.totals.awaited) if group.keys else group.without_key())
+        if absent := [f"{site} ({why})" for site in awaited if (why := self._why_absent(site))]:
+            reason = f"the study's totals wait for {', '.join(absent)}; {NEVER_WITHOUT}"
+            reason += OTHERWISE * (len(group.sites) - len(absent) >= 2)
+            return Stage("waiting", reason, awaited)
+        if not group.keys and group.lacks_approval:
+            return Stage("waiting", "too few sites count for you; run: gossipctl job approve")
+        count = self.totals.count  # 0 until a restarted learner or script has replayed one
+        reason = "the sites compute the study's totals" + f"; {count} are complete" * bool(count)
+        reason += f", and the next needs {', '.join(awaited)}" * bool(awaited)
+        return Stage("computing", reason, awaited)
+
+    def _why_absent(self, name: str) -> str:
+        roster = self._local.progress.roster
+        return next((s.state for s in roster if s.name == name and s.state != Standing.READY), "")

@@ -1,0 +1,81 @@
+"""`gossipd lab line`: the loss on the straight line between any two stored models."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from pathlib import Path
+
+from torch import Tensor
+
+from learner.errors import LearnerError
+from learner.experiments.commands import MODEL_HELP
+from learner.experiments.commands.stored_runs import open_results
+from learner.experiments.landscape import lines
+from learner.experiments.landscape.evaluator import Evaluator
+from learner.experiments.report.curves import DOTS_PER_INCH, figure
+from learner.experiments.report.words import aligned, number
+from learner.experiments.store.results import Results, StoredRun
+
+MODEL = re.compile(r"(?P<run>[^:@]+)(:(?P<peer>\d+))?(@(?P<round>\d+))?")
+
+
+def line(given: argparse.Namespace) -> int:
+    """Print the loss at points of the line, and its barriers."""
+    results = open_results(given)
+    (first, one), (second, other) = (_model(results, name) for name in given.models)
+    evaluator = Evaluator(first.job, first.spec.data_dir)
+    if Evaluator(second.job, second.spec.data_dir).layout != evaluator.layout:
+        message = (
+            f"{given.models[0]} and {given.models[1]} are different networks: no line joins them"
+        )
+        raise LearnerError("job", message)
+    samples = evaluator.samples(given.on, given.samples)
+    whole = lines.line(evaluator, one, other, samples)
+    by_layer = lines.layer_lines(evaluator, one, other, samples)
+    steps = len(whole.losses) - 1
+    print(aligned([
+        ["part of the way, %", *(f"{100 * k / steps:.0f}" for k in range(steps + 1))],
+        ["loss, nats", *map(number, whole.losses)],
+    ]))  # fmt: skip
+    print(f"barrier: {number(whole.barrier)} nats, on {len(samples[1])} samples ({given.on})")
+    for layer, found in by_layer.items():
+        print(f"barrier of layer {layer}: {number(found.barrier)}")
+    if given.png:
+        _draw(given.png, " to ".join(given.models), {"all layers": whole, **by_layer})
+        print(given.png)
+    return 0
+
+
+def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
+    """A run, and one of its stored models: float32 [d]."""
+    found = MODEL.fullmatch(name)
+    if found is None:
+        raise LearnerError("job", f"{name!r} names no model; write {MODEL_HELP}")
+    run = results.find(found["run"])[-1]
+    rounds = results.snapshot_rounds(run)
+    round = int(found["round"] or rounds[-1])
+    if round not in rounds:
+        known = ", ".join(map(str, rounds))
+        raise LearnerError("job", f"run {run.run} has no models of round {round}, but of {known}")
+    shot = results.snapshot(run, round)
+    if found["peer"] is None:
+        return run, shot.mixed.mean(0)
+    if int(found["peer"]) >= len(shot.local):
+        message = f"run {run.run} has the peers 0 to {len(shot.local) - 1}, not {found['peer']}"
+        raise LearnerError("job", message)
+    return run, shot.local[int(found["peer"])]
+
+
+def _draw(path: Path, title: str, found: dict[str, lines.Line]) -> None:
+    drawn = figure(size=(6, 4))
+    axes = drawn.subplots()
+    for place, (name, one) in enumerate(found.items()):
+        shares = [k / (len(one.losses) - 1) for k in range(len(one.losses))]
+        axes.plot(shares, one.losses, label=name, color="black" if place == 0 else None,
+                  linewidth=2 if place == 0 else 1)  # fmt: skip
+    axes.set_xlabel("part of the way")
+    axes.set_ylabel("loss, nats")
+    axes.set_title(title, fontsize=9)
+    axes.legend(fontsize=7, frameon=False)
+    drawn.savefig(path, dpi=DOTS_PER_INCH)

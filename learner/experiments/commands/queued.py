@@ -1,0 +1,105 @@
+"""`gossipd lab run`: one experiment file, or a queue of several.
+
+Rules kept for a queue:
+- all files are checked before the first runs, as far as that needs no data. If one has a mistake,
+  all mistakes are printed and nothing runs;
+- an experiment that fails, for whatever reason, does not stop the following ones;
+- each table is printed as soon as it is there, and the last line names the files that failed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sqlite3
+import sys
+import traceback
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from learner.errors import LearnerError
+from learner.experiments.commands import EXIT_REFUSED, EXIT_USAGE, STORE
+from learner.experiments.commands.unattended import Options, Plan, run_experiment, run_plan
+from learner.experiments.store.results import Results
+from learner.schema import Problem, SchemaError
+
+
+def run(given: argparse.Namespace) -> int:
+    """`gossipd lab run`. Returns the exit status."""
+    options = Options(
+        folder=given.out or STORE,
+        again=given.again,
+        workers=given.workers,
+        threads=given.threads,
+        device=given.device,
+        engine=given.engine,
+        data_dir=given.data_dir,
+        is_quiet=given.quiet or given.json,
+        has_files=given.out is not None,
+    )
+    if len(given.files) == 1:
+        found = run_experiment(given.files[0], options)
+        print(json.dumps(found.as_dict()) if given.json else found)
+        return 0
+    plans, mistakes = _checked(given.files, options.data_dir)
+    if mistakes:
+        print(*mistakes.values(), sep="\n", file=sys.stderr)
+        print(f"nothing has run; correct {_named(list(mistakes))}", file=sys.stderr)
+        return EXIT_USAGE
+    Results(options.folder)  # a store that cannot be opened would fail them all
+    failed = _run_queue(plans, options, as_json=given.json)
+    if failed:
+        message = f"{len(failed)} of {len(plans)} experiments failed: {_named(failed)}"
+        print(message, file=sys.stderr)
+    return EXIT_REFUSED if failed else 0
+
+
+def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[Plan], dict[Path, str]]:
+    """The experiments that can be queued, and what is wrong with each other file."""
+    plans: dict[str, Plan] = {}
+    mistakes = {}
+    for file in files:
+        try:
+            plan = Plan.of(file, data_dir)
+            for spec in plan.todo:
+                spec.conditions.check(spec.job.partition.parts)
+                spec.liars.check(spec.job.partition.parts)
+        except SchemaError as error:
+            mistakes[file] = str(error)
+        except (LearnerError, OSError) as error:
+            mistakes[file] = f"{file}: {error}"
+        else:
+            name = plan.experiment.name
+            if (first := plans.setdefault(name, plan)) is not plan:
+                message = f"{first.file} is also called {name!r}, so reports would mix their runs"
+                hint = 'give each file once, and each its own name = "…"'
+                mistakes[file] = str(Problem(str(file), "name", message, hint))
+    return list(plans.values()), mistakes
+
+
+def _run_queue(plans: Sequence[Plan], options: Options, *, as_json: bool) -> list[Path]:
+    """Run all experiments and print their results. Returns the files of those that failed."""
+    failed = []
+    for number, plan in enumerate(plans, 1):
+        head = {"file": str(plan.file), "experiment": plan.experiment.name}
+        if not as_json:
+            title = f"{plan.file}: {plan.experiment.name} ({number} of {len(plans)})"
+            print(title if number == 1 else f"\n{title}", flush=True)
+        try:
+            found = run_plan(plan, replace(options, plot=f"plot-{number}.png"))
+        except Exception as error:  # also of the user's own code, and a worker that was killed
+            reason = str(error)
+            if not isinstance(error, LearnerError | SchemaError | OSError | sqlite3.Error):
+                traceback.print_exc()
+                reason = f"{type(error).__name__}: {error}"
+            failed.append(plan.file)
+            print(f"{plan.file}: {reason}", file=sys.stderr)
+            print(json.dumps(head | {"error": reason}) if as_json else "failed", flush=True)
+        else:
+            print(json.dumps(head | found.as_dict()) if as_json else found, flush=True)
+    return failed
+
+
+def _named(files: Sequence[Path]) -> str:
+    return ", ".join(map(str, files))

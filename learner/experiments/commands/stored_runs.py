@@ -1,0 +1,161 @@
+"""The commands of `gossipd lab` for stored results; each returns the exit status."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shlex
+import sys
+import time
+from pathlib import Path
+
+from gossipd.tasks.metrics import shown, title_of
+from learner.errors import LearnerError
+from learner.experiments.landscape import drawing
+from learner.experiments.report.words import aligned, number, percent
+from learner.experiments.store.export import write_csv, write_parquet
+from learner.experiments.store.results import Results, StoredRun
+from learner.lab.run import Outcome
+from learner.schema import flat
+
+
+def open_results(given: argparse.Namespace) -> Results:
+    folder: Path = given.out
+    if not (folder / "results.sqlite").exists():
+        raise LearnerError("job", f"there are no results in {folder}: gossipd lab run FILE")
+    return Results(folder)
+
+
+def _found(given: argparse.Namespace, results: Results) -> list[StoredRun]:
+    found = [run for name in given.runs for run in results.find(name)]
+    return list({run.run: run for run in found}.values())
+
+
+def list_runs(given: argparse.Namespace) -> int:
+    """`gossipd lab list`."""
+    results = open_results(given)
+    rows = [
+        [
+            str(run.run), run.key, run.experiment, run.spec.label or run.spec.kind,
+            str(run.spec.job.seed), "diverged" if run.error else percent(run.accuracy),
+            str(run.spec.snapshots or ""), _moment(run.ended),
+        ]
+        for run in results.runs()
+    ]  # fmt: skip
+    print(
+        aligned(
+            [["run", "key", "experiment", "what", "seed", "accuracy", "models", "ended"], *rows]
+        )
+    )
+    for run, why in results.unreadable().items():
+        print(f"run {run} is not shown: {why}", file=sys.stderr)
+    return 0
+
+
+def _moment(unix_s: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_s))
+
+
+def show(given: argparse.Namespace) -> int:
+    """`gossipd lab show`."""
+    results = open_results(given)
+    for run in _found(given, results):
+        outcome = results.outcome(run.key) if run.key else None
+        print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
+        print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
+        print(f"job: {run.spec.job.to_json()}")
+        if run.error:
+            print(f"ended early: {run.error}")
+        if outcome is not None and outcome.rounds:
+            last = outcome.rounds[-1]
+            accuracies = " ".join(percent(value) for value in last.accuracy)
+            print(f"round {last.round}: accuracy of each peer in percent: {accuracies or '–'}")
+            _show_metrics(outcome)
+            if outcome.bytes_sent:
+                print(f"masked sums: a peer has sent at most {outcome.bytes_sent:,} bytes")
+        for round, measures in results.measures(run.run).items():
+            _show_measures(round, measures)
+        print()
+    return 0
+
+
+def _show_metrics(outcome: Outcome) -> None:
+    """The peers' mean figures beside those of the constant answer."""
+    rows = [
+        [title_of(name), shown(name, value), shown(name, outcome.constant[name])]
+        for name, value in outcome.metrics.items()
+        if name in outcome.constant
+    ]
+    if rows:
+        print(aligned([["figure", "mean of the peers", "constant answer"], *rows]))
+    if outcome.warning:
+        print(outcome.warning)
+
+
+def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
+    rows = [[name, *map(number, values)] for name, values in measures.items() if len(values) > 1]
+    if rows:
+        peers = [f"peer {k}" for k in range(max(len(row) for row in rows) - 1)]
+        print(aligned([[f"in round {round}", *peers], *rows]))
+    for name, values in measures.items():
+        if len(values) == 1:
+            print(f"{name}: {number(values[0])}")
+
+
+def compare(given: argparse.Namespace) -> int:
+    """`gossipd lab compare`: the settings that differ, and the figures."""
+    runs = _found(given, open_results(given))
+    settings = [flat({"kind": run.spec.kind, **json.loads(run.spec.job.to_json())}) for run in runs]
+    names = list(dict.fromkeys(name for one in settings for name in one))
+    different = [name for name in names if len({str(one.get(name)) for one in settings}) > 1]
+    rows = [[name, *(str(one.get(name, "")) for one in settings)] for name in different]
+    rows.append(["accuracy", *(percent(run.accuracy) for run in runs)])
+    rows.append(["seconds", *(f"{run.seconds:.1f}" for run in runs)])
+    print(aligned([["", *(f"run {run.run}" for run in runs)], *rows]))
+    return 0
+
+
+def delete(given: argparse.Namespace) -> int:
+    """`gossipd lab delete`."""
+    results = open_results(given)
+    runs = _found(given, results)
+    results.delete(runs)
+    print(f"deleted {len(runs)} runs")
+    return 0
+
+
+def export(given: argparse.Namespace) -> int:
+    """`gossipd lab export`."""
+    results = open_results(given)
+    for path in write_csv(results) if given.format == "csv" else write_parquet(results):
+        print(path)
+    return 0
+
+
+def landscape(given: argparse.Namespace) -> int:
+    """`gossipd lab landscape`."""
+    from learner.experiments.report.contours import draw
+
+    results = open_results(given)
+    run = results.find(given.run)[-1]
+    began = time.perf_counter()
+    found = drawing.compute(
+        results, run, given.kind, on=given.on, size=given.size, samples=given.samples
+    )
+    path = given.png or given.out / f"landscape-{run.run}-{given.kind}.png"
+    draw(path, f"{run.experiment}: {run.spec.label or run.spec.kind}", found)
+    seconds = time.perf_counter() - began
+    print(f"{path}: {found.evaluated} of {given.size**2} points evaluated, {seconds:.0f} s")
+    return 0
+
+
+def report(given: argparse.Namespace) -> int:
+    """`gossipd lab report`."""
+    from learner.experiments.report.page import write
+
+    results = open_results(given)
+    names = given.experiment or list(dict.fromkeys(run.experiment for run in results.runs()))
+    command = shlex.join(["gossipd", "lab", "report", *given.experiment, "--out", str(given.out)])
+    write(given.html, results, names, command)
+    print(given.html)
+    return 0

@@ -1,0 +1,269 @@
+"""Do all that an experiment file asks for, and go on where an earlier call was interrupted.
+
+Rules kept here:
+- a run is stored as soon as it has ended, and is not computed again (`store.reuse`);
+- then the measures and landscapes that are missing are computed from the stored models.
+"""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from gossipd.printable import unescaped
+from gossipd.tasks.metrics import title_of
+from learner.experiments.landscape import drawing
+from learner.experiments.landscape.evaluator import Evaluator
+from learner.experiments.landscape.measures import measure_clients
+from learner.experiments.report.curves import plot
+from learner.experiments.report.words import aligned, number, percent
+from learner.experiments.store.export import write_parquet
+from learner.experiments.store.identity import Keys
+from learner.experiments.store.results import Results, StoredRun
+from learner.experiments.store.reuse import find_stored
+from learner.job.toml_files import read_text
+from learner.lab.experiment import Experiment, Line, Spec, load, run_spec, specs, table
+from learner.lab.queue import Engine, completed
+from learner.lab.run import Outcome, Snapshot, torch_threads
+
+LOADED_ROUNDS = 16  # whose models are in memory at a time
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """`again`: also repeat stored runs; `has_files`: also write Parquet files and the `plot`."""
+
+    folder: Path
+    again: bool = False
+    workers: int = 0
+    threads: int = 1
+    device: str = "auto"
+    engine: Engine = "local"
+    data_dir: str = ""
+    is_quiet: bool = False
+    has_files: bool = False
+    plot: str = "plot.png"
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """An experiment as it was read: later changes of its file do not count."""
+
+    file: Path
+    text: str
+    experiment: Experiment
+    todo: list[Spec]
+
+    @classmethod
+    def of(cls, file: Path, data_dir: str) -> Plan:
+        """Raises SchemaError, OSError."""
+        experiment = load(file)
+        todo = specs(experiment, data_dir=data_dir, source=str(file))
+        return cls(file, read_text(file), experiment, todo)
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The table of an experiment."""
+
+    experiment: str
+    seeds: list[int]
+    lines: list[Line]
+    best_of: tuple[str, ...] = ()
+
+    def as_dict(self) -> dict[str, Any]:
+        """For JSON; NaN becomes null."""
+        rows = [
+            {key: None if value != value else value for key, value in asdict(line).items()}
+            for line in self.lines
+        ]
+        return {"experiment": self.experiment, "seeds": self.seeds, "table": rows}
+
+    def __str__(self) -> str:
+        keys = ", ".join(self.best_of)
+        note = f"The best {keys} was chosen on the records that report it: figures are too good."
+        return shown(self.lines) + (f"\n{note}" if keys else "")
+
+
+def run_experiment(file: Path, options: Options) -> Summary:
+    """Raises SchemaError, LearnerError, OSError, sqlite3.Error."""
+    return run_plan(Plan.of(file, options.data_dir), options)
+
+
+def run_plan(plan: Plan, options: Options) -> Summary:
+    """Raises LearnerError, OSError, sqlite3.Error."""
+    experiment, todo = plan.experiment, plan.todo
+    results = Results(options.folder)
+    results.describe(experiment.name, _command(plan.file, options), plan.text)
+    found = _run_all(experiment, todo, results, options)
+    done = [(spec, outcome) for spec, (_, outcome) in zip(todo, found, strict=True)]
+    lines = table(done, best_of=experiment.best_of)
+    stored = {run.key: run for run in results.runs()}
+    runs = [stored[key] for key, _ in found]
+    if experiment.measures:
+        _measure_all(experiment, [run for run in runs if not run.error], results, options)
+    _draw_all(experiment, runs, results, options)
+    if options.has_files:
+        write_parquet(results)
+        best = [(line.point, line.kind) for line in lines]
+        drawn = [(spec, outcome) for spec, outcome in done if (spec.point, spec.kind) in best]
+        plot(options.folder / options.plot, experiment.name, drawn)
+    seeds = sorted({spec.job.seed for spec in todo})
+    return Summary(experiment.name, seeds, lines, experiment.best_of)
+
+
+def _command(file: Path, options: Options) -> str:
+    folder = ["--data-dir", options.data_dir] if options.data_dir else []
+    return shlex.join(["gossipd", "lab", "run", str(file), *folder])
+
+
+def _run_all(
+    experiment: Experiment, todo: list[Spec], results: Results, options: Options
+) -> list[tuple[str, Outcome]]:
+    """The keys and outcomes in order, without models."""
+    keys = Keys(options.threads)
+    stored, unusable = find_stored(results, todo, keys)
+    for reason, count in unusable.items():
+        print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
+    found = {
+        place: (key, outcome)
+        for place, key in enumerate(stored)
+        if key and not options.again and (outcome := results.outcome(key))
+    }
+    missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in found]
+    tasks = [
+        partial(run_spec, todo[place], threads=options.threads, device=options.device)
+        for place, _ in missing
+    ]
+    rounds = todo[missing[0][0]].job.training.rounds if len(missing) == 1 else 0
+    with Bar(rounds or len(missing), "round" if rounds else "run", options) as bar:
+        ended = completed(
+            tasks,
+            workers=options.workers,
+            engine=options.engine,
+            on_round=(lambda number: bar.update()) if rounds else None,
+        )
+        for task, outcome in ended:
+            place, key = missing[task]
+            results.add(experiment.name, todo[place], outcome, key)
+            if stored[place] not in (None, key):  # repeated, and an earlier release gave the key
+                results.delete([run for run in results.runs() if run.key == stored[place]])
+            outcome.models, outcome.snapshots = None, []
+            found[place] = key, outcome
+            if not rounds:
+                bar.update()
+    return [found[place] for place in range(len(todo))]
+
+
+def measure_run(run: StoredRun, shot: Snapshot, threads: int) -> dict[str, list[float]]:
+    """The measures of all clients of a run."""
+    with torch_threads(threads):
+        return measure_clients(Evaluator(run.job, run.spec.data_dir), shot)
+
+
+def _measure_all(
+    experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
+) -> None:
+    """Measure the clients in each round that is wanted and not yet measured."""
+    first = -1 if experiment.measured == "last" else 0
+    todo = [
+        (run, round)
+        for run in runs
+        for round in results.snapshot_rounds(run)[first:]
+        if round not in results.measures(run.run)
+    ]
+    with Bar(len(todo), "measured", options) as bar:
+        for start in range(0, len(todo), LOADED_ROUNDS):
+            some = todo[start : start + LOADED_ROUNDS]
+            tasks = [
+                partial(measure_run, run, results.snapshot(run, round), options.threads)
+                for run, round in some
+            ]
+            for place, measures in completed(tasks, workers=options.workers, engine=options.engine):
+                run, round = some[place]
+                results.add_measures(run.run, round, measures)
+                bar.update()
+
+
+def _draw_all(
+    experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
+) -> None:
+    first = min((run.spec.job.seed for run in runs), default=0)
+    wanted = [
+        (run, kind)
+        for run in runs
+        for kind in experiment.landscapes
+        if run.spec.job.seed == first
+        and not run.error
+        and (kind == "random" or run.spec.kind != "centralized")
+    ]
+    with Bar(len(wanted), "landscape", options) as bar:
+        for run, kind in wanted:
+            drawing.compute(results, run, kind)
+            bar.update()
+
+
+class Bar:
+    """A progress bar with the time left, on a terminal."""
+
+    def __init__(self, total: int, unit: str, options: Options) -> None:
+        self._bar = None if options.is_quiet or not total else _tqdm(total, unit)
+
+    def __enter__(self) -> Bar:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if self._bar is not None:
+            self._bar.close()
+
+    def update(self) -> None:
+        """One more is done."""
+        if self._bar is not None:
+            self._bar.update()
+
+
+def _tqdm(total: int, unit: str) -> Any:
+    try:
+        from tqdm import tqdm
+    except ImportError:
+        return None
+    # On a terminal only.
+    return tqdm(total=total, unit=f" {unit}", disable=None, file=unescaped(sys.stderr))
+
+
+def shown(lines: list[Line]) -> str:
+    """The text table: the varied settings, then accuracies in percent and the other figures."""
+    keys = list(dict.fromkeys(key for line in lines for key in line.point))
+    head = [*(key.rpartition(".")[2] for key in keys), "kind", "accuracy", "±", "worst peer",
+            "test loss", "distance", "models sent", "time"]  # fmt: skip
+    rows = [
+        [
+            *(str(line.point.get(key, "")) for key in keys),
+            line.kind,
+            "diverged" if line.diverged and not line.accuracy else percent(line.accuracy),
+            percent(line.spread),
+            percent(line.worst),
+            number(line.test_loss),
+            number(line.distance),
+            str(line.models_sent),
+            f"{line.seconds:.1f} s",
+        ]
+        for line in lines
+    ]
+    warnings = [
+        f"{' '.join(filter(None, row[: len(keys) + 1]))}: {line.warning}"
+        for line, row in zip(lines, rows, strict=True)
+        if line.warning
+    ]
+    # For two classes, labels and values, the accuracy is not the figure that matters most. These
+    # columns stand last, because scripts read the others by their positions.
+    for name in sorted({line.main for line in lines} - {"", "accuracy", "loss"}):
+        head.append(title_of(name))
+        for line, row in zip(lines, rows, strict=True):
+            row.append(number(line.metrics.get(name)))
+    return "\n".join([aligned([head, *rows]), *warnings])

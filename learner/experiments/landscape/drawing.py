@@ -1,0 +1,165 @@
+"""Compute the landscape of a stored run, and keep every point: an interrupted computation goes on,
+and drawing again costs nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from learner.errors import LearnerError
+from learner.experiments.landscape.evaluator import AT_ONCE, HELD_OUT, SAMPLES, Evaluator, Samples
+from learner.experiments.landscape.planes import Plane, plane_through, principal_plane, random_plane
+from learner.experiments.landscape.surface import Point, Values, explore, filled
+from learner.experiments.store.results import Results, StoredRun
+from learner.lab.run import Snapshot
+
+SIZE = 25  # points in each direction
+AVERAGE = "average"
+
+
+@dataclass(frozen=True, slots=True)
+class Landscape:
+    """`losses[j][i]` at the coordinates (a[i], b[j]); `marks` are where models lie; `variance` is
+    the part that a plane of paths shows of all differences between its models."""
+
+    name: str
+    a: list[float]
+    b: list[float]
+    losses: list[list[float]]
+    marks: dict[str, list[tuple[float, float]]]
+    variance: float | None
+    evaluated: int
+
+
+def compute(
+    results: Results,
+    stored: StoredRun,
+    kind: str,
+    *,
+    on: str = HELD_OUT,
+    size: int = SIZE,
+    samples: int = SAMPLES,
+    on_points: Callable[[int], None] = lambda count: None,
+) -> Landscape:
+    """The landscape `random`, `models` or `paths` of a run on these samples (`Evaluator.samples`).
+    `on_points(count)` is called after so many more points. Raises LearnerError."""
+    evaluator = Evaluator(stored.job, stored.spec.data_dir)
+    chosen = evaluator.samples(on, samples)
+    plane, variance = _plane(results.snapshots(stored), kind, evaluator)
+    about = {
+        "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
+        "high": plane.high, "marks": plane.marks, "variance": variance,
+    }  # fmt: skip
+    surface = results.surface(stored.run, f"{kind} on {on}", about)
+
+    def store(found: dict[Point, Values]) -> None:
+        results.add_points(surface, found)
+        on_points(len(found))
+
+    _explore(evaluator, plane, chosen, size, results.points(surface), store)
+    return read(results, surface, f"{kind} on {on}", about)
+
+
+def on_plane(
+    evaluator: Evaluator,
+    plane: Plane,
+    samples: Samples,
+    name: str,
+    size: int,
+    variance: float | None = None,
+) -> Landscape:
+    """The landscape of a plane, without a store."""
+    points = _explore(evaluator, plane, samples, size, {}, lambda found: None)
+    return _landscape(name, plane.low, plane.high, plane.marks, size, points, variance)
+
+
+def _explore(
+    evaluator: Evaluator,
+    plane: Plane,
+    samples: Samples,
+    size: int,
+    known: Mapping[Point, Values],
+    store: Callable[[dict[Point, Values]], None],
+) -> dict[Point, Values]:
+    """The evaluated points of a plane; `store` gets each batch of new ones."""
+
+    def evaluate(points: list[Point]) -> Mapping[Point, Values]:
+        found: dict[Point, Values] = {}
+        for start in range(0, len(points), AT_ONCE):
+            batch = points[start : start + AT_ONCE]
+            where = torch.tensor([[_at(plane, k, n, size) for k, n in enumerate(p)] for p in batch])
+            seen = evaluator.evaluate(plane.at(where), samples)
+            nan = float("nan")
+            values = [
+                (nan if e.loss is None else e.loss, nan if e.accuracy is None else e.accuracy)
+                for e in seen
+            ]
+            now = dict(zip(batch, values, strict=True))
+            store(now)
+            found |= now
+        return found
+
+    return explore(size, evaluate, known)
+
+
+def read(results: Results, surface: int, name: str, about: dict[str, Any]) -> Landscape:
+    """A stored landscape."""
+    marks = {mark: [(a, b) for a, b in places] for mark, places in about["marks"].items()}
+    low, high = ((a, b) for a, b in (about["low"], about["high"]))
+    points = results.points(surface)
+    return _landscape(name, low, high, marks, about["size"], points, about["variance"])
+
+
+def _landscape(
+    name: str,
+    low: tuple[float, float],
+    high: tuple[float, float],
+    marks: dict[str, list[tuple[float, float]]],
+    size: int,
+    points: Mapping[Point, Values],
+    variance: float | None,
+) -> Landscape:
+    steps = [k / (size - 1) for k in range(size)]
+    a, b = ([low[k] + step * (high[k] - low[k]) for step in steps] for k in (0, 1))
+    return Landscape(name, a, b, filled(size, points), marks, variance, len(points))
+
+
+def _at(plane: Plane, axis: int, number: int, size: int) -> float:
+    low, high = plane.low[axis], plane.high[axis]
+    return low + number / (size - 1) * (high - low)
+
+
+def _plane(shots: list[Snapshot], kind: str, evaluator: Evaluator) -> tuple[Plane, float | None]:
+    last = shots[-1]
+    average = last.mixed.mean(0)
+    if kind == "random":
+        return random_plane(average, evaluator.layout, evaluator.job.seed), None
+    if kind == "models":
+        if len(last.local) < 2:
+            raise LearnerError("job", "a plane through models needs two peers or more")
+        one, other = _furthest(last.local)
+        names = [f"peer {one}", f"peer {other}", AVERAGE]
+        return plane_through(
+            torch.stack([last.local[one], last.local[other], average]), names
+        ), None
+    if kind == "paths":
+        paths = {
+            f"peer {peer}": torch.stack([shot.local[peer] for shot in shots])
+            for peer in range(len(last.local))
+        }
+        start = shots[0].start.mean(0)
+        paths[AVERAGE] = torch.stack([start, *(shot.mixed.mean(0) for shot in shots)])
+        return principal_plane(paths)
+    raise LearnerError("job", f"{kind!r} is no landscape; known: random, models, paths")
+
+
+def _furthest(models: Tensor) -> tuple[int, int]:
+    """The two models with the largest distance."""
+    distances = torch.cdist(models, models)
+    place = int(distances.argmax())
+    one, other = divmod(place, len(models))
+    return min(one, other), max(one, other)

@@ -1,0 +1,64 @@
+"""The straight line between two models, and the barrier on it.
+
+Sources: Frankle et al., "Linear mode connectivity and the lottery ticket hypothesis", ICML 2020,
+section 2; Adilova et al., "Layer-wise linear mode connectivity", ICLR 2024 (single layers).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+
+from learner.experiments.landscape.evaluator import Evaluator, Samples
+from learner.model.vector import Layout
+
+POINTS = 11
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """The losses at evenly spaced points from one model to the other."""
+
+    losses: list[float]
+
+    @property
+    def barrier(self) -> float:
+        """How far the loss rises above the straight line between the losses of both ends, in nats;
+        0 if it never does."""
+        first, last, steps = self.losses[0], self.losses[-1], len(self.losses) - 1
+        return max(
+            loss - ((steps - k) * first + k * last) / steps for k, loss in enumerate(self.losses)
+        )
+
+
+def line(
+    evaluator: Evaluator, one: Tensor, other: Tensor, samples: Samples, points: int = POINTS
+) -> Line:
+    """The line between two models, float32 [d], with their buffers."""
+    shares = torch.linspace(0, 1, points)[:, None]
+    seen = evaluator.evaluate((1 - shares) * one + shares * other, samples)
+    return Line([float("nan") if e.loss is None else e.loss for e in seen])
+
+
+def layer_lines(
+    evaluator: Evaluator, one: Tensor, other: Tensor, samples: Samples, points: int = POINTS
+) -> dict[str, Line]:
+    """For each layer: only its weights go from one model to the other."""
+    found = {}
+    for name, chosen in layers(evaluator.layout).items():
+        there = torch.where(chosen, other, one)
+        found[name] = line(evaluator, one, there, samples, points)
+    return found
+
+
+def layers(layout: Layout) -> dict[str, Tensor]:
+    """By a layer's name, which values of the vector are its weights, biases and buffers: bool
+    [d]."""
+    names = [entry.name.rpartition(".")[0] or entry.name for entry in layout.entries]
+    sizes = torch.tensor([entry.values for entry in layout.entries])
+    return {
+        layer: torch.tensor([name == layer for name in names]).repeat_interleave(sizes)
+        for layer in dict.fromkeys(names)
+    }

@@ -1,0 +1,159 @@
+"""What each client is like: its data, its update, how flat the loss is around its model, and its
+contribution. docs/laboratory.md explains each measure.
+
+Sources: Zhao et al. 2018, "Federated learning with non-IID data" (label distance); Yin et al.,
+AISTATS 2018 (gradient diversity); Neyshabur et al., NeurIPS 2015 (path norm); Foret et al., ICLR
+2021 (sharpness).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+import torch
+from torch import Tensor, nn
+
+from learner.experiments.landscape import lines
+from learner.experiments.landscape.curvature import top_eigenvalue, trace
+from learner.experiments.landscape.evaluator import HELD_OUT, Evaluator, Samples
+from learner.lab.run import Snapshot
+
+RADIUS = 0.05  # of SAM
+CURVED_SAMPLES = 100  # of a client, for the Hessian
+BARRIER_SAMPLES = 200
+NORMALISING = (
+    nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.InstanceNorm2d, nn.LayerNorm, nn.GroupNorm,
+)  # fmt: skip
+
+
+def measure_clients(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
+    """All measures by name, one value for each client."""
+    held_out = evaluator.samples(HELD_OUT, limit=2000)
+    seen = evaluator.evaluate(shot.local, held_out)
+    own = [evaluator.samples(f"peer:{k}", CURVED_SAMPLES) for k in range(len(shot.local))]
+
+    def each(measure: Callable[[Tensor, Samples], float]) -> list[float]:
+        return [measure(model, samples) for model, samples in zip(shot.local, own, strict=True)]
+
+    return {
+        "accuracy": [math.nan if e.accuracy is None else e.accuracy for e in seen],
+        **_by_class(evaluator, shot.local, held_out),
+        **_of_data(evaluator),
+        **_of_updates(shot),
+        "path_norm": [path_norm(evaluator, model) for model in shot.local],
+        "hessian_top": each(lambda model, samples: top_eigenvalue(evaluator, model, samples)),
+        "hessian_trace": each(lambda model, samples: trace(evaluator, model, samples).value),
+        "sharpness": each(lambda model, samples: sharpness(evaluator, model, samples)),
+        "contribution": contributions(evaluator, shot.local, held_out),
+        **_barriers(evaluator, shot),
+    }
+
+
+def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[str, list[float]]:
+    """Each client's accuracy on the samples of each class."""
+    x, y = samples
+    if not evaluator.dataset.has_classes:
+        return {}
+    found = {}
+    for label in sorted(set(y.tolist())):
+        seen = evaluator.evaluate(models, (x[y == label], y[y == label]))
+        found[f"accuracy of class {label}"] = [e.accuracy or 0.0 for e in seen]
+    return found
+
+
+def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
+    """Each client's mean barrier to the clients with the next numbers, before and after the
+    exchange; by layer, the mean of all clients."""
+    count = len(shot.local)
+    if count < 2:
+        return {}
+    samples = evaluator.samples(HELD_OUT, BARRIER_SAMPLES)
+    found = {"barrier": _mean_barriers(evaluator, shot.local, samples)}
+    if len(shot.mixed) == count:
+        found["barrier_mixed"] = _mean_barriers(evaluator, shot.mixed, samples)
+    by_layer: dict[str, list[float]] = {}
+    for one, other in _pairs(count):
+        ends = shot.local[one], shot.local[other]
+        for name, line in lines.layer_lines(evaluator, *ends, samples).items():
+            by_layer.setdefault(f"barrier of layer {name}", []).append(line.barrier)
+    return {**found, **{name: [sum(v) / len(v)] for name, v in by_layer.items()}}
+
+
+def _mean_barriers(evaluator: Evaluator, models: Tensor, samples: Samples) -> list[float]:
+    found: list[list[float]] = [[] for _ in models]
+    for one, other in _pairs(len(models)):
+        barrier = lines.line(evaluator, models[one], models[other], samples).barrier
+        found[one].append(barrier)
+        found[other].append(barrier)
+    return [sum(barriers) / len(barriers) for barriers in found]
+
+
+def _pairs(count: int) -> list[tuple[int, int]]:
+    """Each client and the next one, in a circle."""
+    return [(k, (k + 1) % count) for k in range(count if count > 2 else 1)]
+
+
+def _of_data(evaluator: Evaluator) -> dict[str, list[float]]:
+    found = {"samples": [float(len(part)) for part in evaluator.parts]}
+    labels = evaluator.dataset.y_train
+    if not evaluator.dataset.has_classes:
+        return found
+    classes = evaluator.dataset.classes
+    everybody = _shares(labels, classes)
+    own = [_shares(labels[part], classes) for part in evaluator.parts]
+    return {
+        **found,
+        "hellinger": [float((p.sqrt() - everybody.sqrt()).norm() / math.sqrt(2)) for p in own],
+        "label_distance": [float((p - everybody).abs().sum()) for p in own],
+    }
+
+
+def _shares(labels: Tensor, classes: int) -> Tensor:
+    return torch.bincount(labels, minlength=classes).double() / max(1, len(labels))
+
+
+def _of_updates(shot: Snapshot) -> dict[str, list[float]]:
+    updates = (shot.local - shot.start).double()
+    norms, mean = updates.norm(dim=1), updates.mean(0)
+    cosines = updates @ mean / (norms * mean.norm()).clamp_min(1e-300)
+    diversity = norms.square().sum() / updates.sum(0).square().sum().clamp_min(1e-300)
+    return {
+        "update_norm": norms.tolist(),
+        "update_cosine": cosines.tolist(),
+        "diversity": [float(diversity)],
+    }
+
+
+def path_norm(evaluator: Evaluator, vector: Tensor) -> float:
+    """The square root of the summed outputs for squared weights and an input of ones; NaN for
+    models with normalisation layers."""
+    with evaluator.module(vector.square()) as model, torch.no_grad():
+        if any(isinstance(module, NORMALISING) for module in model.modules()):
+            return math.nan
+        outputs = model(torch.ones(1, *evaluator.dataset.input_shape))
+    return math.sqrt(float(outputs.double().sum()))
+
+
+def sharpness(evaluator: Evaluator, vector: Tensor, samples: Samples) -> float:
+    """How far the loss rises within RADIUS, in nats, by one step of SAM."""
+    gradient = evaluator.gradient(vector, samples)
+    step = RADIUS * gradient / gradient.norm().clamp_min(1e-12)
+    return evaluator.loss(vector + step, samples) - evaluator.loss(vector, samples)
+
+
+def contributions(evaluator: Evaluator, models: Tensor, samples: Samples) -> list[float]:
+    """How far the loss of the average of all models, weighted by training samples, rises without
+    each of them, in nats."""
+    weights = torch.tensor([float(len(part)) for part in evaluator.parts])[: len(models)]
+    if len(models) < 2:
+        return [0.0] * len(models)
+    total = weights @ models
+    without = torch.stack(
+        [
+            (total - weight * model) / (weights.sum() - weight)
+            for weight, model in zip(weights, models, strict=True)
+        ]
+    )
+    whole, *parts = evaluator.evaluate(torch.cat([(total / weights.sum())[None], without]), samples)
+    return [(part.loss or 0.0) - (whole.loss or 0.0) for part in parts]

@@ -1,0 +1,283 @@
+"""One page about experiments that needs nothing else: no files, no internet.
+
+It has the table, the curves, the split of the data, the barriers between models, the landscapes,
+what the measures of the clients say, and the commands that repeat it.
+"""
+
+from __future__ import annotations
+
+import html
+import math
+import statistics
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from learner.data import dataset as data
+from learner.data import partition
+from learner.errors import LearnerError
+from learner.experiments.landscape import drawing
+from learner.experiments.report.association import Association, associate
+from learner.experiments.report.words import number, percent
+from learner.experiments.store.results import Results, StoredRun
+from learner.lab.experiment import Spec, table
+from learner.lab.run import Outcome
+
+WIDTH, HEIGHT = 900, 380
+LEVELS = 24
+COLOURS = (
+    "#1f77b4", "#ff7f0e", "#2ca02c", "#d62728", "#9467bd", "#8c564b", "#e377c2", "#7f7f7f",
+    "#bcbd22", "#17becf",
+)  # fmt: skip
+TARGETS = ("accuracy", "contribution")
+# What may predict them: measures of flatness first.
+PREDICTORS = (
+    "hessian_top", "hessian_trace", "sharpness", "path_norm", "update_norm", "update_cosine",
+    "samples", "hellinger", "label_distance",
+)  # fmt: skip
+
+CHANGING = ("barrier", "barrier_mixed", "hessian_top", "sharpness", "update_cosine", "diversity")
+
+
+def write(path: Path, results: Results, experiments: Sequence[str], command: str) -> None:
+    """Write the page; `command` is the one that does so. Raises LearnerError without bokeh, or for
+    an unknown experiment."""
+    try:
+        from bokeh.embed import file_html
+        from bokeh.layouts import column
+        from bokeh.models.widgets import Div
+        from bokeh.resources import INLINE
+    except ImportError:
+        raise LearnerError("disk", "a report needs bokeh: pip install 'gossipd[lab]'") from None
+    parts: list[Any] = []
+    for name in experiments:
+        runs = results.runs(name)
+        if not runs:
+            raise LearnerError("job", f"there is no experiment {name!r}; see: gossipd lab list")
+        parts += _experiment(results, name, runs)
+    parts.append(Div(text=f"<p>Written by <code>{html.escape(command)}</code></p>", width=WIDTH))
+    path.write_text(file_html(column(*parts), INLINE, title=", ".join(experiments)))
+
+
+def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]:
+    from bokeh.models.widgets import Div
+
+    found = [(run, results.outcome(run.key)) for run in runs if run.key]
+    done = [(run.spec, outcome) for run, outcome in found if outcome is not None]
+    parts = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
+    if any(outcome.rounds for _, outcome in done):
+        parts.append(_curves(done))
+    by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
+    last = [(run, list(measures.values())[-1]) for run, measures in by_round]
+    parts += _split(runs[0])
+    if last:
+        parts += _barriers(last)
+        parts += _associations([measures for _, measures in last])
+        parts += _over_rounds(by_round)
+    for run in runs:
+        for surface, (place, about) in results.surfaces(run.run).items():
+            label = f"{run.spec.label or run.spec.kind}, seed {run.spec.job.seed}"
+            parts.append(_landscape(label, drawing.read(results, place, surface, about)))
+    code = ", ".join(dict.fromkeys(run.code for run in runs))
+    return [*parts, Div(text=_repeat(code, *results.description(name)), width=WIDTH)]
+
+
+def _repeat(code: str, command: str, file: str) -> str:
+    """What computed an experiment, and how to do so again."""
+    text = f"<p>Computed by {html.escape(code)}.</p>"
+    if not command:
+        return text
+    return (
+        f"{text}<p>To repeat it: <code>{html.escape(command)}</code>, with this file:</p>"
+        f"<pre>{html.escape(file)}</pre>"
+    )
+
+
+def _heading(text: str, level: int) -> Any:
+    from bokeh.models.widgets import Div
+
+    return Div(text=f"<h{level}>{html.escape(text)}</h{level}>", width=WIDTH)
+
+
+def _rows(rows: Sequence[Sequence[str]]) -> str:
+    """A table; the first row is its head."""
+    head, *others = rows
+    cells = "".join(f"<th>{html.escape(cell)}</th>" for cell in head)
+    body = "".join(
+        "<tr>" + "".join(f"<td>{html.escape(cell)}</td>" for cell in row) + "</tr>"
+        for row in others
+    )
+    style = "border-collapse:collapse;text-align:left"
+    return f'<table cellpadding="5" border="1" style="{style}"><tr>{cells}</tr>{body}</table>'
+
+
+def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
+    lines = table(done)
+    keys = list(dict.fromkeys(key for line in lines for key in line.point))
+    head = [*keys, "kind", "accuracy, %", "± over seeds", "worst peer, %", "test loss"]
+    rows = [
+        [
+            *(str(line.point.get(key, "")) for key in keys), line.kind, percent(line.accuracy),
+            percent(line.spread), percent(line.worst), number(line.test_loss),
+        ]
+        for line in lines
+    ]  # fmt: skip
+    if any(line.warning for line in lines):
+        head.append("warning")
+        for line, row in zip(lines, rows, strict=True):
+            row.append(line.warning)
+    return _rows([head, *rows])
+
+
+def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
+    """Accuracy over the rounds: the mean over peers, with a band over the seeds."""
+    from bokeh.plotting import figure
+
+    drawn = figure(width=WIDTH, height=HEIGHT, title="Accuracy on held-out data, %",
+                   x_axis_label="round", tools="pan,wheel_zoom,box_zoom,reset,hover")  # fmt: skip
+    by_label: dict[str, list[Outcome]] = {}
+    for spec, outcome in done:
+        by_label.setdefault(spec.label or spec.kind, []).append(outcome)
+    for place, (label, outcomes) in enumerate(by_label.items()):
+        values: dict[int, list[float]] = {}
+        for outcome in outcomes:
+            for figures in outcome.rounds:
+                if figures.accuracy:
+                    mean = 100 * statistics.fmean(figures.accuracy)
+                    values.setdefault(figures.round, []).append(mean)
+        rounds, colour = sorted(values), COLOURS[place % len(COLOURS)]
+        low, high = ([end(values[n]) for n in rounds] for end in (min, max))
+        drawn.varea(rounds, low, high, color=colour, alpha=0.15, legend_label=label)
+        means = [statistics.fmean(values[n]) for n in rounds]
+        drawn.line(rounds, means, color=colour, line_width=2, legend_label=label)
+    drawn.legend.click_policy = "hide"
+    drawn.legend.label_text_font_size = "8pt"
+    drawn.add_layout(drawn.legend[0], "right")
+    return drawn
+
+
+def _split(run: StoredRun) -> list[Any]:
+    """How many samples of each class each peer has."""
+    from bokeh.plotting import figure
+    from bokeh.transform import linear_cmap
+
+    job = run.spec.job
+    if job.data.source == "none" or job.partition.kind == "none" or not job.data.task.has_classes:
+        return []
+    loaded = data.load_job(job, "", run.spec.data_dir)
+    counts = partition.report(loaded, job.partition, job.seed).as_dict()["counts"]
+    cells = [(peer, label, n) for peer, row in enumerate(counts) for label, n in enumerate(row)]
+    source = dict(
+        zip(("peer", "label", "samples"), map(list, zip(*cells, strict=True)), strict=True)
+    )
+    title = f"Samples of each class at each peer (run {run.run})"
+    drawn = figure(width=WIDTH, height=260, title=title,
+                   x_axis_label="class", y_axis_label="peer", tools="hover,save",
+                   tooltips="peer @peer, class @label: @samples")  # fmt: skip
+    colours = linear_cmap("samples", "Viridis256", max(source["samples"]), 0)
+    drawn.rect("label", "peer", 1, 1, source=source, fill_color=colours, line_color="white")
+    return [drawn]
+
+
+def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[Any]:
+    """The mean barrier between the clients' models, before and after the exchange."""
+    from bokeh.models.widgets import Div
+
+    groups: dict[str, list[dict[str, list[float]]]] = {}
+    for run, measures in measured:
+        if "barrier" in measures:
+            groups.setdefault(run.spec.label or run.spec.kind, []).append(measures)
+    rows = [["", "before the exchange, nats", "after it"]]
+    for label, found in groups.items():
+        means = [
+            _mean([value for measures in found for value in measures.get(name, [])])
+            for name in ("barrier", "barrier_mixed")
+        ]
+        rows.append([label, *means])
+    if len(rows) == 1:
+        return []
+    return [_heading("Loss barriers between the models of two peers", 2), Div(text=_rows(rows))]
+
+
+def _over_rounds(
+    measured: list[tuple[StoredRun, dict[int, dict[str, list[float]]]]],
+) -> list[Any]:
+    """How some measures change, if more than one round was measured."""
+    from bokeh.models.widgets import Div
+
+    rounds = sorted({round for _, by_round in measured for round in by_round})
+    if len(rounds) < 2:
+        return []
+    rows = [["", "measure", *(f"round {round}" for round in rounds)]]
+    for label in dict.fromkeys(run.spec.label or run.spec.kind for run, _ in measured):
+        some = [found for run, found in measured if (run.spec.label or run.spec.kind) == label]
+        for name in CHANGING:
+            values = [
+                [
+                    v
+                    for found in some
+                    for v in found.get(round, {}).get(name, [])
+                    if math.isfinite(v)
+                ]
+                for round in rounds
+            ]
+            if any(values):
+                rows.append([label, name, *map(_mean, values)])
+    heading = "Measures over the rounds: means over clients and seeds"
+    return [_heading(heading, 2), Div(text=_rows(rows))]
+
+
+def _mean(values: list[float]) -> str:
+    return number(statistics.fmean(values)) if values else "–"
+
+
+def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
+    """Whether a measure predicts a client's accuracy or contribution."""
+    from bokeh.models.widgets import Div
+
+    rows = [["a higher", "goes with", "rank correlation", "95 % interval", "runs", "that is"]]
+    for target in TARGETS:
+        for name in PREDICTORS:
+            found = associate(measured, name, target)
+            if found is not None:
+                rows.append(_association(found))
+    if len(rows) == 1:
+        return []
+    return [
+        _heading("What predicts a client's accuracy and contribution?", 2),
+        Div(text=_rows(rows)),
+    ]
+
+
+def _association(found: Association) -> list[str]:
+    interval = f"{found.low:+.2f} to {found.high:+.2f}"
+    return [
+        found.measure, f"{found.target}", f"{found.correlation:+.2f}", interval, str(found.runs),
+        found.verdict,
+    ]  # fmt: skip
+
+
+def _landscape(label: str, found: drawing.Landscape) -> Any:
+    """Contours of equal loss that can be zoomed, with the models."""
+    import numpy as np
+    from bokeh.palettes import Viridis256
+    from bokeh.plotting import figure
+
+    losses = np.log10(np.maximum(np.array(found.losses), 1e-6))
+    drawn = figure(width=WIDTH, height=520, title=f"{label}: {found.name}", match_aspect=True,
+                   tools="pan,wheel_zoom,box_zoom,reset,save")  # fmt: skip
+    levels = np.linspace(losses.min(), losses.max() + 1e-9, LEVELS)
+    surface = drawn.contour(
+        found.a, found.b, losses, levels, fill_color=Viridis256[::-1], line_color="white",
+        line_width=0.3,
+    )  # fmt: skip
+    bar = surface.construct_color_bar(title="log10 of the loss in nats")
+    drawn.add_layout(bar, "left")
+    for place, (name, places) in enumerate(found.marks.items()):
+        colour = "black" if name == drawing.AVERAGE else COLOURS[place % len(COLOURS)]
+        a, b = map(list, zip(*places, strict=True))
+        drawn.line(a, b, color=colour, legend_label=name)
+        drawn.scatter(a[-1:], b[-1:], color=colour, size=8, legend_label=name)
+    drawn.add_layout(drawn.legend[0], "right")
+    drawn.legend.click_policy = "hide"
+    return drawn

@@ -1,0 +1,54 @@
+"""The tables of a store in formats that other programs read."""
+
+from __future__ import annotations
+
+import csv
+from pathlib import Path
+from typing import Any
+
+from learner.errors import LearnerError
+from learner.experiments.store.results import Results
+
+FORMULAS = ("=", "+", "-", "@", "\t", "\r")
+TABLES = ("runs", "rounds", "peers", "measures")
+
+
+def write_csv(results: Results) -> list[Path]:
+    """Every table as NAME.csv beside the database."""
+    paths = []
+    for name in TABLES:
+        columns, rows = results.table(name)
+        path = results.folder / f"{name}.csv"
+        with path.open("w", newline="") as file:
+            writer = csv.writer(file)
+            writer.writerow(columns)
+            writer.writerows([_cell(value) for value in row] for row in rows)
+        paths.append(path)
+    return paths
+
+
+def _cell(value: Any) -> Any:
+    """Text that a spreadsheet would compute stays text."""
+    return f"'{value}" if isinstance(value, str) and value.startswith(FORMULAS) else value
+
+
+def write_parquet(results: Results) -> list[Path]:
+    """The same as NAME.parquet. Raises LearnerError (disk) without pyarrow."""
+    try:
+        import pyarrow
+        import pyarrow.parquet
+    except ImportError:
+        message = (
+            "Parquet needs pyarrow: pip install 'gossipd[lab]'; the results are in"
+            f" {results.folder / 'results.sqlite'}"
+        )
+        raise LearnerError("disk", message) from None
+    paths = []
+    for name in TABLES:
+        columns, rows = results.table(name)
+        values = list(zip(*rows, strict=True)) or [()] * len(columns)
+        table = pyarrow.table(dict(zip(columns, map(list, values), strict=True)))
+        path = results.folder / f"{name}.parquet"
+        pyarrow.parquet.write_table(table, path)
+        paths.append(path)
+    return paths

@@ -1,0 +1,405 @@
+"""The store of the laboratory: an SQLite file, and a folder of models beside it.
+
+Rules kept here:
+- a run is stored as a whole or not at all, as soon as it has ended;
+- a run is known by its key (`identity`); a file of an earlier version has runs without one;
+- the models of the last stored round are float32, those of earlier rounds bfloat16.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+import time
+from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import safetensors
+import safetensors.torch
+
+from learner.errors import LearnerError
+from learner.experiments.store.identity import Written, code_version
+from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
+from learner.job.settings import AS_RELEASED, Job
+from learner.lab.conditions import Conditions
+from learner.lab.experiment import Spec
+from learner.lab.federated import Federation
+from learner.lab.liars import Liars
+from learner.lab.run import Figures, Outcome, Snapshot
+from learner.schema import SchemaError, parse
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS runs (
+    run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
+    conditions TEXT, federation TEXT, liars TEXT, ended REAL, seconds REAL, models_sent INTEGER,
+    error TEXT, threads INTEGER, key TEXT, code TEXT, snapshots INTEGER, data_dir TEXT, scores TEXT
+);
+CREATE TABLE IF NOT EXISTS rounds (run INTEGER, round INTEGER, peers INTEGER, distance REAL);
+CREATE TABLE IF NOT EXISTS peers (
+    run INTEGER, round INTEGER, peer INTEGER, accuracy REAL, test_loss REAL, loss REAL
+);
+CREATE TABLE IF NOT EXISTS measures (
+    run INTEGER, peer INTEGER, name TEXT, value REAL, round INTEGER
+);
+CREATE TABLE IF NOT EXISTS experiments (experiment TEXT PRIMARY KEY, command TEXT, file TEXT);
+CREATE TABLE IF NOT EXISTS surfaces (
+    surface INTEGER PRIMARY KEY, run INTEGER, name TEXT, about TEXT, UNIQUE (run, name)
+);
+CREATE TABLE IF NOT EXISTS points (
+    surface INTEGER, i INTEGER, j INTEGER, loss REAL, accuracy REAL, PRIMARY KEY (surface, i, j)
+);
+"""
+LATER_COLUMNS = {
+    "runs": {
+        "threads": "INTEGER", "key": "TEXT", "code": "TEXT", "snapshots": "INTEGER",
+        "data_dir": "TEXT", "scores": "TEXT",
+    },
+    "measures": {"round": "INTEGER"},
+}  # fmt: skip
+ONCE_MEASURED_LAST = (
+    "UPDATE measures SET round = (SELECT max(round) FROM rounds WHERE rounds.run = measures.run)"
+    " WHERE round IS NULL"
+)
+SCORES = ("metrics", "constant", "main", "warning", "bytes_sent")  # of an Outcome
+STAGES = ("start", "local", "mixed")
+Point = tuple[int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredRun:
+    """A run without its figures. `run` is its number, `key` '' in a file of an earlier version."""
+
+    run: int
+    key: str
+    experiment: str
+    spec: Spec
+    ended: float
+    seconds: float
+    error: str
+    accuracy: float | None
+    code: str
+    written: Written
+
+    @property
+    def job(self) -> Job:
+        """The job, so that it builds the model of this run."""
+        is_earlier = not self.code or self.code.startswith("gossipd 0.1.0,")
+        return self.spec.job.frozen_by(AS_RELEASED) if is_earlier else self.spec.job
+
+
+class Results:
+    """A folder of results."""
+
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        self.folder = folder
+        with closing(self._open()) as database:
+            database.executescript(SCHEMA)
+            for table, later in LATER_COLUMNS.items():
+                columns = [row[1] for row in database.execute(f"PRAGMA table_info({table})")]
+                for name in later.keys() - columns:  # a file of an earlier version
+                    database.execute(f"ALTER TABLE {table} ADD COLUMN {name} {later[name]}")
+            with database:
+                database.execute(ONCE_MEASURED_LAST)
+
+    # Runs.
+
+    def add(self, experiment: str, spec: Spec, outcome: Outcome, key: str = "") -> int:
+        """Add one run in a transaction, in the place of an earlier one with this key. Returns its
+        number."""
+        if outcome.snapshots and key:
+            self._save_models(key, outcome.snapshots)
+        with closing(self._open()) as database, database:
+            if key:
+                self._delete(database, "SELECT run FROM runs WHERE key = ?", (key,))
+            values = {
+                "experiment": experiment,
+                "kind": spec.kind,
+                "point": json.dumps(spec.point),
+                "seed": spec.job.seed,
+                "job": spec.job.to_json(),
+                "conditions": json.dumps(asdict(spec.conditions)),
+                "federation": json.dumps(asdict(spec.federation)),
+                "liars": json.dumps(asdict(spec.liars)),
+                "ended": time.time(),
+                "seconds": outcome.seconds,
+                "models_sent": outcome.models_sent,
+                "error": outcome.error,
+                "threads": outcome.threads,
+                "key": key,
+                "code": code_version(),
+                "snapshots": spec.snapshots,
+                "data_dir": spec.data_dir,
+                "scores": json.dumps({name: getattr(outcome, name) for name in SCORES}),
+            }
+            run = _insert(database, "runs", values)
+            for figures in outcome.rounds:
+                row = (run, figures.round, len(figures.peers), figures.distance)
+                database.execute("INSERT INTO rounds VALUES (?, ?, ?, ?)", row)
+                nothing = [None] * len(figures.peers)
+                rows = zip(
+                    figures.peers,
+                    figures.accuracy or nothing,
+                    figures.test_loss or nothing,
+                    figures.loss,
+                    strict=True,
+                )
+                database.executemany(
+                    "INSERT INTO peers VALUES (?, ?, ?, ?, ?, ?)",
+                    [(run, figures.round, *row) for row in rows],
+                )
+        return run
+
+    def give_key(self, stored: StoredRun, key: str) -> None:
+        """Give a key to a run that an earlier version stored without one."""
+        with closing(self._open()) as database, database:
+            database.execute("UPDATE runs SET key = ? WHERE run = ?", (key, stored.run))
+
+    def outcome(self, key: str) -> Outcome | None:
+        """The figures of a stored run, without models; None if there is none."""
+        with closing(self._open()) as database:
+            row = database.execute("SELECT * FROM runs WHERE key = ?", (key,)).fetchone()
+            if row is None:
+                return None
+            job = job_from_json(row["job"], source=f"run {row['run']}", limit=MAX_WHOLE_JOB_BYTES)
+            outcome = Outcome(
+                job, row["kind"], seconds=row["seconds"], models_sent=row["models_sent"],
+                error=row["error"], threads=row["threads"], **json.loads(row["scores"] or "{}"),
+            )  # fmt: skip
+            outcome.rounds = _figures(database, row["run"])
+        return outcome
+
+    def runs(self, experiment: str = "") -> list[StoredRun]:
+        """All runs (of an experiment), the oldest first, without those that are `unreadable`."""
+        query = (
+            "SELECT *, (SELECT avg(accuracy) FROM peers WHERE peers.run = runs.run AND round ="
+            " (SELECT max(round) FROM peers WHERE peers.run = runs.run)) AS accuracy FROM runs"
+            " WHERE ? IN ('', experiment) ORDER BY run"
+        )
+        with closing(self._open()) as database:
+            rows = database.execute(query, (experiment,)).fetchall()
+        found = []
+        for row in rows:
+            with suppress(SchemaError):
+                found.append(_stored(row))
+        return found
+
+    def find(self, name: str) -> list[StoredRun]:
+        """The runs with this number, with a key that begins like this, or of this experiment.
+        Raises LearnerError if there is none."""
+        runs = self.runs()
+        found = [run for run in runs if name == str(run.run)]
+        found = found or [run for run in runs if run.experiment == name]
+        found = found or [run for run in runs if len(name) >= 4 and run.key.startswith(name)]
+        if not found:
+            message = f"there is no run {name!r} in {self.folder}; see: gossipd lab list"
+            raise LearnerError("job", message)
+        return found
+
+    def delete(self, runs: Iterable[StoredRun]) -> None:
+        """Delete runs and all that belongs to them."""
+        for stored in runs:
+            with closing(self._open()) as database, database:
+                self._delete(database, "SELECT run FROM runs WHERE run = ?", (stored.run,))
+            if stored.key:
+                self._models(stored.key).unlink(missing_ok=True)
+
+    def _delete(
+        self, database: sqlite3.Connection, which: str, parameters: tuple[object, ...]
+    ) -> None:
+        surfaces = f"SELECT surface FROM surfaces WHERE run IN ({which})"
+        database.execute(f"DELETE FROM points WHERE surface IN ({surfaces})", parameters)
+        for table in ("surfaces", "measures", "peers", "rounds", "runs"):
+            database.execute(f"DELETE FROM {table} WHERE run IN ({which})", parameters)
+
+    def unreadable(self) -> dict[int, str]:
+        """Runs whose settings this version does not know, by number, and why."""
+        with closing(self._open()) as database:
+            rows = database.execute("SELECT *, NULL AS accuracy FROM runs ORDER BY run").fetchall()
+        found = {}
+        for row in rows:
+            try:
+                _stored(row)
+            except SchemaError as error:
+                found[row["run"]] = f"{row['code'] or 'an earlier version'}: {error}"
+        return found
+
+    def describe(self, experiment: str, command: str, file: str) -> None:
+        """Keep how to repeat an experiment: the command, and the text of its file."""
+        with closing(self._open()) as database, database:
+            query = "INSERT OR REPLACE INTO experiments VALUES (?, ?, ?)"
+            database.execute(query, (experiment, command, file))
+
+    def description(self, experiment: str) -> tuple[str, str]:
+        """The same; empty if an earlier version computed the experiment."""
+        with closing(self._open()) as database:
+            query = "SELECT command, file FROM experiments WHERE experiment = ?"
+            row = database.execute(query, (experiment,)).fetchone()
+        return ("", "") if row is None else (row["command"], row["file"])
+
+    # Models.
+
+    def _models(self, key: str) -> Path:
+        return self.folder / "models" / f"{key}.safetensors"
+
+    def _save_models(self, key: str, snapshots: list[Snapshot]) -> None:
+        last = snapshots[-1].round
+        tensors = {
+            f"{shot.round}.{name}": models if shot.round == last else models.bfloat16()
+            for shot in snapshots
+            for name, models in (
+                ("start", shot.start),
+                ("local", shot.local),
+                ("mixed", shot.mixed),
+            )
+        }
+        path = self._models(key)
+        path.parent.mkdir(exist_ok=True)
+        unfinished = path.with_suffix(".part")
+        safetensors.torch.save_file({n: t.contiguous() for n, t in tensors.items()}, unfinished)
+        unfinished.replace(path)
+
+    def snapshots(self, stored: StoredRun) -> list[Snapshot]:
+        """All stored models of a run. Raises LearnerError if there are none."""
+        return [self.snapshot(stored, round) for round in self.snapshot_rounds(stored)]
+
+    def snapshot_rounds(self, stored: StoredRun) -> list[int]:
+        """The rounds whose models are stored. Raises LearnerError if there are none."""
+        with self._open_models(stored) as file:
+            return sorted({int(name.partition(".")[0]) for name in file.keys()})  # noqa: SIM118
+
+    def snapshot(self, stored: StoredRun, round: int) -> Snapshot:
+        """The models of one of these rounds, float32 [peers, d]."""
+        with self._open_models(stored) as file:
+            return Snapshot(round, *(file.get_tensor(f"{round}.{name}").float() for name in STAGES))
+
+    def _open_models(self, stored: StoredRun) -> Any:
+        try:
+            return safetensors.safe_open(self._models(stored.key), framework="pt")
+        except OSError:
+            message = f"run {stored.run} has no stored models: set snapshots in its experiment file"
+            raise LearnerError("job", message) from None
+
+    # What is computed from them.
+
+    def add_measures(self, run: int, round: int, measures: Mapping[str, list[float]]) -> None:
+        """A value for each peer, by name; −1 is the peer of values for the whole run."""
+        rows = [
+            (run, peer if len(values) > 1 else -1, name, value, round)
+            for name, values in measures.items()
+            for peer, value in enumerate(values)
+        ]
+        with closing(self._open()) as database, database:
+            database.execute("DELETE FROM measures WHERE run = ? AND round = ?", (run, round))
+            database.executemany("INSERT INTO measures VALUES (?, ?, ?, ?, ?)", rows)
+
+    def measures(self, run: int) -> dict[int, dict[str, list[float]]]:
+        """The same by round, the last one at the end; empty if the run was not measured."""
+        found: dict[int, dict[str, list[float]]] = {}
+        query = "SELECT round, name, value FROM measures WHERE run = ? ORDER BY round, peer"
+        with closing(self._open()) as database:
+            for round, name, value in database.execute(query, (run,)):
+                found.setdefault(round, {}).setdefault(name, []).append(value)
+        return found
+
+    def surface(self, run: int, name: str, about: dict[str, Any]) -> int:
+        """The number of a surface; created if it does not exist, emptied if it is about something
+        else now."""
+        text = json.dumps(about, sort_keys=True)
+        with closing(self._open()) as database, database:
+            query = "SELECT surface, about FROM surfaces WHERE run = ? AND name = ?"
+            row = database.execute(query, (run, name)).fetchone()
+            if row is not None and row["about"] == text:
+                return int(row["surface"])
+            if row is not None:
+                database.execute("DELETE FROM points WHERE surface = ?", (row["surface"],))
+                database.execute("DELETE FROM surfaces WHERE surface = ?", (row["surface"],))
+            return _insert(database, "surfaces", {"run": run, "name": name, "about": text})
+
+    def surfaces(self, run: int) -> dict[str, tuple[int, dict[str, Any]]]:
+        """All surfaces of a run by name: number, and what they are about."""
+        query = "SELECT surface, name, about FROM surfaces WHERE run = ? ORDER BY surface"
+        with closing(self._open()) as database:
+            rows = database.execute(query, (run,)).fetchall()
+        return {row["name"]: (row["surface"], json.loads(row["about"])) for row in rows}
+
+    def add_points(self, surface: int, points: Mapping[Point, tuple[float, float]]) -> None:
+        """Losses and accuracies at points of a surface."""
+        rows = [(surface, *at, *values) for at, values in points.items()]
+        with closing(self._open()) as database, database:
+            database.executemany("INSERT OR REPLACE INTO points VALUES (?, ?, ?, ?, ?)", rows)
+
+    def points(self, surface: int) -> dict[Point, tuple[float, float]]:
+        """The same."""
+        query = "SELECT i, j, loss, accuracy FROM points WHERE surface = ?"
+        with closing(self._open()) as database:
+            rows = database.execute(query, (surface,)).fetchall()
+        nan = float("nan")
+        return {
+            (i, j): (nan if loss is None else loss, nan if right is None else right)
+            for i, j, loss, right in rows
+        }
+
+    def table(self, name: str) -> tuple[list[str], list[tuple[Any, ...]]]:
+        """The columns and rows of a table, for other formats."""
+        with closing(self._open()) as database:
+            cursor = database.execute(f"SELECT * FROM {name}")
+            return [column[0] for column in cursor.description], list(map(tuple, cursor))
+
+    def _open(self) -> sqlite3.Connection:
+        database = sqlite3.connect(self.folder / "results.sqlite", timeout=60)
+        database.row_factory = sqlite3.Row
+        return database
+
+
+def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) -> int:
+    marks = ", ".join("?" * len(values))
+    query = f"INSERT INTO {table} ({', '.join(values)}) VALUES ({marks})"
+    return int(database.execute(query, tuple(values.values())).lastrowid or 0)
+
+
+def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
+    found = []
+    rounds = database.execute("SELECT * FROM rounds WHERE run = ? ORDER BY round", (run,))
+    for row in rounds.fetchall():
+        query = "SELECT * FROM peers WHERE run = ? AND round = ? ORDER BY peer"
+        peers = database.execute(query, (run, row["round"])).fetchall()
+        columns = [[peer[name] for peer in peers] for name in ("accuracy", "test_loss")]
+        accuracy, test_loss = ([] if None in values else values for values in columns)
+        found.append(
+            Figures(
+                row["round"],
+                [peer["peer"] for peer in peers],
+                accuracy,
+                test_loss,
+                [peer["loss"] for peer in peers],
+                row["distance"],
+            )
+        )
+    return found
+
+
+def _stored(row: sqlite3.Row) -> StoredRun:
+    source = f"run {row['run']}"
+    job, conditions, federation, liars = (
+        json.loads(row[name]) for name in ("job", "conditions", "federation", "liars")
+    )
+    snapshots = row["snapshots"] or 0
+    written = Written(row["kind"], job, conditions, federation, liars, snapshots, row["threads"])
+    spec = Spec(
+        json.loads(row["point"]),
+        row["kind"],
+        job_from_json(row["job"], source=source, limit=MAX_WHOLE_JOB_BYTES),
+        parse(Conditions, conditions, source=source),
+        parse(Federation, federation, source=source),
+        parse(Liars, liars, source=source),
+        row["data_dir"] or "",
+        snapshots,
+    )
+    return StoredRun(
+        row["run"], row["key"] or "", row["experiment"], spec, row["ended"], row["seconds"],
+        row["error"], row["accuracy"], row["code"] or "", written,
+    )  # fmt: skip

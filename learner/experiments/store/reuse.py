@@ -1,0 +1,97 @@
+"""Which runs of an experiment are in the store already, also from an earlier release.
+
+Rules kept here:
+- runs are compared by their settings as this release reads them. A setting that came later has its
+  default there, so it does not make a stored run another one;
+- a stored run keeps its key. It has today's data if these and its settings, as they were written
+  then, give this key;
+- a run that is stored, but has to be computed again, is reported with the reason.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, replace
+
+from learner.experiments.store.identity import Keys, Written
+from learner.experiments.store.results import Results, StoredRun
+from learner.job.algorithms import GAINED
+from learner.job.data_sources import is_local
+from learner.job.references import is_code_reference
+from learner.lab.experiment import Spec
+
+OTHER_DATA = "the data, or the way in which they are read, have changed"
+UNKNOWN_DATA = "the release that stored them did not record their data"
+CORRECTED = "an earlier release simulated async peers and slow lines in another way"
+OTHER_HEAD = "an earlier release divided own models into head and body in another way"
+
+
+def find_stored(
+    results: Results, todo: Sequence[Spec], keys: Keys
+) -> tuple[list[str | None], Counter[str]]:
+    """For each run the key under which it is stored, or None; and the number of stored runs that
+    cannot be used, by reason. Raises LearnerError for data that cannot be read."""
+    by_settings: dict[str, list[StoredRun]] = {}
+    for run in reversed(results.runs()):  # the newest of equal runs counts
+        by_settings.setdefault(_settings(run.spec, run.written.threads), []).append(run)
+    found: list[str | None] = []
+    unusable: Counter[str] = Counter()
+    for spec in todo:
+        equal = by_settings.get(_settings(spec, keys.threads), [])
+        objections = [_objection(run, spec, keys) for run in equal]
+        if "" not in objections:
+            found.append(None)
+            unusable.update(objections[:1])
+            continue
+        run = equal[objections.index("")]
+        key = run.key or keys.of(spec, run.written)
+        if not run.key:
+            results.give_key(run, key)
+        found.append(key)
+    return found, unusable
+
+
+def _settings(spec: Spec, threads: int | None) -> str:
+    """All that the results depend on, except the data."""
+    training = spec.job.training
+    training = replace(training, evaluate_every=training.evaluate_every or 1)  # equal in the lab
+    spec = replace(spec, job=replace(spec.job, training=training), point={}, data_dir="")
+    return json.dumps([asdict(spec), threads], sort_keys=True)
+
+
+def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
+    """Why a stored run with the settings of `spec` is not its result; '' if it is."""
+    if _was_corrected(run):
+        return CORRECTED
+    if run.job != run.spec.job and is_code_reference(spec.job.model.name):
+        return OTHER_HEAD
+    if not run.key:
+        return UNKNOWN_DATA if is_local(spec.job.data.source) else ""
+    has_key = any(keys.of(spec, written) == run.key for written in _in_its_key(run))
+    return "" if has_key else OTHER_DATA
+
+
+def _in_its_key(run: StoredRun) -> Iterator[Written]:
+    """The settings from which a run's key may have been computed."""
+    yield (written := run.written)
+    if not run.code:  # stored without a key, which release 0396abb added from its own settings
+        training = {"start": "continue", **written.job["training"]}
+        conditions = {"cuts": [], "slow": [], "slow_rounds": 5.0, **written.conditions}
+        yield replace(written, job={**written.job, "training": training}, conditions=conditions)
+
+
+def _was_corrected(run: StoredRun) -> bool:
+    """Whether this release computes other results (tests/releases/differences.py)."""
+    job, conditions = run.spec.job, run.spec.conditions
+    if run.spec.kind != "gossip":
+        return False
+    is_async = job.training.mode == "async"
+    is_slow = bool(conditions.slow) and job.exchanges_over_rounds
+    # Three releases call themselves 0.1.0. Only the last of them, 0396abb, knows cuts.
+    if "cuts" not in run.written.conditions:
+        has_gained = "over_rounds" in GAINED.get(job.algorithm.name, ())
+        return is_async or (is_slow and has_gained)
+    ignores_contraction = job.algorithm.contraction > 0 and not job.accelerates
+    return run.code.startswith("gossipd 0.1.0,") and ignores_contraction and (is_async or is_slow)
