@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Literal, get_args
 
+from gossipd.messages import Message, Remedy
+
 Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 # In the errors of PyTorch's allocators and of drivers, and in those of cuBLAS and cuDNN. Only some
@@ -24,14 +26,14 @@ class LearnerError(Exception):
     """A mistake in the data, the model, the job, the disk, the layout, the checkpoint or the
     training script."""
 
-    def __init__(self, kind: Kind, message: str, told: str = "") -> None:
+    def __init__(self, kind: Kind, message: Message | str, told: str = "") -> None:
         """`told`: the reason for other peers (`learner.job.reasons`), '' for none."""
         super().__init__(message)
         self.kind: Kind = kind
-        self.message = message
+        self.message = Message.of(message)
         self.told = told
 
-    def __reduce__(self) -> tuple[type[LearnerError], tuple[Kind, str, str]]:
+    def __reduce__(self) -> tuple[type[LearnerError], tuple[Kind, Message, str]]:
         return LearnerError, (self.kind, self.message, self.told)  # for pickle, between processes
 
 
@@ -52,8 +54,11 @@ def explaining_gpu_memory(remedy: str) -> Iterator[None]:
     except Exception as error:
         if not is_out_of_memory(error):
             raise
-        text = f"the GPU has too little free memory; end other programs that use it, {remedy}"
-        raise LearnerError("model", text) from error
+        end_others = "end other programs that use it"
+        message = Message(
+            "the GPU has too little free memory", Remedy(f"{end_others}, {remedy}", page=end_others)
+        )
+        raise LearnerError("model", message) from error
 
 
 @contextmanager

@@ -30,6 +30,7 @@ from typing import Any, get_args, get_type_hints
 
 import msgspec
 
+from gossipd.messages import Message
 from learner.errors import LearnerError, explaining_gpu_memory
 from learner.questions import Answer, Question
 from learner.sandbox.confinement import Reach, environment, program, with_home
@@ -46,9 +47,10 @@ WITHOUT_GPU = (
 class ProgramFailed(Exception):
     """`kind` is that of a LearnerError, or DIED; then `output` is all that the child printed."""
 
-    def __init__(self, kind: str, message: str, output: str = "") -> None:
+    def __init__(self, kind: str, message: Message | str, output: str = "") -> None:
         super().__init__(message)
-        self.kind, self.output = kind, output
+        self.kind = kind
+        self.output = output
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +96,8 @@ def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answe
     (base,) = type(question).__orig_bases__  # type: ignore[attr-defined]  # Question[Answer]
     try:
         match json.loads(done.stdout):
-            case {"kind": str(kind), "message": str(message)}:
-                raise ProgramFailed(kind, message)
+            case {"kind": str(kind), "message": message}:
+                raise ProgramFailed(kind, msgspec.convert(message, Message))
             case {"answer": found}:
                 answer: Answer = msgspec.convert(found, get_args(base)[0])
                 return answer
@@ -106,7 +108,9 @@ def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answe
         reason = "was killed, probably because memory ran out"
     else:
         last = output.rpartition("\n")[2][:1000]
-        reason = f"gave no answer (exit code {done.returncode})" + f": {last}" * bool(last)
+        reason = f"gave no answer (exit code {done.returncode})"
+        if last:
+            reason += f": {last}"
     raise ProgramFailed(DIED, f"gossipd's child process {reason}", output)
 
 
@@ -135,7 +139,7 @@ def reply(function: Callable[[Any], object], asked: bytes) -> bytes:
         return _encoded({"kind": error.kind, "message": error.message})
     except (SchemaError, OSError) as error:
         kind = "job" if isinstance(error, SchemaError) else "disk"
-        return _encoded({"kind": kind, "message": str(error)})
+        return _encoded({"kind": kind, "message": Message.of(error)})
 
 
 def main(name: str, nice: str = "") -> None:

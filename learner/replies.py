@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from gossipd.messages import Message
 from learner.errors import LearnerError, explaining_gpu_memory
 from learner.protocol import messages
 from learner.protocol.channel import ChannelClosed, Received
@@ -43,6 +44,6 @@ def reply_to(
     except Exception as error:
         logger.exception("bug while carrying out %s", type(command).__name__)
         text = f"{type(command).__name__}: {type(error).__name__}: {error}"
-        return messages.Failed("bug", f"{text[:300]} (the traceback is in the log)"), memoryview(
-            b""
-        )
+        return messages.Failed(
+            "bug", Message(f"{text[:300]} (the traceback is in the log)")
+        ), memoryview(b"")

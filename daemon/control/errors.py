@@ -9,6 +9,7 @@ from enum import IntEnum
 from typing import Any
 
 from daemon.storage.store import StoreFailed
+from gossipd.messages import Message
 
 
 class Code(IntEnum):
@@ -67,20 +68,20 @@ MEANINGS = {
 class RpcError(Exception):
     """An error for the client, with a message for the user, and `data` for programs."""
 
-    def __init__(self, code: Code, message: str, **data: Any) -> None:
+    def __init__(self, code: Code, message: Message | str, **data: Any) -> None:
         super().__init__(message)
         self.code = code
         self.data = {"kind": code.name.lower(), **data}
 
 
-def refused(message: str) -> RpcError:
+def refused(message: Message | str) -> RpcError:
     """The error for what the network does not permit."""
     return RpcError(Code.NETWORK_REFUSED, message)
 
 
-def job_invalid(message: str, *problems: str) -> RpcError:
+def job_invalid(message: Message | str, *problems: str) -> RpcError:
     """The error for a job that cannot be submitted, or for one that does not fit the call."""
-    return RpcError(Code.JOB_INVALID, message, problems=[*problems] or [message])
+    return RpcError(Code.JOB_INVALID, message, problems=[*problems] or [str(message)])
 
 
 def store_failed(error: StoreFailed) -> RpcError:

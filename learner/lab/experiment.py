@@ -197,7 +197,7 @@ def run_spec(
             on_round=on_round,
         )
     except LearnerError as error:
-        raise LearnerError(error.kind, f"{spec.label}: {error.message}") from error
+        raise LearnerError(error.kind, error.message.prefixed(f"{spec.label}: ")) from error
 
 
 @dataclass(frozen=True, slots=True)

@@ -212,7 +212,7 @@ def _train(peers: Peers, outcome: Outcome, snapshots: int, on_round: Callable[[i
         except LearnerError as error:
             if error.kind != "model":
                 raise
-            outcome.error = error.message
+            outcome.error = str(error)
             break
         if start is not None and peers.local is not None:
             outcome.snapshots.append(Snapshot(number, start, peers.local, peers.x.clone()))
@@ -229,7 +229,7 @@ def _finish(peers: Peers, outcome: Outcome) -> None:
     except LearnerError as error:
         if error.kind != "model":
             raise
-        outcome.error = error.message
+        outcome.error = str(error)
 
 
 def _merge(peers: Peers, outcome: Outcome) -> None:

@@ -15,7 +15,9 @@ from dataclasses import dataclass, field
 from typing import Any, cast, get_args
 
 import msgpack
+import msgspec
 
+from gossipd.messages import Message as OwnerMessage
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply
 
 
@@ -616,7 +618,7 @@ class Failed:
     """
 
     kind: str
-    message: str
+    message: OwnerMessage
     told: str = ""
 
 
@@ -659,6 +661,9 @@ def decode(data: bytes) -> Message:
         raise ValueError(f"unknown learner message {kind!r}")
     try:
         message: Message = _KINDS[kind](*fields)
-    except TypeError as error:
+        if isinstance(message, Failed):
+            worded = msgspec.convert(message.message, OwnerMessage)
+            message = dataclasses.replace(message, message=worded)
+    except (TypeError, msgspec.ValidationError) as error:
         raise ValueError(f"malformed learner message {kind}: {error}") from None
     return message

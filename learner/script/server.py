@@ -88,8 +88,8 @@ class ScriptServer:
         try:
             fields, segments = self._greet(hello)
         except LearnerError as error:
-            self.refused = error.message
-            _refuse(line, error.message)
+            self.refused = str(error)
+            _refuse(line, str(error))
             return
         line.send("welcome", segments=segments, **fields)
         self._line, self._inbox, self.steps, self.refused = line, {}, 0, ""

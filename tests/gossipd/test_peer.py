@@ -244,7 +244,7 @@ def test_a_script_whose_weights_are_not_finite_has_to_start_anew(learner, script
     learner.configure()
     learner.round(1)
     done, _ = learner.round(2)
-    assert (done.kind, "not finite" in done.message) == ("script", True)
+    assert (done.kind, "not finite" in str(done.message)) == ("script", True)
     assert "not finite" in str(one.ended().error)
     assert learner.ask(Snapshot())[1].tolist() == [8] * 4
 
@@ -280,7 +280,7 @@ def test_a_script_that_ends_in_a_round_leaves_the_model_and_another_one_continue
     learner.round(1, theirs=zeros())
     done, _ = learner.round(2)
     one.ended()
-    assert (done.kind, done.message) == ("script", "the training script has ended")
+    assert (done.kind, str(done.message)) == ("script", "the training script has ended")
     assert learner.ask(Snapshot())[1].tolist() == [4] * 4
     assert learner.round(2)[0].kind == "script"
     two = script()

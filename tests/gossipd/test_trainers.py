@@ -329,7 +329,7 @@ def test_lightning_leaves_the_run_at_ctrl_c(learner, folder, training, capsys, m
     running, learner.limit_s = training(fit), LIMIT_S
     learner.configure()
     done, _ = learner.round(1)
-    assert "the training script has ended" in done.message
+    assert "the training script has ended" in str(done.message)
     running.join(LIMIT_S)
     assert trainer.interrupted
     assert "interrupted: the model in this script is NOT the network's" in capsys.readouterr().err

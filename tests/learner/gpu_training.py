@@ -145,8 +145,8 @@ def test_a_full_gpu_names_the_remedy_and_the_round_can_be_repeated(configure, gp
     for one, command in ((learner, messages.RunLocal(2)), (Learner(), configure(job, device=NAME))):
         failed, _ = one.answer(command, bytearray())
         assert failed.kind == "model"
-        assert "the GPU has too little free memory" in failed.message
-        assert "training.batch_size" in failed.message
+        assert "the GPU has too little free memory" in str(failed.message)
+        assert "training.batch_size" in str(failed.message)
     gpu.size_bytes = size_bytes
     assert torch.equal(*(rounds(one, ready.values, (2,)) for one in (learner, other)))
 

@@ -13,4 +13,4 @@ def test_an_error_has_a_kind_and_prints_only_its_message(kind):
 
 def test_an_error_can_be_pickled():
     error = pickle.loads(pickle.dumps(LearnerError("data", "do this")))
-    assert (type(error), error.kind, error.message) == (LearnerError, "data", "do this")
+    assert (type(error), error.kind, str(error)) == (LearnerError, "data", "do this")

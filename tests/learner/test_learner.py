@@ -211,7 +211,7 @@ def test_a_checkpoint_of_another_layout_is_refused(ready, configure, small_job, 
 
     monkeypatch.setattr(checkpoint, "load_newest", changed)
     reply, _ = ask(Learner(), configure(small_job, resume=True))
-    assert (reply.kind, "move the checkpoints away" in reply.message) == ("checkpoint", True)
+    assert (reply.kind, "move the checkpoints away" in str(reply.message)) == ("checkpoint", True)
 
 
 def test_on_a_full_disk_the_checkpoint_fails_and_training_continues(ready, small_job, monkeypatch):
@@ -222,7 +222,7 @@ def test_on_a_full_disk_the_checkpoint_fails_and_training_continues(ready, small
 
     monkeypatch.setattr(checkpoint.os, "fsync", full)
     reply, _ = ask(learner, messages.SaveCheckpoint())
-    assert (reply.kind, "no space left" in reply.message) == ("disk", True)
+    assert (reply.kind, "no space left" in str(reply.message)) == ("disk", True)
     local(learner, 1)
 
 
@@ -255,7 +255,7 @@ def test_an_invalid_bootstrap_changes_nothing(ready, small_job, weights, poison,
         models[:, 3] = float("inf")
     reply, _ = ask(learner, messages.Bootstrap(5, weights), raw(models))
     assert reply.kind == kind
-    assert ("all 2 models" in reply.message) is poison
+    assert ("all 2 models" in str(reply.message)) is poison
     assert ask(learner, messages.Snapshot())[0].round == 0
     assert torch.equal(model_of(learner), before)
 
@@ -308,7 +308,7 @@ def test_diverging_local_work_fails_and_does_not_change_the_model(ready, small_j
     learner = ready(dataclasses.replace(small_job, optimizer=wild, training=steps))
     before = model_of(learner)
     reply, _ = ask(learner, messages.RunLocal(1))
-    assert (reply.kind, "lower the learning rate" in reply.message) == ("model", True)
+    assert (reply.kind, "lower the learning rate" in str(reply.message)) == ("model", True)
     assert torch.equal(model_of(learner), before)
 
 
@@ -318,7 +318,7 @@ def test_a_bootstrap_is_undone_if_the_evaluation_fails(ready, small_job, monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(gradients, "evaluate", None)
         reply, _ = ask(learner, messages.Bootstrap(3, (1.0,)), raw(before + 1))
-    assert (reply.kind, "Traceback" in reply.message) == ("bug", False)
+    assert (reply.kind, "Traceback" in str(reply.message)) == ("bug", False)
     assert "Traceback" in caplog.text
     assert torch.equal(model_of(learner), before)
 
@@ -335,7 +335,7 @@ def test_a_bootstrap_is_undone_if_the_evaluation_fails(ready, small_job, monkeyp
 )
 def test_other_commands_before_configure_fail(command):
     reply, _ = ask(Learner(), command)
-    assert (reply.kind, "before Configure" in reply.message) == ("job", True)
+    assert (reply.kind, "before Configure" in str(reply.message)) == ("job", True)
 
 
 def test_a_reply_is_not_a_command(ready, small_job):
@@ -358,7 +358,7 @@ def test_an_invalid_configure_fails_and_keeps_the_previous_session(
     local(learner, 1)
     before = model_of(learner)
     reply, _ = ask(learner, dataclasses.replace(configure(small_job), **changes))
-    assert (reply.kind, message in reply.message) == (kind, True)
+    assert (reply.kind, message in str(reply.message)) == (kind, True)
     assert torch.equal(model_of(learner), before)
 
 
@@ -777,7 +777,7 @@ def test_a_robust_bootstrap_needs_more_models_than_twice_the_liars(ready, small_
 
     for count in (1, 2):
         refusal = start_from(5, count)
-        assert (refusal.kind, "TrMean" in refusal.message) == ("job", True)
+        assert (refusal.kind, "TrMean" in str(refusal.message)) == ("job", True)
         assert torch.equal(model_of(learner), before)
     # The model with NaN counts as the one liar, so no other model is trimmed.
     assert start_from(6, 3).round == 6
@@ -850,7 +850,7 @@ def test_an_honest_peer_sends_one_message(ready, small_job):
 
 def test_an_unknown_attack_is_refused(configure, small_job):
     reply, _ = ask(Learner(), configure(small_job, lie="SignFliping"))
-    assert (reply.kind, "did you mean 'SignFlipping'" in reply.message) == ("job", True)
+    assert (reply.kind, "did you mean 'SignFlipping'" in str(reply.message)) == ("job", True)
 
 
 # Continuing earlier runs.
@@ -917,4 +917,4 @@ def test_a_checkpoint_of_another_model_is_not_imported(ready, small_job):
     (path,) = folder.iterdir()
     reply, _ = ask(new, messages.Import(str(path)))
     assert reply.kind == "layout"
-    assert "submit the job that the checkpoint is of" in reply.message
+    assert "submit the job that the checkpoint is of" in str(reply.message)

@@ -23,6 +23,7 @@ import trio
 from outcome import Error, Outcome, Value
 
 from daemon.job.processes.process_log import bound_log, shorten
+from gossipd.messages import Message
 from learner.protocol.channel import PREFIX, Buffer, as_parts, body_bytes, pack, unpack
 from learner.protocol.loans import Loans
 from learner.protocol.messages import Command, Failed, GoOn, Reply, Working
@@ -47,7 +48,7 @@ class LearnerDied(Exception):
 class LearnerFailed(Exception):
     """The learner could not execute a command; `kind` and `told` as in messages.Failed."""
 
-    def __init__(self, kind: str, message: str, told: str = "") -> None:
+    def __init__(self, kind: str, message: Message | str, told: str = "") -> None:
         super().__init__(message)
         self.kind = kind
         self.told = told

@@ -163,7 +163,7 @@ def _serve(
                     reader = FromDataset(dataset, reference, seed, preparation)
                 x = reader.read(torch.tensor(chosen, dtype=torch.long), epoch).numpy()
             except LearnerError as error:
-                _send(pipe, {"size": 0, "error": error.message})
+                _send(pipe, {"size": 0, "error": str(error)})
             except Exception as error:
                 _send(pipe, {"size": 0, "error": f"{reference}: {type(error).__name__}: {error}"})
             else:

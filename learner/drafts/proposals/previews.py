@@ -146,7 +146,7 @@ def _checked(source: str, job: Job, own: OwnTable, summary: str) -> View:
     try:
         fits, (_, *lines) = check(source, job, own)
     except LearnerError as error:
-        fits, lines = False, [error.message]
+        fits, lines = False, [str(error)]
     said, account = _apart(lines)
     return {
         "fits": fits,

@@ -51,7 +51,7 @@ def test_all_mistakes_are_reported_at_once():
     with pytest.raises(LearnerError) as caught:
         robust_aggregator({"name": "Krumm"}, [{"name": "NNM", "parameters": {"g": 1}}, {}])
     assert caught.value.kind == "job"
-    lines = caught.value.message.splitlines()
+    lines = str(caught.value).splitlines()
     assert len(lines) == 3
     assert "the aggregator" in lines[0]
     assert "pre-aggregator 1" in lines[1]

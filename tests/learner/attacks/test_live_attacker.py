@@ -129,7 +129,7 @@ def test_an_unknown_attack_is_refused(attack, complaint):
         with pytest.raises(LearnerError) as caught:
             make()
         assert caught.value.kind == "job"
-        assert complaint in caught.value.message
+        assert complaint in str(caught.value)
 
 
 def some_data():

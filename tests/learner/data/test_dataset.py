@@ -51,7 +51,7 @@ def failure(source, **options):
     with pytest.raises(LearnerError) as caught:
         load(source, **options)
     assert caught.value.kind == "data"
-    return caught.value.message
+    return str(caught.value)
 
 
 def test_digits_are_images_in_the_unit_interval_with_360_held_out():

@@ -49,7 +49,7 @@ def test_only_data_check_names_a_damaged_file(scans):
     file.write_bytes(file.read_bytes()[:-9])
     with pytest.raises(LearnerError, match="1 DICOM file") as refused:
         load(scans)
-    assert "Smith" not in refused.value.message
+    assert "Smith" not in str(refused.value)
     fits, lines = check(f"folder:{scans}", None, OwnTable())
     assert not fits
     assert lines[-3].startswith("  NOT READABLE: b/Smith1/IM0001")

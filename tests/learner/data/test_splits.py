@@ -35,7 +35,7 @@ def refused(partition, labels=LABELS, kind="data"):
     with pytest.raises(LearnerError) as caught:
         split(labels, partition, 1)
     assert caught.value.kind == kind
-    return caught.value.message
+    return str(caught.value)
 
 
 def test_contiguous_parts_are_blocks_as_the_samples_lie():
@@ -253,7 +253,7 @@ def test_the_fractions_in_the_advice_work(request):
     try:
         allocate(available, ratios, fractions)
     except LearnerError as error:
-        message = error.message
+        message = str(error)
     if "partition.fractions = [" in message:
         named = message.partition("partition.fractions = [")[2].split("]")[0]
         counts = allocate(available, ratios, [float(word) for word in named.split(", ")])

@@ -38,7 +38,7 @@ def outcome(seed, folder):
         wishes = {"least": case.least, "time": case.time, "events": case.events}
         text = draft_job(source, case.predict, case.kind, OwnTable(), 2, **wishes)
     except LearnerError as error:
-        reason = error.message.removeprefix(f"{path}: ")
+        reason = str(error).removeprefix(f"{path}: ")
         assert len(reason.split()) >= 4, reason
         assert not any(word in reason for word in ("could not convert", "array", "data.columns")), (
             reason
@@ -59,7 +59,7 @@ def outcome(seed, folder):
     try:
         model = exported(job, source, folder)
     except LearnerError as error:
-        if "too few to hold any out" in error.message:
+        if "too few to hold any out" in str(error):
             return "too few to train"
         raise
     alike = Counter(map(one_line, case.headings))

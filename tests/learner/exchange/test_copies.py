@@ -165,7 +165,7 @@ def test_copies_of_lost_neighbours_are_deleted(three):
 
 def test_before_the_first_message_there_is_no_copy(three):
     reply, _ = three.learners["a"].answer(messages.Snapshot(sent=True), bytearray())
-    assert (reply.kind, "sent" in reply.message) == ("job", True)
+    assert (reply.kind, "sent" in str(reply.message)) == ("job", True)
     assert math.isfinite(float(three.total().sum()))
 
 

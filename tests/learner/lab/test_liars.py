@@ -308,7 +308,7 @@ def test_impossible_attackers_are_refused_with_the_reason(make_job, changes, lia
     with pytest.raises(LearnerError) as caught:
         build(make_job(**changes), liars=liars, **how)
     assert caught.value.kind == "job"
-    assert complaint in caught.value.message
+    assert complaint in str(caught.value)
 
 
 @pytest.mark.parametrize("gossip", [EDGES, {"topology": "exponential"}])

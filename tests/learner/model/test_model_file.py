@@ -26,7 +26,7 @@ def path(tmp_path):
 def failure(path, model):
     with pytest.raises(LearnerError) as caught:
         model_file.load(path, model.state_dict())
-    return caught.value.kind, caught.value.message
+    return caught.value.kind, str(caught.value)
 
 
 def written(path, model, **changes):

@@ -36,7 +36,7 @@ PREPARATION["f1725ee7"] = {}
 def ask(learner, command):
     reply, _ = learner.answer(command, bytearray())
     if isinstance(reply, messages.Failed):
-        raise LearnerError(reply.kind, reply.message)
+        raise LearnerError(reply.kind, str(reply.message))
 
 
 def outputs(learner):

@@ -111,7 +111,7 @@ def observed(name, folder, file, arguments=(), job=()):
     def ask(command, payload=b""):
         reply, data = learner.answer(command, bytearray(payload))
         if isinstance(reply, messages.Failed):
-            raise LearnerError(reply.kind, reply.message)
+            raise LearnerError(reply.kind, str(reply.message))
         return reply, data
 
     try:

@@ -96,4 +96,4 @@ def test_an_invalid_attack_is_an_error_of_the_job(name, parameters, complaint):
     with pytest.raises(LearnerError) as caught:
         build(name, parameters)
     assert caught.value.kind == "job"
-    assert complaint in caught.value.message
+    assert complaint in str(caught.value)

@@ -1,0 +1,112 @@
+"""What gossipd tells an owner, as a value: a finding and its remedies.
+
+An owner reads a message in a terminal or on the page, and cannot do the same things in both. So the
+code that finds a problem writes both wordings:
+
+    Message(
+        "1.234 may be a fraction or a thousand",
+        Remedy("give --decimal ,", page="choose the decimal mark", field="decimal"),
+    )
+
+Rules kept here:
+- no code searches, splits or rewrites a message. It may quote a column or a site of any name;
+- `str(message)` is the terminal's wording, which logs, events and results of the API have too;
+- code that passes a message on uses `prefixed` and `with_remedies`, because an f-string would lose
+  the page's wording;
+- any exception can carry a message as its only argument. `Message.of(error)` gets it back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Remedy:
+    """One thing that the owner can do. A wording is '' where the owner cannot do it.
+
+    `field` names the input of the page with which it is done."""
+
+    terminal: str
+    page: str
+    field: str = ""
+
+
+@dataclass(frozen=True, slots=True, init=False)
+class Message:
+    """What was found, and what the owner can do about it. An empty message is false."""
+
+    text: str
+    remedies: tuple[Remedy, ...]
+    page: str  # the text as the page shows it
+    field: str  # the input of the page beside which it is shown, or ''
+
+    def __init__(
+        self, text: str = "", *remedies: Remedy | str, page: str | None = None, field: str = ""
+    ) -> None:
+        """A remedy that is a plain text reads the same everywhere; an empty one is skipped.
+
+        `page` replaces a `text` that names a flag or a setting. Without a `field`, the message
+        belongs to the first input that a remedy names."""
+        worded = tuple(
+            Remedy(remedy, page=remedy) if isinstance(remedy, str) else remedy
+            for remedy in remedies
+            if remedy
+        )
+        if not field:
+            field = next((remedy.field for remedy in worded if remedy.field), "")
+        object.__setattr__(self, "text", text)
+        object.__setattr__(self, "remedies", worded)
+        object.__setattr__(self, "page", text if page is None else page)
+        object.__setattr__(self, "field", field)
+
+    @staticmethod
+    def of(source: Message | BaseException | str) -> Message:
+        """Return the message that an exception carries, or make one from a plain text."""
+        match source:
+            case Message():
+                return source
+            case BaseException(args=(Message() as carried,)):
+                return carried
+            case _:
+                return Message(str(source))
+
+    def __bool__(self) -> bool:
+        return bool(self.text or self.remedies)
+
+    def __str__(self) -> str:
+        return _joined([self.text, self.advice])
+
+    @property
+    def advice(self) -> str:
+        """All remedies as one text, in the terminal's wording."""
+        return _joined(remedy.terminal for remedy in self.remedies)
+
+    def for_page(self) -> Message:
+        """Return the message whose `text`, `advice` and `str` have the page's wording."""
+        return Message(self.page, *(remedy.page for remedy in self.remedies), field=self.field)
+
+    def prefixed(self, prefix: str, *, page: str | None = None) -> Message:
+        """Return the message with more text before it, such as 'age: '."""
+        page_prefix = prefix if page is None else page
+        return Message(
+            prefix + self.text, *self.remedies, page=page_prefix + self.page, field=self.field
+        )
+
+    def with_remedies(self, *remedies: Remedy | str) -> Message:
+        """Return the message with further remedies after its own."""
+        return Message(self.text, *self.remedies, *remedies, page=self.page, field=self.field)
+
+
+NO_MESSAGE = Message()
+
+
+def _joined(parts: Iterable[str]) -> str:
+    """Join clauses with semicolons, and whole sentences with spaces. Empty parts are skipped."""
+    text = ""
+    for part in filter(None, parts):
+        if text:
+            text += " " if text.endswith((".", "?")) else "; "
+        text += part
+    return text
