@@ -147,7 +147,7 @@ def test_long_work_pauses_between_batches_for_commands_in_looks(ready, small_job
     working = [reply for reply in replies if isinstance(reply, messages.Working)]
     assert working == [messages.Working(1, done, 4) for done in range(4)]
     assert kinds[1::2][:2] == [messages.SnapshotTaken, messages.Evaluated]
-    assert (replies[5].kind, "in the middle of a round" in replies[5].message) == (
+    assert (replies[5].kind, "in the middle of a round" in replies[5].message.text) == (
         "job",
         True,
     )

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 
 from daemon.advice import consent
 from daemon.page.steps.state import View
-from daemon.page.steps.wording import for_page, without_paths
+from daemon.page.steps.uploads import without_paths
+from daemon.page.steps.wording import for_page
 from gossipd.printable import printable_answer, printable_lines
 from learner.metadata.answer import PLAIN
 

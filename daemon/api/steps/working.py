@@ -18,8 +18,8 @@ import trio
 from daemon.control.errors import Code, RpcError
 from daemon.job.processes.programs import ask
 from daemon.node import Node
-from daemon.page.steps.uploads import NoUpload
-from daemon.page.steps.wording import field_of, for_page
+from daemon.page.steps.uploads import NoUpload, page_text
+from gossipd.messages import Message
 from learner.programs import ProgramFailed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
 from learner.questions import Answer, Question
@@ -58,9 +58,11 @@ def errors_at(field: str) -> Iterator[None]:
     except NoUpload as error:
         raise wrong("upload", str(error)) from None
     except (ProgramFailed, SchemaError) as error:
-        raise wrong(field_of(str(error), field), for_page(str(error))) from None
+        message = Message.of(error)
+        raise wrong(message.field or field, page_text(message)) from None
     except RpcError as error:
-        raise RpcError(error.code, for_page(str(error)), **{"field": field, **error.data}) from None
+        text = page_text(Message.of(error))
+        raise RpcError(error.code, text, **{"field": field, **error.data}) from None
     except OSError as error:
         message = f"This step cannot be stored: {error.strerror or error}. Check the disk."
         raise RpcError(Code.STORE_FAILED, message) from None
@@ -72,7 +74,7 @@ async def working(node: Node, doing: str, field: str = "") -> AsyncIterator[None
 
     async def end_with_node(scope: trio.CancelScope) -> None:
         await node.stopped()
-        scope.deadline = trio.current_time() + RENEWAL_S * node.wants_restart
+        scope.deadline = trio.current_time() + (RENEWAL_S if node.wants_restart else 0)
 
     with errors_at(field), trio.CancelScope(shield=True) as scope:
         async with node.steps.lock, open_unwrapping_nursery() as nursery:

@@ -14,9 +14,14 @@ import re
 import shutil
 from pathlib import Path
 
+from gossipd.messages import Message
+
 FOLDER = "uploads"
 ID = re.compile(r"[0-9a-f]{32}")
-MAX_DEPTH, MAX_NAME_BYTES = 32, 255
+MAX_DEPTH = 32
+MAX_NAME_BYTES = 255
+# The folder of an upload, in an absolute path or a data source.
+UPLOAD = re.compile(r"(?:csv:|folder:)?(?<![^\s(:'\"])/(?:[^/\n:;]+/)*?uploads/[0-9a-f]{32}/")
 
 
 class NoUpload(Exception):
@@ -54,6 +59,16 @@ class Uploads:
         if not ID.fullmatch(upload):
             raise NoUpload("The id of an upload has 32 hexadecimal digits. Choose the file again.")
         return self.folder / upload
+
+
+def without_paths(text: str) -> str:
+    """Shorten the paths of uploads to the names by which the owner knows the files."""
+    return UPLOAD.sub("", text)
+
+
+def page_text(message: Message) -> str:
+    """Return a message with its remedies, as the page shows it."""
+    return without_paths(str(message.for_page()))
 
 
 def _is_name(part: str) -> bool:

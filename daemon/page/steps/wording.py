@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import re
 
+from daemon.page.steps.uploads import without_paths
+
 OPTIONS = {
     "protection": "Records never leave a site, but what a model learns from them does. With three"
     " or more sites, tick secure aggregation; it hides much only from five on. Differential"
@@ -26,7 +28,6 @@ OPTIONS = {
     "address": "The name or IP address at which the other sites reach this machine; your IT"
     " department knows it. Leave it empty if all sites are in one network or VPN.",
 }
-UPLOAD = re.compile(r"(?:csv:|folder:)?(?<![^\s(:'\"])/(?:[^/\n:;]+/)*?uploads/[0-9a-f]{32}/")
 WORD = r"(?:'[^']*'|[^\s;)]+)"  # of a command
 VALUE = r"""(?:"[^"]*" = )?(?:\{[^}]*\}|\[[^\]]*\]|"[^"]*"|[^\s;]+)"""  # of a setting
 UNDER = r"(?:write |name it |say which )?under \[data"
@@ -118,11 +119,6 @@ REMEDIES = (
     (r": gossipctl (?:job resume|train start)", ", resume it", ""),
 )
 COMMAND = r"gossipctl\b|gossipd (?:init|start|data|manual)\b|(?<![\w-])--[a-z]{3}"
-
-
-def without_paths(text: str) -> str:
-    """With the names of uploads in place of their paths."""
-    return UPLOAD.sub("", text)
 
 
 def for_page(text: str, *, may_be_empty: bool = False) -> str:

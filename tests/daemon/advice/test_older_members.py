@@ -13,7 +13,6 @@ from daemon.job.posting import member_versions
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.messages import JobOffer, Proof
-from daemon.version import VERSION
 from learner.job.settings import Privacy
 from tests.daemon.test_session import linked, training
 
@@ -150,7 +149,7 @@ async def test_a_distant_member_is_named_by_the_version_that_it_tells(peers, job
             patch.setattr(older_members, "PROTOCOL_VERSION", 19)
             patch.setattr(older_members, "unknown_to", lambda *_: ["a setting of version 19"])
             ((_, found),) = findings(a)
-            assert NEEDS.format(VERSION) in found
+            assert NEEDS.format("0.3.0") in found
 
 
 async def test_a_peer_that_cannot_read_the_job_does_not_say_that_there_is_none(peers):

@@ -1,11 +1,13 @@
 import json
 import subprocess
 
+import msgspec
 import pytest
 
 from cli.job_files import job_in
 from daemon.job.posting.older_peers import unknown_to
 from gossipd.bases import libraries, storage
+from gossipd.messages import Message
 from learner.job.bases import pinning
 from learner.job.reading import job_from_file, job_from_json, job_from_table
 from learner.job.settings import Job
@@ -118,7 +120,7 @@ def test_the_laboratory_pins_each_base_of_a_grid_once(base, pinned, tmp_path):
 
 
 def test_the_refusal_of_the_process_that_pins_is_the_jobs(monkeypatch):
-    refusal = b'{"kind": "model", "message": "is gated"}'
+    refusal = msgspec.json.encode({"kind": "model", "message": Message("is gated")})
     for printed, reason in ((refusal, "base: is gated"), (b"", "memory ran out.*smaller base")):
         done = subprocess.CompletedProcess([], -9, printed)
         monkeypatch.setattr(subprocess, "run", lambda *_, done=done, **__: done)

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gossipd.messages import Message, Remedy
 from learner.protocol import messages, sums
 
 CLASSES = [*typing.get_args(messages.Command), *typing.get_args(messages.Reply)]
@@ -43,6 +44,7 @@ def instances(cls):
 BY_TYPE[dict[str, tuple[int, ...]]] = st.dictionaries(BY_TYPE[str], BY_TYPE[tuple[int, ...]])
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
+BY_TYPE[Message] = st.builds(Message, TEXT, instances(Remedy), page=TEXT)
 MESSAGES = st.one_of([instances(cls) for cls in CLASSES])
 
 

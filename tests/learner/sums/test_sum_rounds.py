@@ -263,4 +263,4 @@ def test_a_slice_that_does_not_end_with_zeros_fails_the_round(members):
 
 def test_an_ordinary_job_has_no_sums(members):
     (member,) = members(ordinary(secure_job()), 1)
-    assert "needs privacy.secure_aggregation" in member.call(sums.OfferSum(1))[0].message
+    assert "needs privacy.secure_aggregation" in member.call(sums.OfferSum(1))[0].message.text
