@@ -82,14 +82,21 @@ def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
         return {}
     # Dropout does nothing in a trained model, but it shifts the numbers of the later layers.
     if places[0] == 1 and set(ranks) == {2} and gaps in (set(), {2}, {3}):
-        options = {"hidden": [shape[0] for shape in shapes[:-1]], "dropout": 0.5 * (3 in gaps)}
+        options = {
+            "hidden": [shape[0] for shape in shapes[:-1]],
+            "dropout": 0.5 if 3 in gaps else 0.0,
+        }
         model = {"name": "mlp", "options": options} if gaps else {"name": "linear", "options": {}}
         found = {"model": model, "shape": shapes[0][1:]}
         if 3 * (side := math.isqrt(shapes[0][1] // 3)) ** 2 == shapes[0][1]:
             found["images"] = {"size": side}
     elif places in ([0, 2, 6, 8], [0, 2, 7, 10]) and ranks == [4, 4, 2, 2]:
         first, second, hidden, _ = (shape[0] for shape in shapes)
-        options = {"channels": [first, second], "hidden": hidden, "dropout": 0.5 * (7 in places)}
+        options = {
+            "channels": [first, second],
+            "hidden": hidden,
+            "dropout": 0.5 if 7 in places else 0.0,
+        }
         side = 2 * math.isqrt(shapes[2][1] // second) + 4  # or one more
         found = {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}
     else:

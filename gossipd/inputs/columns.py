@@ -311,10 +311,15 @@ def usual(column: Mapping[str, Any]) -> str:
     """What the numbers or dates of a column were like in training."""
     if column.get("kind") == "date":
         return "the dates of training"
+    return f"the job's {usual_numbers(column)}"
+
+
+def usual_numbers(column: Mapping[str, Any]) -> str:
+    """Describe a column's numbers in training: '60 ± 20 years', or 'usual 5 mg' if skewed."""
     if around := column.get("log_around"):
-        return f"the job's usual {around:g} {column.get('unit', '')}".rstrip()
+        return f"usual {around:g} {column.get('unit', '')}".rstrip()
     typical, spread = column.get("typical", 0.0), column.get("spread", 1.0)
-    return f"the job's {typical:g} ± {spread:g} {column.get('unit', '')}".rstrip()
+    return f"{typical:g} ± {spread:g} {column.get('unit', '')}".rstrip()
 
 
 def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:

@@ -27,6 +27,7 @@ from gossipd.inputs.picture_files.formats import MAX_SIDE as MAX_SIDE
 from gossipd.inputs.picture_files.formats import PictureDamaged as PictureDamaged
 from gossipd.inputs.picture_files.formats import PictureRefused as PictureRefused
 from gossipd.inputs.preparation import AS_SEEN, BY_RECORD, NEWEST, REDUCED
+from gossipd.messages import Message
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -38,7 +39,6 @@ LARGE_PIXELS = 1 << 24
 LEAST_SIDE = 256  # of a reduced JPEG; part of version 5
 # What Pillow and its plugins raise for damaged files.
 DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, IndexError, KeyError)
-TOO_OLD = "{form} is read only with data.preparation = 3; for this model, save it as PNG"
 
 
 def least_side(preparation: int, needed: int = 0) -> int:
@@ -70,7 +70,7 @@ def each_seen(
                 is_small = image.width * image.height <= LARGE_PIXELS
                 return _shown(image, white) if is_alone or is_small else None
         except PictureDamaged as error:
-            return PictureDamaged(str(error))  # without its frames' pixels
+            return PictureDamaged(Message.of(error))  # without its frames' pixels
 
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, len(files), threads):
@@ -175,7 +175,7 @@ def opened(
     except PictureDamaged:
         raise
     except (*DAMAGE, struct.error) as error:
-        raise PictureDamaged(str(error)) from error
+        raise PictureDamaged(Message.of(error)) from error
 
 
 def _open(file: Path, white: float, window: Sequence[float], preparation: int) -> Image:
@@ -187,7 +187,12 @@ def _open(file: Path, white: float, window: Sequence[float], preparation: int) -
             return open_image(file)
         except UnidentifiedImageError:
             if form := formats.format_of(file):
-                raise PictureRefused(TOO_OLD.format(form=form)) from None
+                message = Message(
+                    f"{form} is read only with data.preparation = 3",
+                    "for this model, save it as PNG",
+                    page=f"{form} is not read in this study",
+                )
+                raise PictureRefused(message) from None
             raise
     formats.check_decoder(form := formats.format_of(file))
     if form == formats.DICOM:

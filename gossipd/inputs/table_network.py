@@ -25,8 +25,9 @@ MOST_BENDS = 4096
 
 def bends_of(numbers: int) -> tuple[int, int]:
     """How many ramps and hats each of so many numbers gets."""
-    ramps = RAMPS * (numbers * RAMPS <= MOST_BENDS)
-    return ramps, HATS * (numbers * (RAMPS + HATS) <= MOST_BENDS)
+    ramps = RAMPS if numbers * RAMPS <= MOST_BENDS else 0
+    hats = HATS if numbers * (RAMPS + HATS) <= MOST_BENDS else 0
+    return ramps, hats
 
 
 class Bends(nn.Module):

@@ -24,6 +24,7 @@ from torch import Tensor
 from gossipd import tasks
 from gossipd.bases.pin import Base
 from gossipd.inputs.preparation import AS_SEEN, BY_RECORD, UNNAMED
+from gossipd.messages import Message
 from learner.data import sources
 from learner.data.augmentation import Augmented
 from learner.data.disk import arrays
@@ -69,7 +70,7 @@ class Dataset:
     """The mean and the deviation with which their pixels, from 0 to 1, were normalised."""
     have_pixels: bool = False
     """Whether numbers of images, up to 255, were scaled to 1."""
-    notes: tuple[str, ...] = ()
+    messages: tuple[Message, ...] = ()
     """What the owner should know about the data."""
     preparation: int = UNNAMED
     """The version of the preparation."""
@@ -106,6 +107,11 @@ class Dataset:
     def __post_init__(self) -> None:
         if len(self.choosing) != len(self.y_test):
             object.__setattr__(self, "choosing", choosing(self.y_test, self.test_groups))
+
+    @property
+    def notes(self) -> tuple[str, ...]:
+        """The `messages` in the terminal's wording."""
+        return tuple(map(str, self.messages))
 
     @property
     def held_out_groups(self) -> int:
@@ -188,8 +194,8 @@ def load_job_for_run(
         is_private=settings.privacy.active,
     )
     if encoding is not None:
-        notes = (*made.notes, *encoding.notes)
-        made = replace(made, base=settings.base, bases_dir=setting.bases_dir, notes=notes)
+        messages = (*made.messages, *map(Message.of, encoding.notes))
+        made = replace(made, base=settings.base, bases_dir=setting.bases_dir, messages=messages)
     return made, history
 
 
@@ -219,9 +225,13 @@ def load_for_run(
     is_given = source != OWN and not data.columns
     if is_given and not data.task.has_classes and gives_classes(source):
         raise LearnerError(
-            "data", f'{source} has classes; for data.target = "{data.target}" take npz:PATH,'
-            " csv:PATH or package.module:factory",
-        )  # fmt: skip
+            "data",
+            Message(
+                f"{source} has classes",
+                f'for data.target = "{data.target}" take npz:PATH, csv:PATH or'
+                f" package.module:factory",
+            ),
+        )
     preparation = data.preparation or UNNAMED
     has_groups = bool(data.groups or group_column(data.columns))
     by_record = (preparation >= BY_RECORD or has_groups) and source not in BUILT_IN
@@ -250,7 +260,7 @@ def load_for_run(
         _with_split(made, found, raw, data.task),
         grouped_by=records.grouped_by if keeps_groups else "",
         inputs=raw.inputs,
-        notes=(*raw.notes, *notes, *found.notes),
+        messages=tuple(map(Message.of, (*raw.notes, *notes, *found.notes))),
         look=raw.look,
         normal=raw.normal,
         have_pixels=have_pixels and preparation >= AS_SEEN,
@@ -376,9 +386,13 @@ def _dataset(
     x, y, x_test, y_test = _sides(parts, sides)
     if x.shape[1:] != x_test.shape[1:]:
         raise LearnerError(
-            "data", f"{source}: training samples are {tuple(x.shape[1:])}, test samples "
-            f"{tuple(x_test.shape[1:])}; give both the same shape",
-        )  # fmt: skip
+            "data",
+            Message(
+                f"{source}: training samples are {tuple(x.shape[1:])}, test samples"
+                f" {tuple(x_test.shape[1:])}",
+                "give both the same shape",
+            ),
+        )
     try:
         classes = data.task.width(parts[0][1], parts[-1][1], names)
     except ValueError as error:

@@ -21,6 +21,7 @@ import torch
 from gossipd.inputs.columns import picture_columns
 from gossipd.inputs.limits import MAX_MOON_PEERS, MAX_MOON_SAMPLES
 from gossipd.inputs.preparation import UNNAMED, WHOLE
+from gossipd.messages import Message, Remedy
 from learner import imports
 from learner.data.disk import archives, brightness, folders, masks
 from learner.data.disk.encoding import Encoding
@@ -35,13 +36,23 @@ from learner.job import settings as job
 from learner.job.columns import OwnTable
 from learner.job.data_sources import OWN, check_source
 
-NO_DATA = (
-    "the job trains on each peer's own data, and this peer has none; start it with --data FILE"
-    " (gossipd data check FILE shows what the model will see)"
+NO_DATA = Message(
+    "the job trains on each peer's own data, and this peer has none",
+    Remedy(
+        "start it with --data FILE (gossipd data check FILE shows what the model will see)",
+        page="choose a file",
+        field="upload",
+    ),
+    page="the study trains on each site's own data, and this site has none",
 )
-NEEDS_TABLE = (
-    "the job is for tables (data.columns); start this peer with --data FILE, a text file, workbook"
-    " or another table"
+NEEDS_TABLE = Message(
+    "the job is for tables (data.columns)",
+    Remedy(
+        "start this peer with --data FILE, a text file, workbook or another table",
+        page="choose a text file, workbook or another table",
+        field="upload",
+    ),
+    page="the study is for tables",
 )
 MNIST_MEAN, MNIST_STD = 0.1307, 0.3081
 
@@ -65,7 +76,7 @@ class Raw:
     holdout: float | None = None
     names: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()
+    notes: tuple[Message | str, ...] = ()
     look: folders.Look | None = None
     normal: tuple[float, float] | None = None
     depends_on_preparation: bool = False
@@ -118,7 +129,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     found = folders.read(path, data.classes, look, decode=encoding is None)
     files = [file for part in found.files for file in part.paths]
     if look.preparation >= WHOLE and (why := masks.in_folder(path, files, data.classes)):
-        raise LearnerError("data", f"{path}: {why}")
+        raise LearnerError("data", why.prefixed(f"{path}: "))
     brightness.refuse_unlike(files, data, own)
     inputs = known_by = [found.x, found.x_test]
     if encoding is not None:
@@ -127,9 +138,8 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     groups = folders.groups_in(found.files, data.groups)
     notes = [*found.notes, *groups.notes]
     if not data.groups and (likely := proposal(found.files[0].by_class())):
-        notes.append(
-            f"{likely}; then the held-out figures are too good without data.{likely.setting}"
-        )
+        finding = f"{likely}; then the held-out figures are too good"
+        notes.append(Message(f"{finding} without data.{likely.setting}", page=finding))
     return replace(
         raw,
         depends_on_preparation=found.depends_on_preparation,
@@ -190,9 +200,12 @@ def _two_moons(options: dict[str, Any]) -> Raw:
     wanted = {"peers": 6, "samples": 128, "noise": 0.1, "test_samples": 20, "test_seed": 42}
     if unknown := options.keys() - wanted.keys():
         raise LearnerError(
-            "data", f"data.options: two-moons has no {', '.join(sorted(unknown))};"
-            f" known: {', '.join(wanted)}",
-        )  # fmt: skip
+            "data",
+            Message(
+                f"data.options: two-moons has no {', '.join(sorted(unknown))}",
+                f"known: {', '.join(wanted)}",
+            ),
+        )
     chosen = {**wanted, **options}
     try:
         # A size may also be a pair: one for each half circle.
@@ -244,9 +257,12 @@ def _mnist(data_dir: str, *, download: bool) -> Raw:
         looked = (root / "MNIST" / "raw").absolute()
         advice = "check the network, or" if download else "set data.download = true, or"
         raise LearnerError(
-            "data", f"mnist could not be read from {looked} ({error}); {advice} put the four"
-            " idx-ubyte files there",
-        ) from error  # fmt: skip
+            "data",
+            Message(
+                f"mnist could not be read from {looked} ({error})",
+                f"{advice} put the four idx-ubyte files there",
+            ),
+        ) from error
     return Raw(
         _mnist_pixels(train.data), train.targets, _mnist_pixels(test.data), test.targets,
         look=folders.Look(28, colours="grey"), normal=(MNIST_MEAN, MNIST_STD),

@@ -22,7 +22,7 @@ from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.label_lists import labels_of
-from learner.data.tables.losses import column_flag
+from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.drafts.amounts import with_amounts
@@ -69,7 +69,7 @@ def drafted_columns(
     if classes and (len(predict) > 1 or not predict or kind == "number"):
         raise Unclear("--classes needs one column to predict, and no --kind number")
     if unknown := unknown_columns(table.columns, own):
-        raise Unclear(f"{unknown[0]} names no column; {there_are}")
+        raise Unclear(f"{unknown[0]}; {there_are}")
     predict = [_heading(table, typed, there_are) for typed in predict]
     choices = _by_headings(table, choices, there_are)
     for name, chosen in choices.kinds.items():
@@ -208,9 +208,10 @@ def _lower(name: str) -> str:
 def _fitting(found: Fit, drafted: Mapping[str, Draft], rows: int) -> dict[str, Draft]:
     """The draft without the inputs that the table itself does not fit. Raises Unclear."""
     if found.stops:
-        raise Unclear(
-            "\n".join(f"{s.column}: {s.text}; {s.flag}" for s in found.stops[:MOST_NAMED])
-        )
+        raise Unclear("\n".join(f"{s.column}: {s.for_founder}" for s in found.stops[:MOST_NAMED]))
+    for name in found.emptied:
+        flag = column_flag(name, "left out")
+        raise Unclear(f"{name}: {ONLY_IN_DROPPED_ROWS}; to do without it, add {flag}")
     kept = dict(drafted)
     for problem in found.problems:
         one = drafted[problem.column]

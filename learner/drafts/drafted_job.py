@@ -324,7 +324,7 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
     if not filled:
         raise found.refusal(f"{path}: there is no folder with images of a class")
     confirmed = _all_classes([], wishes.classes)
-    if why := masks.in_folder(path, found.paths, confirmed):
+    if why := str(masks.in_folder(path, found.paths, confirmed)):
         raise LearnerError("data", f"{path}: {why}")
     if why := class_folders.of_patients(found, confirmed):
         raise LearnerError(
@@ -344,7 +344,7 @@ def _of_images(path: Path, wishes: Wishes) -> tuple[Sections, int]:
         )
     pictures_report.add_skipped(wishes.account, found, path)
     for line in folders.groups_in(found.files, ()).notes:
-        wishes.say(line.strip())
+        wishes.say(str(line))
     lines = [
         'source = "own"  # each owner\'s images',
         f"{PREPARATION}classes = {toml_value(classes)}  # list those of all owners",

@@ -74,7 +74,7 @@ def draft(
         )
     found, chosen = [], chosen or {}
     files = {
-        name: Draft(*one)
+        name: Draft(one[0], str(one[1]))
         for name in table.columns.keys() - chosen.keys()
         if (one := picture_paths.recognised(table, name, is_predicted=name in predict))
     }
@@ -87,7 +87,7 @@ def draft(
         if table.unclear.get(name) == NO_NAME:
             continue
         if question := table.unclear.get(name, "" if one_line(name) else "its name is invisible"):
-            drafted = Draft(Column("left out"), question, quotes_cell=name in table.unclear)
+            drafted = Draft(Column("left out"), str(question), quotes_cell=name in table.unclear)
         elif name in files:
             drafted = files[name]
         elif name in predict:

@@ -54,11 +54,11 @@ def describe(path: Path) -> tuple[bool, list[str]]:
     if groups.named_by:
         count = len(set(groups.ids) - {""})
         lines.append(f"groups: {count:,} by DICOM's {groups.named_by}, each held out as a whole")
-    lines += groups.notes
+    lines += map(str, groups.notes)
     if likely := proposal(found.files[0].by_class()):
         lines.append(f"{likely}: data.{likely.setting} in the job holds out each as a whole")
     of_masks = masks.in_folder(path, found.paths)
-    lines += [*_on_white(brightest), *filter(None, [of_masks])]
+    lines += [*_on_white(brightest), *filter(None, [str(of_masks)])]
     add_skipped(account := Account(), found, path)
     head = f"{path.name}: images: {shown}"
     lines = [head, *(f"  {line}" for line in lines), *_named(broken, path)]

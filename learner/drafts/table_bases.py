@@ -49,7 +49,7 @@ def choose(
             account.add(Lost.COLUMNS, why, name=name)
         return Choice()
     for name, one in drafted.items():
-        if not pictures and one.why in (*FOR_SCRIPTS, picture_paths.NOT_FOUND):
+        if not pictures and one.why in map(str, (*FOR_SCRIPTS, picture_paths.NOT_FOUND)):
             raise Unclear(f"{name}: {one.why}; {WITHOUT}")
     read = pictures or [name for name in inputs if drafted[name].column.kind == "text"]
     cells, settings = {name: table.columns[drafted[name].heading] for name in read}, ""

@@ -17,8 +17,11 @@ from gossipd.inputs.columns import (
     number,
 )
 from gossipd.inputs.value_labels import with_label
+from gossipd.messages import Message
 from learner.data.account import Account
 from learner.data.held_out import digests
+from learner.data.messages import asks_for_setting
+from learner.data.tables.converting import Note
 from learner.data.tables.events import time_and_event
 from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.files.notation import named
@@ -26,7 +29,6 @@ from learner.data.tables.files.reading import NO_NAME, Table, missing
 from learner.data.tables.forms import as_codes
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.own_codes import as_meant, unknown_columns
-from learner.data.tables.source import OWN_SETTINGS
 from learner.drafts import meanings
 from learner.drafts.columns import account_of
 from learner.drafts.drafting import Draft, draft
@@ -44,7 +46,7 @@ def describe(table: Table, name: str, own: OwnTable | None = None) -> list[str]:
     lines = ["; ".join([f"{name}: {len(table)} rows", *table.notes])]
     # Settings of a daemon may be for another table.
     own = own or OwnTable()
-    lines += [f"  {key} names no column here" for key in unknown_columns(table.columns, own)]
+    lines += [f"  {key} here" for key in unknown_columns(table.columns, own)]
     table = replace(table, columns=as_meant(table.columns, own))
     by_name = draft(table, (), fewest=1)
     drafts = {one.heading: one for one in by_name.values()}
@@ -116,9 +118,9 @@ def compare(
     first = "; what data.matchings has for a column goes first" * bool(own.matching)
     own = own.for_table(table.columns)
     found = fit(table, columns, own, is_strict=True)
-    found.notes += far_shares(found)
+    found.notes += [Note("", Message(line)) for line in far_shares(found)]
     lines += [f"  {problem}" for problem in found.problems]
-    if any(OWN_SETTINGS in str(problem) for problem in found.problems):
+    if any(asks_for_setting(problem.message) for problem in found.problems):
         lines.append(f"  these settings are in {own.file}{first}")
     if any(problem.code == NO_COLUMN for problem in found.problems):
         lines.append("  to name your column for one of the job's: data check --match COLUMN=YOURS")

@@ -84,7 +84,7 @@ def _pictures_in(folder: Path, model: Model, notes: list[str]) -> list[Path]:
         white=model.facts["images"].get("white", 0.0),
         advice="for this older model, save them as PNG in the folder itself",
     )
-    left_out = found.left_out.with_names(folder)
+    left_out = [str(note) for note in found.left_out.with_names(folder)]
     if not found.pictures[0]:
         message = ". ".join([f"{folder}: there is no picture in this folder", *left_out])
         raise LearnerError("data", message)

@@ -22,14 +22,16 @@ from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns
 from gossipd.tasks import task_named
 from learner.data.disk.encoding import CellEncoding
+from learner.data.messages import asks_for_setting
 from learner.data.tables import picture_inputs
 from learner.data.tables.converting import Problem
 from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Mask, Places, of_texts
+from learner.data.tables.files.notation import LossNote
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.matching import Fit, fit, inputs
-from learner.data.tables.source import OWN_SETTINGS, parts_of
+from learner.data.tables.source import parts_of
 from learner.data.tables.suspicions import FEWEST
 from learner.errors import LearnerError
 from learner.job import columns as meaning
@@ -51,7 +53,9 @@ def table_portions(
     """The usable rows. After the last, `notes` say what is odd. Raises LearnerError."""
     for name in keep:
         if name not in table.columns:
-            why = (note for note in table.notes if note.startswith(f"{name}: "))
+            why = (
+                note for note in table.notes if isinstance(note, LossNote) and note.column == name
+            )
             hint = next(why, "") or suggestion(name, table.columns)
             raise LearnerError("data", f"{source} has no column {name!r} ({hint})")
     reader = _TableReader(model, source, own, keep)
@@ -124,7 +128,7 @@ class _TableReader:
             found.problems = own + self._guesses
         fatal, odd = _sorted_out(found, count)
         self._refuse(fatal)
-        notes.of_table += [*found.notes, *odd]
+        notes.of_table += [*map(str, found.notes), *odd]
         right = _right(found, count)
         names = read_columns({name: as_rule(column) for name, column in columns.items()})
         usable = numpy.zeros(count, numpy.bool_)
@@ -161,7 +165,7 @@ class _TableReader:
             return
         more = len(problems) - MOST_PROBLEMS
         shown = "; ".join(map(str, problems[:MOST_PROBLEMS])) + f"; and {more} more" * (more > 0)
-        if OWN_SETTINGS in shown:
+        if any(asks_for_setting(problem.message) for problem in problems[:MOST_PROBLEMS]):
             shown += f" (in {self._own.file}, and name it with --config)"
         if any(problem.code == reasons.NO_COLUMN for problem in problems):
             shown += "; what was not measured may be an empty column"

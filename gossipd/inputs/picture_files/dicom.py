@@ -26,6 +26,7 @@ import numpy
 
 from gossipd.inputs.picture_files.colours import STRIP_PIXELS
 from gossipd.inputs.picture_files.formats import (
+    INSTALL_OR_CONVERT,
     LIMIT,
     MAX_PIXELS,
     PREAMBLE_BYTES,
@@ -34,6 +35,7 @@ from gossipd.inputs.picture_files.formats import (
     PictureRefused,
     check_size,
 )
+from gossipd.messages import Message, Remedy
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -49,8 +51,9 @@ WIDE_WINDOW = ((AIR_HU + BONE_HU) / 2, BONE_HU - AIR_HU)
 MAX_HU = 1 << 16
 
 NO_PICTURE = "DICOM without a picture, such as a DICOMDIR or a report; nothing to do"
-NO_DECODER = (
-    "compressed DICOM needs a decoder; pip install pylibjpeg pylibjpeg-libjpeg pylibjpeg-openjpeg"
+NO_DECODER = Message(
+    "compressed DICOM needs a decoder",
+    Remedy("pip install pylibjpeg pylibjpeg-libjpeg pylibjpeg-openjpeg", page=INSTALL_OR_CONVERT),
 )
 UNKNOWN_FORM = "DICOM with an unusual compression or colour space; export it uncompressed or as PNG"
 

@@ -7,6 +7,8 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from gossipd.messages import Message, Remedy
+
 if TYPE_CHECKING:
     from PIL.Image import Image
 
@@ -24,15 +26,26 @@ LIMIT = f"the limit is {MAX_PIXELS:,} pixels and {MAX_SIDE:,} a side; save a sma
 SUBFILE_TYPE, BITS_PER_SAMPLE, PHOTOMETRIC, DESCRIPTION, NO_PAGE = 254, 258, 262, 270, 0b101
 MOST_COPIES = 64  # of a page in smaller sizes
 
-SEVERAL = (
-    "several pages or frames in one file; save each picture as a file of its own, or read volumes"
-    " with a training script (gossipd manual scripts)"
+SEVERAL = Message(
+    "several pages or frames in one file",
+    Remedy(
+        "save each picture as a file of its own, or read volumes with a training script (gossipd"
+        " manual scripts)",
+        page="save each picture as a file of its own",
+    ),
 )
+INSTALL_OR_CONVERT = "have it installed, or save the pictures as PNG"
 DEEP_COLOUR = "16-bit colour can be read only with 65535 as white; save it with 8 bits"
 NEEDS = {
-    DICOM: "DICOM needs pydicom; pip install 'gossipd[dicom]'",
-    HEIC: "HEIC needs a decoder; pip install 'gossipd[heic]'",
-    AVIF: "AVIF needs a newer Pillow; pip install --upgrade pillow",
+    DICOM: Message(
+        "DICOM needs pydicom", Remedy("pip install 'gossipd[dicom]'", page=INSTALL_OR_CONVERT)
+    ),
+    HEIC: Message(
+        "HEIC needs a decoder", Remedy("pip install 'gossipd[heic]'", page=INSTALL_OR_CONVERT)
+    ),
+    AVIF: Message(
+        "AVIF needs a newer Pillow", Remedy("pip install --upgrade pillow", page=INSTALL_OR_CONVERT)
+    ),
 }
 
 

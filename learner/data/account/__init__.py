@@ -9,11 +9,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
+from gossipd.messages import Message
 from learner.data.tables.files.notation import named
 
-HEADING, NOTHING = "left out or changed:", "nothing is left out"
-MOST_LINES = 8  # of one kind; one more line sums up the others
-MOST_NAMES = 10  # in one line
+HEADING = "left out or changed:"
+NOTHING = "nothing is left out"
+MAX_LINES = 8  # of one kind; one more line sums up the others
+MAX_NAMES = 10  # in one line
 
 
 class Lost(Enum):
@@ -33,14 +35,14 @@ class Loss:
     """`count` rows, files or cells of `name`, which is a column, a class or ''."""
 
     kind: Lost
-    reason: str
+    reason: Message
     name: str = ""
     count: int = 0
 
     @property
     def subject(self) -> str:
         """'bmi (12)', 'bmi', '12' or ''."""
-        count = f"{self.count:,}" * bool(self.count)
+        count = f"{self.count:,}" if self.count else ""
         return f"{self.name} ({count})" if self.name and count else self.name or count
 
 
@@ -50,27 +52,42 @@ class Account:
 
     losses: list[Loss] = field(default_factory=list)
 
-    def add(self, kind: Lost, reason: str, *, name: str = "", count: int = 0) -> None:
+    def add(self, kind: Lost, reason: Message | str, *, name: str = "", count: int = 0) -> None:
         """Record a loss. Its `reason` ends with the next step, if there is one."""
-        self.losses.append(Loss(kind, reason, name, count))
+        self.losses.append(Loss(kind, Message.of(reason), name, count))
 
     def of(self, kind: Lost) -> list[Loss]:
         """The losses of one kind."""
         return [loss for loss in self.losses if loss.kind is kind]
 
-    def lines(self) -> list[str]:
-        """A heading and an indented line for each reason, or one line if nothing is lost."""
-        lines = []
+    def messages(self) -> list[Message]:
+        """Return a message for each kind of loss and reason, which names what is lost."""
+        messages = []
         for kind in Lost:
-            by_reason: dict[str, list[str]] = {}
-            for loss in self.of(kind):
-                by_reason.setdefault(loss.reason, []).extend(filter(None, [loss.subject]))
-            shown = [*by_reason.items()]
-            if len(rest := shown[MOST_LINES:]) > 1:
-                others = [subject for _, subjects in rest for subject in subjects]
-                shown[MOST_LINES:] = [(f"{len(rest)} more reasons", others)]
-            lines += [
-                "  " + ": ".join(filter(None, [kind.value, named(subjects, MOST_NAMES), reason]))
-                for reason, subjects in shown
-            ]
+            for reason, subjects in self._subjects_by_reason(kind):
+                if subjects:
+                    lost = f"{kind.value}: {named(subjects, MAX_NAMES)}"
+                    messages.append(
+                        reason.prefixed(f"{lost}: ", page=f"{lost} – ") if reason else Message(lost)
+                    )
+                else:
+                    messages.append(reason.prefixed(f"{kind.value}: "))
+        return messages
+
+    def lines(self) -> list[str]:
+        """Return the account for a terminal: a heading and an indented line for each reason."""
+        lines = [f"  {message}" for message in self.messages()]
         return [HEADING, *lines] if lines else [NOTHING]
+
+    def _subjects_by_reason(self, kind: Lost) -> list[tuple[Message, list[str]]]:
+        by_reason: dict[Message, list[str]] = {}
+        for loss in self.of(kind):
+            subjects = by_reason.setdefault(loss.reason, [])
+            if loss.subject:
+                subjects.append(loss.subject)
+        shown = list(by_reason.items())
+        rest = shown[MAX_LINES:]
+        if len(rest) > 1:
+            others = [subject for _, subjects in rest for subject in subjects]
+            shown[MAX_LINES:] = [(Message(f"{len(rest)} more reasons"), others)]
+        return shown

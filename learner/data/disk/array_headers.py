@@ -20,6 +20,7 @@ import numpy
 from numpy.lib import format as npy
 
 from gossipd.inputs.limits import amount, beyond_memory
+from gossipd.messages import Message
 from learner.data.disk.zip_files import open_zip
 from learner.errors import LearnerError
 
@@ -65,14 +66,18 @@ def explained(path: Path) -> Iterator[None]:
     try:
         yield
     except FileNotFoundError:
-        raise LearnerError("data", f"{path}: there is no such file; check the path") from None
+        raise LearnerError(
+            "data", Message(f"{path}: there is no such file", "check the path")
+        ) from None
     except MemoryError:
         raise _too_large(path, "do not fit into the memory") from None
     except DAMAGED as error:
         raise LearnerError(
             "data",
-            f"{path} is not a readable .npz file of plain arrays ({error!s:.300}); write it with"
-            " numpy.savez(path, x=…, y=…), without object arrays",
+            Message(
+                f"{path} is not a readable .npz file of plain arrays ({error!s:.300})",
+                "write it with numpy.savez(path, x=…, y=…), without object arrays",
+            ),
         ) from error
 
 
@@ -122,6 +127,8 @@ def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int)
 def _too_large(path: Path, reason: str) -> LearnerError:
     return LearnerError(
         "data",
-        f"{path}: its arrays {reason}; write it with numpy.savez instead of savez_compressed, so"
-        " that x stays on disk",
+        Message(
+            f"{path}: its arrays {reason}",
+            "write it with numpy.savez instead of savez_compressed, so that x stays on disk",
+        ),
     )

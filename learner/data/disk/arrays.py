@@ -19,6 +19,7 @@ import torch
 from torch import Tensor
 
 from gossipd.inputs.preparation import AS_SEEN, UNNAMED
+from gossipd.messages import Message
 from gossipd.tasks import Task
 from learner.errors import LearnerError
 
@@ -55,8 +56,11 @@ def refuse_deciding_image(values: Any, source: str) -> None:
     if len(bright) and len(deciding := others if len(others) else bright) == 1:
         raise LearnerError(
             "data",
-            f"{source}: image {int(deciding)} alone decides whether all images are pixels from 0 to"
-            " 255, so a private job cannot protect it; store the pixels as uint8, or remove it",
+            Message(
+                f"{source}: image {int(deciding)} alone decides whether all images are pixels from"
+                f" 0 to 255, so a private job cannot protect it",
+                "store the pixels as uint8, or remove it",
+            ),
         )
 
 
@@ -88,9 +92,13 @@ def inputs(
     if not x.sum().isfinite() and not (finite := torch.isfinite(x).flatten(1).all(1)).all():
         first = int((~finite).nonzero()[0])
         raise LearnerError(
-            "data", f"{source}: {int((~finite).sum())} of {len(x)} samples hold NaN or infinity"
-            f" (the first is number {first}); clean or drop them",
-        )  # fmt: skip
+            "data",
+            Message(
+                f"{source}: {int((~finite).sum())} of {len(x)} samples hold NaN or infinity (the"
+                f" first is number {first})",
+                "clean or drop them",
+            ),
+        )
     return x.unsqueeze(1) if x.ndim == 3 else x
 
 

@@ -18,6 +18,8 @@ import numpy
 from gossipd.inputs.picture_files.formats import has_deep_colour
 from gossipd.inputs.pictures import WHITE, PictureDamaged, opened, pixels
 from gossipd.inputs.preparation import WHOLE
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+from learner.data.messages import suffixed
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.settings import Data
@@ -27,6 +29,9 @@ FAR = 3.0  # spreads
 DARK = 1 / 4  # of white: the brightest pixel of all pictures leaves two bits unused
 CLIPPED = 0.05  # of the pixels; a guess at more than markers and implants cover
 CONFIRMED = "brightness"  # in an owner's `data.factors`
+DARK_COLOUR = Message(
+    "the pictures in 16-bit colour are too dark, as white is 65535", "save them with 8 bits"
+)
 
 
 @dataclass(slots=True)
@@ -53,7 +58,12 @@ class Survey:
         if top <= 0 or (top > DARK * max(self.whites) and self.clipped_share <= CLIPPED):
             return 0.0
         likely = float(2 ** math.ceil(math.log2(top + 1)) - 1)
-        return likely * (likely != max(self.whites))
+        return 0.0 if likely == max(self.whites) else likely
+
+    @property
+    def has_dark_colour(self) -> bool:
+        """Whether there are pictures in 16-bit colour, and all leave their upper bits unused."""
+        return 0 < max(self.colour_tops, default=0) <= DARK
 
 
 def sample(files: Sequence[Path]) -> list[Path]:
@@ -79,28 +89,37 @@ def survey(files: Sequence[Path], white: float, window: Sequence[float]) -> Surv
     return found
 
 
-def difference(found: Survey, usual: Sequence[float]) -> str:
-    """How the pictures differ from the job's, and the next step; or ''. `usual` is
+def difference(pictures: Survey, usual: Sequence[float]) -> Message:
+    """Say how the pictures differ from the job's, if they do. `usual` is
     `data.image_brightness`."""
-    if white := found.better_white:
-        effect = "too dark" if white < max(found.whites) else "partly all white"
-        return (
+    if white := pictures.better_white:
+        effect = "too dark" if white < max(pictures.whites) else "partly all white"
+        return Message(
             f"the pictures seem to have {math.log2(white + 1):.0f} bits, but"
-            f" {max(found.whites):g} counts as white, so the model sees them {effect}; save them"
-            f" with 8 bits, or ask the job's author for data.image_white = {white:g}"
+            f" {max(pictures.whites):g} counts as white, so the model sees them {effect}",
+            Remedy(
+                f"save them with 8 bits, or ask the job's author for data.image_white = {white:g}",
+                page="save them with 8 bits",
+            ),
         )
-    if 0 < max(found.colour_tops, default=0) <= DARK:
-        return (
-            "the pictures in 16-bit colour are too dark, as white is 65535; save them with 8 bits"
-        )
-    if not usual or len(found.means) < FEWEST:
-        return ""
-    if abs((here := statistics.median(found.means)) - usual[0]) <= FAR * usual[1]:
-        return ""
-    return (
-        f"the pictures are much {'darker' if here < usual[0] else 'brighter'} than the job's: their"
-        f" brightness is {here:.2f} here, {usual[0]:g} ± {usual[1]:g} in the job; export them with"
-        " the same window and bit depth as the job's author, and not inverted"
+    is_job_dark = bool(usual) and usual[0] <= DARK
+    if pictures.has_dark_colour and not is_job_dark:
+        return DARK_COLOUR
+    if not usual or len(pictures.means) < FEWEST:
+        return NO_MESSAGE
+    here = statistics.median(pictures.means)
+    if abs(here - usual[0]) <= FAR * usual[1]:
+        return NO_MESSAGE
+    finding = f"the pictures are much {'darker' if here < usual[0] else 'brighter'}"
+    figures = f"their brightness is {here:.2f} here, {usual[0]:g} ± {usual[1]:g}"
+    export = "export them with the same window and bit depth"
+    return Message(
+        f"{finding} than the job's: {figures} in the job",
+        Remedy(
+            f"{export} as the job's author, and not inverted",
+            page=f"{export} as the founder, and not inverted",
+        ),
+        page=f"{finding} than the study's: {figures} in the study",
     )
 
 
@@ -109,10 +128,14 @@ def is_enforced(data: Data, own: OwnTable) -> bool:
     return data.preparation >= WHOLE and own.factors.get(CONFIRMED) != 1
 
 
-def with_way_out(why: str, own: OwnTable) -> str:
+def with_way_out(why: Message, own: OwnTable) -> Message:
     """A `difference`, and how the owner confirms the pictures."""
     setting = f"write under [data.factors] in {own.file}: {CONFIRMED} = 1"
-    return f"{why}. If they are right as they are, {setting}"
+    lead = "If they are right as they are"
+    confirm = Remedy(
+        f"{lead}, {setting}", page=f"{lead}, confirm their brightness", field="brightness"
+    )
+    return suffixed(why, ".").with_remedies(confirm)
 
 
 def refuse_unlike(files: Sequence[Path], data: Data, own: OwnTable) -> None:

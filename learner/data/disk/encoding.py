@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
+from gossipd.messages import Message
+
 if TYPE_CHECKING:
     from learner.data.disk.folders import Look
     from learner.data.disk.readers import Inputs
@@ -26,7 +28,7 @@ class Encoding(CellEncoding, Protocol):
     """Makes a model's inputs of pictures or texts. All methods raise LearnerError."""
 
     @property
-    def notes(self) -> Sequence[str]:
+    def notes(self) -> Sequence[Message | str]:
         """What the owner should know, once the inputs are made."""
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:

@@ -22,9 +22,11 @@ from gossipd.inputs.picture_files import formats
 from gossipd.inputs.picture_files.dicom import Ids
 from gossipd.inputs.pictures import PictureDamaged, Pixels, pixels
 from gossipd.inputs.preparation import AS_STORED, BY_RECORD, NEWEST, UNNAMED
+from gossipd.messages import Message, Remedy
 from learner.data.disk.left_out import FORBIDDEN, LeftOut
 from learner.data.disk.listing import SYSTEM_FOLDERS, listed
 from learner.data.disk.picture_groups import Groups, groups_of, telling
+from learner.data.messages import chained, suffixed
 from learner.errors import LearnerError
 
 if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds for torch
@@ -38,9 +40,11 @@ TRAINING, HELD_OUT = ("train", "training"), ("test", "val", "valid", "validation
 MAX_NAMED = 20  # damaged files in a message
 # So many images from all over a folder tell whether it depends on the version of the preparation.
 SAMPLED = 500
-AS_STORED_COLOURS = (
+AS_STORED_COLOURS = Message(
     "some pictures are transparent, inverted or have a colour profile, which counts only with"
-    f" data.preparation = {BY_RECORD}; without it, black on a transparent ground is all black"
+    f" data.preparation = {BY_RECORD}; without it, black on a transparent ground is all black",
+    page="some pictures are transparent, inverted or have a colour profile, which this study"
+    " ignores; black on a transparent ground is all black",
 )
 
 
@@ -94,9 +98,12 @@ class Contents:
         """The images of all parts."""
         return [file for *_, files in self for file in files]
 
-    def refusal(self, message: str) -> LearnerError:
+    def refusal(self, message: Message | str) -> LearnerError:
         """The error for missing images, with the reasons for the files that are not used."""
-        return LearnerError("data", ". ".join([message, *self.left_out.notes()]))
+        message = Message.of(message)
+        for note in self.left_out.notes():
+            message = chained([suffixed(message, "."), note])
+        return LearnerError("data", message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +117,7 @@ class Folder:
     y_test: Tensor | None = None
     depends_on_preparation: bool = False
     files: tuple[Files, ...] = ()  # of the training images, and perhaps of the test images
-    notes: tuple[str, ...] = ()  # on the files that are not used
+    notes: tuple[Message, ...] = ()  # on the files that are not used
     changes_in_version_3: bool = False
 
 
@@ -180,13 +187,23 @@ class ImageFiles:
 def not_readable(damaged: Sequence[tuple[Path, PictureDamaged]]) -> LearnerError:
     """The error for damaged files. It goes into the log, so DICOM files are only counted: their
     paths often have the patient's id."""
-    named = [f"{file} ({error})" for file, error in damaged if not _is_dicom(file)]
-    shown = ", ".join(named[:MAX_NAMED])
-    shown += f" and {len(named) - MAX_NAMED} others" * (len(named) > MAX_NAMED)
+    named = [(file, Message.of(error)) for file, error in damaged if not _is_dicom(file)]
+    shown = named[:MAX_NAMED]
+    message = Message(
+        ", ".join(f"{file} ({why})" for file, why in shown),
+        page=", ".join(f"{file} ({why.for_page()})" for file, why in shown),
+    )
+    if len(named) > MAX_NAMED:
+        message = suffixed(message, f" and {len(named) - MAX_NAMED} others")
     if hidden := len(damaged) - len(named):
-        shown += " and " * bool(named) + f"{hidden:,} DICOM file{'s' * (hidden > 1)}"
-        shown += " (gossipd data check FOLDER has the names)"
-    return LearnerError("data", f"not readable as images: {shown}; repair or remove them")
+        count = "1 DICOM file" if hidden == 1 else f"{hidden:,} DICOM files"
+        if named:
+            count = f" and {count}"
+        message = suffixed(
+            message, f"{count} (gossipd data check FOLDER has the names)", page=count
+        )
+    message = message.prefixed("not readable as images: ")
+    return LearnerError("data", message.with_remedies("repair or remove them"))
 
 
 def _is_dicom(file: Path) -> bool:
@@ -212,6 +229,9 @@ def read(path: Path, names: tuple[str, ...], look: Look, *, decode: bool = True)
     changes = any(map(pictures.changes_in_version_3, some))
     images = _images if decode else ImageFiles
     x, *x_test = (images(part.paths, look) for part, _ in labelled)
+    notes = found.left_out.notes()
+    if changes and version < BY_RECORD:
+        notes.append(AS_STORED_COLOURS)
     return Folder(
         classes,
         x,
@@ -220,7 +240,7 @@ def read(path: Path, names: tuple[str, ...], look: Look, *, decode: bool = True)
         labelled[1][1] if x_test else None,
         depends_on_preparation=any(map(pictures.depends_on_preparation, some)),
         files=tuple(part for part, _ in labelled),
-        notes=(*found.left_out.notes(), *[AS_STORED_COLOURS] * (changes and version < BY_RECORD)),
+        notes=tuple(notes),
         changes_in_version_3=changes,
     )
 
@@ -228,12 +248,12 @@ def read(path: Path, names: tuple[str, ...], look: Look, *, decode: bool = True)
 def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Contents:
     """Reads only names and headers. Raises LearnerError (data)."""
     if not path.is_dir():
-        raise LearnerError("data", f"{path}: there is no such folder; check the path")
+        raise LearnerError("data", Message(f"{path}: there is no such folder", "check the path"))
     try:
         parts = tuple(part for part in _parts(path, preparation) if part)
         named = [_class_folders(part, preparation) for part in parts]
     except PermissionError as error:
-        raise LearnerError("data", f"{error.filename}: {FORBIDDEN}") from None
+        raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
     folders = [folder for classes in named for folder in classes.values()]
     found = listed(path, folders, preparation=preparation, white=white)
     of_folder = dict(zip(folders, found.pictures, strict=True))
@@ -287,8 +307,14 @@ def _class_names(found: Contents) -> tuple[str, ...]:
     names = sorted(found.images[0])
     if len(names) < 2:
         raise found.refusal(
-            f"{found.parts[0]}: a folder per class is needed (at least two), found {len(names)};"
-            " if this peer has fewer classes, list all in the job's data.classes"
+            Message(
+                f"{found.parts[0]}: a folder per class is needed (at least two), found"
+                f" {len(names)}",
+                Remedy(
+                    "if this peer has fewer classes, list all in the job's data.classes",
+                    page="if your site has fewer classes, ask the study's contact to list all",
+                ),
+            )
         )
     return tuple(names)
 
@@ -299,10 +325,11 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
         n for n in names if n in ("", ".", "..") or not n.isprintable() or {"/", "\\"} & set(n)
     ]
     if invalid:
-        raise LearnerError(
-            "data", f"data.classes: {', '.join(map(repr, invalid))} cannot be the name of a class"
-            " folder; write plain names",
-        )  # fmt: skip
+        message = Message(
+            f"{', '.join(map(repr, invalid))} cannot be the name of a class folder",
+            Remedy("write plain names", page="tell the study's contact"),
+        )
+        raise LearnerError("data", message.prefixed("data.classes: ", page=""))
 
 
 def _labelled(
@@ -315,21 +342,30 @@ def _labelled(
     known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
         raise LearnerError(
-            "data", f"{path}: {', '.join(sorted(extra))} is not one of the classes"
-            f" {', '.join(names)}; use the same folder names on all peers",
-        )  # fmt: skip
+            "data",
+            Message(
+                f"{path}: {', '.join(sorted(extra))} is not one of the classes {', '.join(names)}",
+                Remedy(
+                    "use the same folder names on all peers",
+                    page="use the same folder names at all sites",
+                ),
+            ),
+        )
     files, labels = [], []
     for name, label in known.items():
         if (images := folders.get(name)) is None:
             continue  # a test set or a peer may lack a class
         if not images:
             raise found.refusal(
-                f"{path / name}: there are no images of this class; add some, or remove the folder"
+                Message(
+                    f"{path / name}: there are no images of this class",
+                    "add some, or remove the folder",
+                )
             )
         files += images
         labels += [label] * len(images)
     if not files:
-        raise found.refusal(f"{path}: there is no folder of any class; check the path")
+        raise found.refusal(Message(f"{path}: there is no folder of any class", "check the path"))
     return Files(path, files, found.ids), torch.tensor(labels)
 
 

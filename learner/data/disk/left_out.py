@@ -10,52 +10,76 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
+from gossipd.messages import Message, Remedy
+from learner.data.messages import suffixed
+
 FILE, FOLDER, LINK = "file", "folder", "link"
 NOT_USED, IN_PART = "not used", "read only in part"
 NAMED = 3  # files for each reason
 
-HIDDEN = "hidden, or left by an operating system; nothing to do"
-BESIDE_CLASSES = (
-    "pictures beside the class folders; move each into the folder of its class, or give --data a"
-    " table with their file names and labels"
-)
-BESIDE_PARTS = "pictures beside the folders for training and tests; move them into one of these"
-TWICE = "a link to pictures that are used already; nothing to do"
-OTHER_CLASS = "a link to pictures of another class or part, where they count; remove the wrong one"
-LOOP = "a link to a folder that contains it; remove the link"
-BROKEN = "a link whose target is missing; connect its drive, or remove the link"
-FORBIDDEN = (
-    "no permission to read; check the rights. Code that a job brings cannot follow a link into the"
-    " daemon's own folders: move these pictures"
-)
-NO_FILE = "a device or a pipe; remove it"
-UNKNOWN = "not known as a picture; if it is one, give it its ending, or save it as PNG or JPEG"
-SCRIPT = "a training script (gossipd manual scripts)"
-FOR_SCRIPTS = {
-    f"volumes or whole slides; save slices or tiles as PNG, or read them with {SCRIPT}": (
-        ".nii .nii.gz .nrrd .mha .mhd .mgz .mnc .svs .ndpi .mrxs .czi .nd2 .lif"
+HIDDEN = Message("hidden, or left by an operating system", "nothing to do")
+BESIDE_CLASSES = Message(
+    "pictures beside the class folders",
+    Remedy(
+        "move each into the folder of its class, or give --data a table with their file names and"
+        " labels",
+        page="move each into the folder of its class",
     ),
-    f"arrays, such as volumes or the features of slides; read them with {SCRIPT}": (
+)
+BESIDE_PARTS = Message(
+    "pictures beside the folders for training and tests", "move them into one of these"
+)
+TWICE = Message("a link to pictures that are used already", "nothing to do")
+OTHER_CLASS = Message(
+    "a link to pictures of another class or part, where they count", "remove the wrong one"
+)
+LOOP = Message("a link to a folder that contains it", "remove the link")
+BROKEN = Message("a link whose target is missing", "connect its drive, or remove the link")
+FORBIDDEN = Message(
+    "no permission to read",
+    Remedy(
+        "check the rights. Code that a job brings cannot follow a link into the daemon's own"
+        " folders: move these pictures",
+        page="check the rights",
+    ),
+)
+NO_FILE = Message("a device or a pipe", "remove it")
+UNKNOWN = Message(
+    "not known as a picture", "if it is one, give it its ending, or save it as PNG or JPEG"
+)
+SCRIPT = "a training script (gossipd manual scripts)"
+USE_SCRIPT = Remedy(f"read them with {SCRIPT}", page="they need a training script")
+FOR_SCRIPTS = {
+    Message(
+        "volumes or whole slides",
+        Remedy(
+            f"save slices or tiles as PNG, or read them with {SCRIPT}",
+            page="save slices or tiles as PNG",
+        ),
+    ): (".nii .nii.gz .nrrd .mha .mhd .mgz .mnc .svs .ndpi .mrxs .czi .nd2 .lif"),
+    Message("arrays, such as volumes or the features of slides", USE_SCRIPT): (
         ".h5 .hdf5 .pt .pth .npy .npz .mat"
     ),
-    f"sound or other signals; read them with {SCRIPT}": (
+    Message("sound or other signals", USE_SCRIPT): (
         ".wav .flac .mp3 .ogg .opus .m4a .aac .aif .aiff .edf .hea"
     ),
 }
 BY_SUFFIX = {
-    "raw camera files; export them as JPEG or TIFF": (
+    Message("raw camera files", "export them as JPEG or TIFF"): (
         ".dng .cr2 .cr3 .crw .nef .nrw .arw .raf .orf .rw2 .pef .srw .3fr .iiq .raw"
     ),
-    "videos; save the frames that matter as pictures": (
+    Message("videos", "save the frames that matter as pictures"): (
         ".mp4 .mov .m4v .avi .mkv .webm .wmv .mpg .mpeg .mts .3gp"
     ),
-    "PDF; save its pages as pictures": ".pdf",
+    Message("PDF", "save its pages as pictures"): ".pdf",
     **FOR_SCRIPTS,
-    "archives; unpack them": ".zip .7z .rar .tar .tgz .gz",
-    "pictures in a format that is not read; save them as PNG": (
+    Message("archives", "unpack them"): ".zip .7z .rar .tar .tgz .gz",
+    Message("pictures in a format that is not read", "save them as PNG"): (
         ".svg .eps .psd .xcf .jxl .jp2 .j2k .tga .pbm .exr .ico"
     ),
-    "texts and tables; nothing to do": ".txt .md .csv .tsv .json .xml .xmp .aae .xlsx .docx .toml",
+    Message(
+        "texts and tables", "nothing to do"
+    ): ".txt .md .csv .tsv .json .xml .xmp .aae .xlsx .docx .toml",
 }
 
 
@@ -63,42 +87,44 @@ class LeftOut:
     """The counts."""
 
     def __init__(self) -> None:
-        self._counts = Counter[tuple[str, str, str]]()
-        self._first: dict[tuple[str, str, str], list[Path]] = {}
+        self._counts = Counter[tuple[str, str, Message]]()
+        self._first: dict[tuple[str, str, Message], list[Path]] = {}
 
-    def add(self, path: Path, reason: str, *, what: str = FILE, fate: str = NOT_USED) -> None:
+    def add(self, path: Path, reason: Message, *, what: str = FILE, fate: str = NOT_USED) -> None:
         """Count a file, a folder or a link."""
         key = what, fate, reason
         self._counts[key] += 1
         if self._counts[key] <= NAMED:
             self._first.setdefault(key, []).append(path)
 
-    def notes(self) -> list[str]:
+    def notes(self) -> list[Message]:
         """A sentence for each reason, the most frequent first."""
         return [
-            f"{count:,} {what}{'s are' if count > 1 else ' is'} {fate}: {reason}"
+            reason.prefixed(f"{count:,} {what}{'s are' if count > 1 else ' is'} {fate}: ")
             for (what, fate, reason), count in self._counts.most_common()
         ]
 
-    def with_names(self, folder: Path) -> list[str]:
+    def with_names(self, folder: Path) -> list[Message]:
         """The notes, each with its first paths below `folder`."""
         lines = []
         for note, (key, _) in zip(self.notes(), self._counts.most_common(), strict=True):
-            lines.append(f"{note} ({self._names(key, folder)})")
+            lines.append(suffixed(note, f" ({self._names(key, folder)})"))
         return lines
 
-    def reasons(self, folder: Path) -> Iterator[tuple[str, str, str, int]]:
+    def reasons(self, folder: Path) -> Iterator[tuple[str, str, Message, int]]:
         """What is left out, its fate, the reason with the first paths, and the count."""
         for key, count in self._counts.most_common():
             what, fate, reason = key
-            yield what, fate, f"{reason} ({self._names(key, folder)})", count
+            yield what, fate, suffixed(reason, f" ({self._names(key, folder)})"), count
 
-    def _names(self, key: tuple[str, str, str], folder: Path) -> str:
+    def _names(self, key: tuple[str, str, Message], folder: Path) -> str:
         names = [str(path.relative_to(folder)) for path in self._first[key]]
-        return ", ".join(names) + ", …" * (self._counts[key] > NAMED)
+        if self._counts[key] > NAMED:
+            names.append("…")
+        return ", ".join(names)
 
 
-def by_suffix(file: Path) -> str:
+def by_suffix(file: Path) -> Message:
     """Why a file without the ending of a picture is not used."""
     name = file.name.lower()
     found = (why for why, suffixes in BY_SUFFIX.items() if name.endswith(tuple(suffixes.split())))

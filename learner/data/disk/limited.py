@@ -10,16 +10,21 @@ from __future__ import annotations
 
 import contextlib
 import io
+import json
 import os
 import re
 import resource
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
 from typing import IO, Any
 
 import msgpack
+import msgspec
+
+from gossipd.messages import Message
 
 REFUSED, NO_MEMORY = 3, 4  # exit codes
 NO_MEMORY_IN_RUST = b"memory allocation of"
@@ -52,10 +57,10 @@ def answer_of(module: str, file: Path | bytes, allowed_bytes: int, *arguments: s
         return msgpack.unpackb(done.stdout)
     if done.returncode == NO_MEMORY or NO_MEMORY_IN_RUST in done.stderr:
         raise MemoryError
-    said = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
     if done.returncode == REFUSED:
-        raise Refused(said)
-    raise ReaderFailed(said or f"its reader ended with {done.returncode}")
+        raise Refused(msgspec.convert(json.loads(last_line), Message))
+    raise ReaderFailed(last_line or f"its reader ended with {done.returncode}")
 
 
 def serve(read: Callable[..., Any]) -> int:
@@ -74,7 +79,7 @@ def serve(read: Callable[..., Any]) -> int:
     except MemoryError:
         return NO_MEMORY
     except Refused as error:
-        print(error, file=sys.stderr)
+        print(json.dumps(asdict(Message.of(error))), file=sys.stderr)
         return REFUSED
     return 0
 

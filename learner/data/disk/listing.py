@@ -19,6 +19,7 @@ from pathlib import Path
 from gossipd.inputs.picture_files import dicom, formats
 from gossipd.inputs.pictures import PictureDamaged, PictureRefused, opened
 from gossipd.inputs.preparation import AS_STORED, BY_RECORD
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.disk import left_out as reasons
 from learner.data.disk.left_out import FILE, FOLDER, IN_PART, LINK, LeftOut
 
@@ -48,7 +49,7 @@ class _Entry:
     place: int | None
     what: str = FILE
     is_hidden: bool = False
-    problem: str = ""
+    problem: Message = NO_MESSAGE
 
 
 def listed(
@@ -116,8 +117,8 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
     return [f for f in files if f.suffix.lower() in formats.SECOND_SUFFIXES and f.name[0] != "."]
 
 
-def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> str:
-    """Why a file is not used, or ''. Adds to the `ids`."""
+def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
+    """Why a file is not used, if so. Adds to the `ids`."""
     is_named = file.suffix.lower() in formats.SUFFIXES
     try:
         form = formats.format_of(file)
@@ -132,23 +133,23 @@ def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> str:
     except PermissionError:
         return reasons.FORBIDDEN
     except PictureRefused as refusal:
-        return str(refusal)
+        return Message.of(refusal)
     except (PictureDamaged, OSError):
         pass
-    return ""
+    return NO_MESSAGE
 
 
-def _refusal(file: Path, white: float, form: str = "") -> str:
+def _refusal(file: Path, white: float, form: str = "") -> Message:
     if not form and file.suffix.lower() in ONE_PAGE:
-        return ""
+        return NO_MESSAGE
     try:
         with opened(file, white=white):
-            return ""
+            return NO_MESSAGE
     except PictureDamaged as error:
-        return str(error) if isinstance(error, PictureRefused) else ""
+        return Message.of(error) if isinstance(error, PictureRefused) else NO_MESSAGE
 
 
-def _too_new(file: Path, advice: str) -> str:
+def _too_new(file: Path, advice: str) -> Message:
     """Why versions 1 and 2 do not use a file."""
     suffix = file.suffix.lower()
     if (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
@@ -160,10 +161,14 @@ def _too_new(file: Path, advice: str) -> str:
     if not form and suffix not in formats.SUFFIXES:
         return reasons.UNKNOWN
     what = form or ("a linked folder" if suffix in formats.FIRST_SUFFIXES else suffix)
-    return f"{what} is read only with data.preparation = {BY_RECORD}; {advice}"
+    return Message(
+        f"{what} is read only with data.preparation = {BY_RECORD}",
+        Remedy(advice, page="save the pictures as PNG"),
+        page=f"{what} is not read in this study",
+    )
 
 
-def _why_beside(entry: _Entry, parents: set[Path]) -> str:
+def _why_beside(entry: _Entry, parents: set[Path]) -> Message:
     if entry.is_hidden:
         return reasons.HIDDEN
     if not is_picture(entry.path):
@@ -194,7 +199,11 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             with os.scandir(entry.path) as inside:
                 children = [_child(entry, one, places) for one in sorted(inside, key=os.fspath)]
         except OSError as error:
-            why = reasons.FORBIDDEN if isinstance(error, PermissionError) else str(error.strerror)
+            why = (
+                reasons.FORBIDDEN
+                if isinstance(error, PermissionError)
+                else Message(str(error.strerror))
+            )
             why = reasons.HIDDEN if entry.is_hidden else why
             yield _Entry(entry.path, entry.real, entry.place, FOLDER, problem=why)
             continue
@@ -215,7 +224,7 @@ def _child(parent: _Entry, one: os.DirEntry[str], places: dict[Path, int]) -> _E
     what = LINK if one.is_symlink() else FOLDER if one.is_dir() else FILE
     place = parent.place if what == FILE else places.get(path, parent.place)
     is_hidden = parent.is_hidden or name[0] == "." or name in (*SYSTEM_FOLDERS, *SYSTEM_FILES)
-    problem = reasons.NO_FILE if what == FILE and not one.is_file() else ""
+    problem = reasons.NO_FILE if what == FILE and not one.is_file() else NO_MESSAGE
     return _Entry(path, os.path.join(parent.real, one.name), place, what, is_hidden, problem)
 
 
@@ -224,7 +233,7 @@ def _followed(link: _Entry, top: str) -> _Entry:
     real = os.path.realpath(link.real)
     if os.path.isfile(real):
         return _Entry(link.path, real, link.place)
-    problem = ""
+    problem = NO_MESSAGE
     if not os.path.isdir(real):
         problem = reasons.NO_FILE if os.path.exists(real) else _why_missing(real)
     elif Path(top).is_relative_to(real) or Path(link.real).is_relative_to(real):
@@ -232,7 +241,7 @@ def _followed(link: _Entry, top: str) -> _Entry:
     return _Entry(link.path, real, link.place, LINK if problem else FOLDER, problem=problem)
 
 
-def _why_missing(real: str) -> str:
+def _why_missing(real: str) -> Message:
     try:
         os.stat(real)
     except PermissionError:

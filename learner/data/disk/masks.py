@@ -14,9 +14,14 @@ from pathlib import Path
 import numpy
 
 from gossipd.inputs.pictures import PictureDamaged, seen
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.disk.left_out import SCRIPT
+from learner.data.messages import suffixed
 
-MASKS = f"masks of a segmentation, which needs {SCRIPT}"
+MASKS = Message(
+    f"masks of a segmentation, which needs {SCRIPT}",
+    page="masks of a segmentation, which needs a training script",
+)
 NAME = re.compile(
     r"(?<![a-z])(mask(e|en)?|seg|segmentation(class)?|label|anno?|annotation|gt|gtfine|manual"
     r"|ground.?truth|trimap|contour)s?(tr|ts)?(?![a-z])",
@@ -28,8 +33,8 @@ SAMPLED = 9
 GREYS, COVERED = 16, 0.95
 
 
-def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) -> str:
-    """Why the pictures below `root` cannot be classified, or ''. The names of `classes` that a
+def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) -> Message:
+    """Why the pictures below `root` cannot be classified, if so. The names of `classes` that a
     person has confirmed are not doubted."""
     named, others, folders = list[Path](), list[Path](), set[str]()
     for file in files:
@@ -38,13 +43,18 @@ def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) 
         (named if is_named else others).append(file)
         folders.update(() if is_named else parts[:-1])
     if not named or not others:
-        return ""
+        return NO_MESSAGE
     is_pair = any(map(ORIGINALS.fullmatch, folders)) and NAME.fullmatch(named[0].parent.name)
-    if not is_pair and (not are_flat(named) or are_flat(others)):
-        return ""
-    return (
-        f"{len(named):,} of the pictures seem to be {MASKS}. To classify the others, move the masks"
-        " out of this folder; if they are a class, name it with gossipd init --classes"
+    if not are_flat(named) or (are_flat(others) and not is_pair):
+        return NO_MESSAGE
+    finding = suffixed(MASKS.prefixed(f"{len(named):,} of the pictures seem to be "), ".")
+    return finding.with_remedies(
+        "To classify the others, move the masks out of this folder",
+        Remedy(
+            "if they are a class, name it with gossipd init --classes",
+            page="if they are a class, name it under further classes",
+            field="classes",
+        ),
     )
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import PurePath
 
 from gossipd.inputs.picture_files.dicom import Ids
+from gossipd.messages import Message
 from learner.job.name_patterns import GROUP, ids_in
 from learner.schema import toml_value
 
@@ -68,7 +69,7 @@ class Groups:
 
     ids: list[str] = field(repr=False)
     named_by: str = ""
-    notes: tuple[str, ...] = ()
+    notes: tuple[Message, ...] = ()
 
 
 def groups_of(
@@ -86,18 +87,24 @@ def groups_of(
     known = zip(headers, patients, named, strict=True)
     notes = []
     if unknown := sum(one is not None and not (patient or name) for one, patient, name in known):
-        notes.append(
+        text = (
             f"{unknown:,} DICOM files have no PatientID, or the same one in all, as after"
             " anonymising; only the files of an examination are held out together, if they name"
             " one. If patients have several, the held-out figures are too good: keep a pseudonym"
-            " for each, or set data.groups"
+            " for each"
         )
+        notes.append(Message(f"{text}, or set data.groups", page=text))
     without = sum(not one and header is None for one, header in zip(ids, headers, strict=True))
     if patterns and without:
         notes.append(
-            f"{without:,} images have no id where data.groups expects it"
-            f" ({', '.join(patterns)}); each counts as its own group. If they belong together,"
-            " rename them, or ask the job's author to add your pattern"
+            Message(
+                f"{without:,} images have no id where data.groups expects it"
+                f" ({', '.join(patterns)}); each counts as its own group. If they belong together,"
+                " rename them, or ask the job's author to add your pattern",
+                page=f"{without:,} images have no id where the study expects it"
+                f" ({', '.join(patterns)}); each counts as its own group. If they belong together,"
+                f" rename them",
+            )
         )
     by_header = "PatientID" if any(patients) else "StudyInstanceUID" if any(studies) else ""
     return Groups(ids, "data.groups" if patterns else by_header, tuple(notes))

@@ -27,6 +27,7 @@ from torch import Tensor
 from torch.utils.data import DataLoader
 
 from gossipd.inputs.preparation import UNNAMED
+from gossipd.messages import Message
 from learner.data.disk.readers import Epoch, FromDataset
 from learner.errors import LearnerError
 from learner.job import references
@@ -70,9 +71,12 @@ class InProcesses:
         except (EOFError, OSError) as error:
             self._idle.put(None)
             raise LearnerError(
-                "data", f"{self._reference}: a process that reads the data has ended; it may lack"
-                " memory: set fewer `workers`",
-            ) from error  # fmt: skip
+                "data",
+                Message(
+                    f"{self._reference}: a process that reads the data has ended",
+                    "it may lack memory: set fewer `workers`",
+                ),
+            ) from error
         except BaseException:
             self._idle.put(None)  # its answer would be taken for the next one
             raise

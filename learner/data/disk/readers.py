@@ -21,6 +21,7 @@ import torch
 from torch import Tensor
 
 from gossipd.inputs.preparation import UNNAMED
+from gossipd.messages import Message
 from learner import seeds
 from learner.data.disk import arrays
 from learner.errors import LearnerError
@@ -157,9 +158,12 @@ class FromDataset:
             return torch.as_tensor(self._sample(index, seed)[0])
         except (TypeError, ValueError, RuntimeError) as error:
             raise LearnerError(
-                "data", f"{self._source}: x of sample {index} is not a tensor or array ({error});"
-                " add a transform such as torchvision's ToTensor",
-            ) from error  # fmt: skip
+                "data",
+                Message(
+                    f"{self._source}: x of sample {index} is not a tensor or array ({error})",
+                    "add a transform such as torchvision's ToTensor",
+                ),
+            ) from error
 
     def _sample(self, index: int, seed: int) -> Any:
         with _seeded(seed):

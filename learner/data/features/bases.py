@@ -15,6 +15,7 @@ from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import PICTURES, Base
 from gossipd.inputs.columns import base_columns, picture_columns, text_columns
 from gossipd.inputs.preparation import WHOLE
+from gossipd.messages import Message, Remedy
 from learner.data.disk.encoding import Encoding
 from learner.data.features.frozen import Frozen, Report
 from learner.data.features.prepared import Prepared
@@ -42,7 +43,9 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding | None:
     if job.trains_script or not job.model.base:
         return None
     if (base := job.base) is None:
-        raise LearnerError("job", f"the base {job.model.base} is not pinned; submit the job's file")
+        raise LearnerError(
+            "job", Message(f"the base {job.model.base} is not pinned", "submit the job's file")
+        )
     source, model, data = source or job.data.source, job.model, job.data
     check_kind(base, job, source)
     if model.tunes_base:
@@ -76,8 +79,14 @@ def check_kind(base: Base, job: Job, source: str) -> None:
     if base.kind != PICTURES and not text_columns(job.data.columns):
         raise LearnerError(
             "job",
-            f'{base.name} reads texts, and data.columns has no input with kind = "text"; gossipd'
-            " init --data FILE --predict COLUMN drafts them",
+            Message(
+                f'{base.name} reads texts, and data.columns has no input with kind = "text"',
+                Remedy(
+                    "gossipd init --data FILE --predict COLUMN drafts them",
+                    page="tell the study's contact",
+                ),
+                page=f"{base.name} reads texts, and the study has no column of free text",
+            ),
         )
     if base.kind == PICTURES and job.data.columns:
         message = f"{base.name} reads pictures, and the job is for tables; take a base for texts"
@@ -85,7 +94,14 @@ def check_kind(base: Base, job: Job, source: str) -> None:
     if base.kind == PICTURES and kind not in ("folder", OWN):
         raise LearnerError(
             "data",
-            f"{base.name} reads the files of pictures, not {source}; save them as PNG in a folder"
-            " for each class, and start this peer with --data FOLDER",
+            Message(
+                f"{base.name} reads the files of pictures, not {source}",
+                Remedy(
+                    "save them as PNG in a folder for each class, and start this peer with --data"
+                    " FOLDER",
+                    page="save them as PNG in a folder for each class, and choose that folder",
+                    field="upload",
+                ),
+            ),
             reasons.NO_DATA,
         )

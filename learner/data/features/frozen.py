@@ -27,10 +27,12 @@ import torch
 
 from gossipd.bases.pin import Base
 from gossipd.inputs.pictures import PictureDamaged, least_side
+from gossipd.messages import Message, Remedy
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Inputs
 from learner.data.features.rows import Rows
 from learner.data.features.store import Damaged, Store
+from learner.data.messages import terminal_only
 from learner.errors import LearnerError
 from learner.job.bases import feature_folders
 
@@ -82,15 +84,18 @@ class Frozen:
         padding of all, and that changes the features of some bases, such as ConvBERT. `is_whole`:
         the encoder reads whole records."""
         self._singly = singly
-        self._apart = SINGLY * singly + OF_WHOLE * is_whole
+        self._apart = SINGLY if singly else b""
+        if is_whole:
+            self._apart += OF_WHOLE
         self._base, self._load, self._folder = base, load, folder
         self._source = _digest(self._apart + source.encode(errors="replace"))[:8]
         self._report = report
-        self.width, self.notes = base.width, list[str]()
+        self.width = base.width
+        self.notes: list[Message | str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         damaged: dict[Path, PictureDamaged] = {}
-        reduced = OF_REDUCED * bool(least_side(look.preparation))
+        reduced = OF_REDUCED if least_side(look.preparation) else b""
 
         def stamp(index: int) -> bytes:
             return reduced + _stamp(files[index], look)
@@ -142,8 +147,10 @@ class Frozen:
         rows, _ = self._rows(Kind(len(texts), key, key, batches, values), costs)
         if count := sum(cut.texts for cut in cuts):
             self.notes.append(
-                f"{count:,} of the new texts are cut after {cuts[0].limit:,} tokens; gossipd data"
-                " check says how much is not read"
+                Message(
+                    f"{count:,} of the new texts are cut after {cuts[0].limit:,} tokens",
+                    terminal_only("gossipd data check says how much is not read"),
+                )
             )
         return map(rows.row, range(len(texts)))
 
@@ -231,10 +238,17 @@ class Frozen:
     def _checked(self, features: torch.Tensor) -> list[bytes]:
         name = self._base.name
         if features.shape[1] != self.width:
-            found = f"{name} gives {features.shape[1]} features, and the job says {self.width}"
-            raise LearnerError("model", f"{found}; its author has to delete model.pinned")
+            gives = f"{name} gives {features.shape[1]} features"
+            message = Message(
+                f"{gives}, and the job says {self.width}",
+                Remedy("its author has to delete model.pinned", page="tell the study's contact"),
+                page=f"{gives}, and the study says {self.width}",
+            )
+            raise LearnerError("model", message)
         if not features.isfinite().all():
-            raise LearnerError("model", f"{name} gives NaN for some records; take another base")
+            raise LearnerError(
+                "model", Message(f"{name} gives NaN for some records", "take another base")
+            )
         return [row.tobytes() for row in features.numpy()]
 
 
@@ -267,7 +281,7 @@ def _stamp(file: Path, look: Look) -> bytes:
     except OSError:  # reported when the picture is read
         return _digest(bytes(file))
     is_new = abs(time.time() - facts.st_ctime) < SETTLED_S
-    times = facts.st_mtime_ns, facts.st_ctime_ns, time.time_ns() * is_new
+    times = facts.st_mtime_ns, facts.st_ctime_ns, (time.time_ns() if is_new else 0)
     return _digest(
         json.dumps([str(file), facts.st_size, *times, look.white, *look.window]).encode()
     )

@@ -12,6 +12,7 @@ import numpy
 import torch
 from torch import Tensor
 
+from gossipd.messages import Message
 from learner.data.disk.readers import Epoch
 from learner.errors import LearnerError
 
@@ -72,6 +73,9 @@ class Rows:
         needed_mb = 2 * self.shape[0] * self._row_bytes / 1e6
         return LearnerError(
             "disk",
-            f"the features of {self.shape[0]:,} records need {needed_mb:,.0f} MB in {self._folder}"
-            f" ({reason}); free some space, and those computed so far are used",
+            Message(
+                f"the features of {self.shape[0]:,} records need {needed_mb:,.0f} MB in"
+                f" {self._folder} ({reason})",
+                "free some space, and those computed so far are used",
+            ),
         )

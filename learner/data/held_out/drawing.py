@@ -8,6 +8,7 @@ import numpy
 import torch
 from torch import Tensor
 
+from gossipd.messages import Message
 from learner import seeds
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask, Numbers
@@ -109,6 +110,8 @@ def too_few(count: int, what: str) -> LearnerError:
     """The error for data of which nothing can be held out."""
     return LearnerError(
         "data",
-        f"{count} {what} are too few to hold any out for evaluation; every class needs at least"
-        " two",
+        Message(
+            f"{count} {what} are too few to hold any out for evaluation",
+            "every class needs at least two",
+        ),
     )

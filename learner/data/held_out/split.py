@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 
 import numpy
 
+from gossipd.messages import Message, Remedy
 from learner.data.held_out import changes, digests, drawing
 from learner.data.held_out.digests import Digests, Mask, Numbers, among
 from learner.data.held_out.history import HELD_OUT, TRAINING, UNUSED, History, Past, Sides
@@ -24,6 +25,11 @@ from learner.data.held_out.records import Records, Units, units_of
 from learner.errors import LearnerError
 
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
+ANEW_ON_PAGE = "for an honest split of all records, the model has to be trained anew"
+DOUBT_ON_PAGE = (
+    f"some held-out records may have been trained on, so their figures may be too good;"
+    f" {ANEW_ON_PAGE}"
+)
 NOT_COMPARED = "figures from before are not compared with later ones"
 LOST = (
     "the run's list of the records that it has trained on is damaged or gone, so the held-out"
@@ -32,10 +38,6 @@ LOST = (
 APPENDED = (
     "an earlier release has not noted which records it trained on; unless the new ones stand below"
     f" the others, the held-out figures are too good; {ANEW}"
-)
-NONE_DRAWN = (
-    "a private job holds each record out by chance, and none of these {count} {what} was drawn; add"
-    " records, or ask the author to raise data.holdout"
 )
 ALL_EQUAL = "all test records are training records too, so their figures are too good"
 
@@ -71,7 +73,7 @@ class Split:
     history: History
     units: Units
     changed: str
-    notes: tuple[str, ...]
+    notes: tuple[Message, ...]
 
 
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
@@ -141,7 +143,16 @@ def _drawn(units: Units, wanted: Wanted) -> Mask:
     if not held.any():
         what = "samples" if units.of_record is None else "groups (or different samples)"
         if wanted.is_private:
-            raise LearnerError("data", NONE_DRAWN.format(count=len(units), what=what))
+            finding = (
+                f"holds each record out by chance, and none of these {len(units)} {what} was drawn"
+            )
+            remedy = Remedy(
+                "add records, or ask the author to raise data.holdout", page="add records"
+            )
+            raise LearnerError(
+                "data",
+                Message(f"a private job {finding}", remedy, page=f"a private study {finding}"),
+            )
         raise drawing.too_few(len(units), what)
     found: Mask = units.for_records(held)
     return found
@@ -235,7 +246,8 @@ def _difference(before: History, now: History) -> str:
     corrected = min(new, gone)
     counts = {"more": len(now.keys) - len(before.keys), "fewer": len(before.keys) - len(now.keys)}
     words = [f"{count:,} {word}" for word, count in counts.items() if count > 0]
-    words += [f"{corrected:,} corrected or replaced"] * (corrected > 0)
+    if corrected:
+        words.append(f"{corrected:,} corrected or replaced")
     what = f"records: {', '.join(words)}"
     if not words:
         what = "the records' targets, groups or sides" if before.fingerprint else "their number"
@@ -243,26 +255,43 @@ def _difference(before: History, now: History) -> str:
     return f"the data have changed ({what}; {held:,} are held out now); {NOT_COMPARED}"
 
 
-def _notes(now: History, units: Units, wanted: Wanted) -> list[str]:
-    held, notes = now.sides == HELD_OUT, [now.doubt] * bool(now.doubt)
+def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
+    held = now.sides == HELD_OUT
+    notes = []
+    if now.doubt:  # the run stores only the terminal's wording
+        notes.append(Message(now.doubt, page=DOUBT_ON_PAGE))
     count, unused = int(held.sum()), int((now.sides == UNUSED).sum())
     if unused:
         notes.append(
-            f"{unused:,} of {unused + count:,} held-out records are not used: they, equal ones or"
-            " others of their group are or were trained on"
+            Message(
+                f"{unused:,} of {unused + count:,} held-out records are not used: they, equal ones"
+                f" or"
+                " others of their group are or were trained on"
+            )
         )
     due = wanted.share * len(units) if wanted.is_test is None else 0
     if not count or (units.having(held).sum() < due / 3 and due >= 3):
         how_many = f"only {count:,} records are" if count else "nothing is"
-        notes.append(f"{how_many} held out, because the others may have been trained on; {ANEW}")
+        notes.append(
+            Message(
+                f"{how_many} held out, because the others may have been trained on",
+                Remedy(ANEW, page=ANEW_ON_PAGE),
+            )
+        )
     elif units.of_record is not None:
         both = units.for_records(units.having(now.sides == TRAINING)) & held
         if both.sum() == count and wanted.is_test is not None:
-            notes.append(ALL_EQUAL)
+            notes.append(Message(ALL_EQUAL))
         elif both.any():
             notes.append(
-                f"{int(both.sum()):,} of {count:,} held-out records have equal ones, or others of"
-                " their group, in training, so their figures are too good; submit the job with"
-                ' data.preparation = 3 and training.start = "fresh"'
+                Message(
+                    f"{int(both.sum()):,} of {count:,} held-out records have equal ones, or others"
+                    f" of"
+                    " their group, in training, so their figures are too good",
+                    Remedy(
+                        'submit the job with data.preparation = 3 and training.start = "fresh"',
+                        page=ANEW_ON_PAGE,
+                    ),
+                )
             )
     return notes

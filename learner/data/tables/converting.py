@@ -20,6 +20,8 @@ import numpy
 from gossipd.inputs import columns as rules
 from gossipd.inputs.units import BRACKETS, remark_in
 from gossipd.inputs.words import bucket
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+from learner.data.messages import AS_MISSING, OwnSetting, rows_text, suffixed
 from learner.data.tables import suspicions
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
@@ -31,21 +33,39 @@ from learner.job import reasons
 from learner.job.columns import DATE_NUMBERS, SPREADSHEET, YES_OR_NO, Column, OwnTable
 from learner.schema import toml_value
 
-MOST_HINTED = 20  # values in a hint
+MAX_HINTED = 20  # values in a hint
+CORRECT_OR_ADD = Remedy(
+    "correct these cells, or ask the job's author to add such values",
+    page="correct these cells, or ask the study's contact to add such values",
+)
+ADD_CLASSES = Remedy(
+    "if they are more classes, ask the job's author to add them",
+    page="if they are more classes, ask the study's contact to add them",
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
-    """Why a table does not fit. `text` is for its owner; others learn the column and the `code` of
-    the reason (`learner.job.reasons`). `is_guess`: only the numbers themselves suggest it."""
+class Note:
+    """What the owner should know about a `column` of the job, or about the table if that is ''."""
 
     column: str
-    text: str
-    code: str
-    is_guess: bool = False
+    message: Message
+
+    def with_column(self) -> Message:
+        """Return the message with the column's name before it."""
+        return self.message.prefixed(f"{self.column}: ") if self.column else self.message
 
     def __str__(self) -> str:
-        return f"{self.column}: {self.text}"
+        return str(self.with_column())
+
+
+@dataclass(frozen=True, slots=True)
+class Problem(Note):
+    """Why a table does not fit. The message is for its owner; others learn the column and the
+    `code` of the reason (`learner.job.reasons`). `is_guess`: only the numbers suggest it."""
+
+    code: str
+    is_guess: bool = False
 
 
 @dataclass(slots=True)
@@ -59,7 +79,7 @@ class Conversion:
     column: Column
     own: OwnTable
     problems: list[Problem] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
+    notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
         """If some cells have the job's labels, replace the owner's words now and not in `values`,
@@ -90,23 +110,37 @@ class Conversion:
         convert = {"date": self._dates, "yes/no": self._answers}.get(self.column.kind)
         return (convert or self._numbers)(cells, empty)
 
-    def _note(self, text: str) -> None:
-        self.notes.append(f"{self.name}: {text}")
+    def _note(self, text: str, *remedies: Remedy | str, page: str | None = None) -> None:
+        self.notes.append(Note(self.name, Message(text, *remedies, page=page)))
 
-    def _refuse(self, text: str, code: str, *, is_guess: bool = False) -> None:
-        self.problems.append(Problem(self.name, text, code, is_guess))
+    def _refuse(self, message: Message, code: str, *, is_guess: bool = False) -> None:
+        self.problems.append(Problem(self.name, message, code, is_guess))
 
-    def _setting(self, section: str, value: str) -> str:
-        return f"write under [data.{section}]: {toml_value(self.name)} = {value}"
+    def _setting(
+        self, lead: str, section: str, value: str, *, page: str, field: str = ""
+    ) -> Remedy:
+        """Return the remedy that sets this column in a section. Both wordings begin with `lead`."""
+        setting = f"write under [data.{section}]: {toml_value(self.name)} = {value}"
+        return OwnSetting(lead + setting, page=lead + page, field=field)
 
-    def _own_words(self, values: Iterable[str]) -> str:
-        """How to give the owner's words for these values of the job."""
+    def _confirm_values(self, lead: str) -> Remedy:
+        return self._setting(lead, "values", "{}", page="confirm your values as they are")
+
+    def _declare_missing(self, lead: str, codes: str) -> Remedy:
+        return self._setting(lead, "missing", codes, page=AS_MISSING, field="missing")
+
+    def _own_words(self, lead: str, values: Iterable[str]) -> Remedy:
+        """Return the remedy that gives the owner's words for these values of the job."""
         words = {
-            **dict.fromkeys([*values][:MOST_HINTED], "…"),
+            **dict.fromkeys([*values][:MAX_HINTED], "…"),
             **self.own.values.get(self.name, {}),
         }
         pairs = ", ".join(f"{toml_value(a)} = {toml_value(b)}" for a, b in words.items())
-        return f"write under [data.values], with yours for …: {toml_value(self.name)} = {{{pairs}}}"
+        setting = f"{toml_value(self.name)} = {{{pairs}}}"
+        return OwnSetting(
+            f"{lead}write under [data.values], with yours for …: {setting}",
+            page=f"{lead}match your values",
+        )
 
     def _check_brackets(self) -> None:
         """Note names that are equal only without their brackets."""
@@ -119,34 +153,46 @@ class Conversion:
             }
         letters = {rules.plain(f"{one}_") for one in (self.name, self.here)}
         if remarks and len(letters) == 2:
-            self._note(
-                f"your {self.here!r} is taken for it; if it means the same,"
-                f" {self._setting('names', toml_value(self.here))}"
+            confirm = self._setting(
+                "if it means the same, ", "names", toml_value(self.here), page="choose that column"
             )
+            self._note(f"your {self.here!r} is taken for it", confirm)
 
     def _in_jobs_words(self, cells: Cells) -> Cells:
         words = self.own.values[self.name]
-        said = {rules.folded(str(here)) for here in words.values()}
+        own_words = {rules.folded(str(here)) for here in words.values()}
         read = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
         meant = {read(value) for value in words}
         if self.column.kind != "date" and None in meant:
             wanted = "yes and no" if self.column.kind == "yes/no" else "the job's numbers"
             self._refuse(
-                f"data.values needs {wanted} on the left, yours on the right", reasons.UNCLEAR
+                Message(
+                    f"data.values needs {wanted} on the left, yours on the right",
+                    Remedy("", page="match your values again"),
+                    page="your matching names values that the study does not have",
+                ),
+                reasons.UNCLEAR,
             )
         for text in cells.counts:  # {yes = "2"} alone would leave 1 as yes, too
             if (
                 rules.number(text) is not None
-                and rules.folded(text) not in said
+                and rules.folded(text) not in own_words
                 and read(text) in meant
             ):
-                hint = f"add what your {text} means to data.values"
-                self._refuse(f"two of your numbers would mean the same; {hint}", reasons.UNCLEAR)
+                hint = Remedy(
+                    f"add what your {text} means to data.values", page=f"say what your {text} means"
+                )
+                self._refuse(
+                    Message("two of your numbers would mean the same", hint), reasons.UNCLEAR
+                )
         return in_jobs_words(cells, words)
 
     def _text(self, cells: Cells, empty: Mask) -> Numbers:
         if cells.numbers is not None:
-            self._note("has only numbers, and is free text in the job")
+            self._note(
+                "has only numbers, and is free text in the job",
+                page="has only numbers, and is free text in the study",
+            )
         hashes = cells.converted(lambda text: zlib.crc32(text.encode(errors="replace")))
         return numpy.where(empty, numpy.nan, hashes)
 
@@ -155,7 +201,10 @@ class Conversion:
         folded = partial(rules.folded, exact=column.exact)
         places = {folded(value): float(place) for place, value in enumerate(column.values)}
         if unknown := [value for value in words if folded(value) not in places]:
-            self._note(f"data.values has {named(unknown)} on the left, which the job has not")
+            self._note(
+                f"data.values has {named(unknown)} on the left, which the job has not",
+                page=f"your matching names {named(unknown)}, which the study does not have",
+            )
         places |= {
             folded(str(here)): places[folded(value)]
             for value, here in words.items()
@@ -185,20 +234,25 @@ class Conversion:
         column, rows, known = self.column, sum(others.values()), sum(counts.values())
         is_answered = self.name in self.own.values and not self.own.values[self.name]
         if column.buckets >= rules.MANY_BUCKETS:
-            if rows > MOSTLY * known and len(column.values) >= MOST_HINTED and not is_answered:
+            if rows > MOSTLY * known and len(column.values) >= MAX_HINTED and not is_answered:
+                few = f"few of yours ({named([*others], 3)}) are among"
+                examples = named(column.values, 3)
                 self._note(
-                    f"few of yours ({named([*others], 3)}) are among the job's values"
-                    f" ({named(column.values, 3)}); check that they are written alike"
+                    f"{few} the job's values ({examples})",
+                    "check that they are written alike",
+                    page=f"{few} the study's values ({examples})",
                 )
             return
-        shown = named([f"{text} ({n} row{'s' * (n > 1)})" for text, n in others.items()])
-        shown += f" {'is' if len(others) == 1 else 'are'} not in the job"
-        hint = f"; if only the words differ, {self._own_words(absent)}" if absent else ""
+        shown = named([f"{text} ({rows_text(count)})" for text, count in others.items()])
+        shown += " is not" if len(others) == 1 else " are not"
         are_codes = self.name not in self.own.values and suspicions.is_other_coding(
             _sorted_numbers(counts), _sorted_numbers(column.values)
         )
+        remedies = []
         if are_codes:
-            hint = f"; if only the codes differ, {self._own_words(column.values)}"
+            remedies.append(self._own_words("if only the codes differ, ", column.values))
+        elif absent:
+            remedies.append(self._own_words("if only the words differ, ", absent))
         # With buckets, the founder had more values than the job lists.
         are_most = (
             (rows == known and len(column.values) > 1) if column.buckets else rows > known / 2
@@ -206,14 +260,25 @@ class Conversion:
         if column.buckets and not absent and rows <= (1 - MOSTLY) * known:
             return
         if not column.predict and (is_answered or not (are_most or are_codes)):
-            self._note(f"{shown}, and taken as other{'' if is_answered else hint}")
+            if is_answered:
+                remedies = []
+            self._note(
+                f"{shown} in the job, and taken as other",
+                *remedies,
+                page=f"{shown} in the study, and taken as other",
+            )
             return
-        if hint and column.predict and not are_codes:
-            hint = f"; if they are more classes, ask the job's author to add them{hint}"
-        hint = hint or "; correct these cells, or ask the job's author to add such values"
+        if not remedies:
+            remedies.append(CORRECT_OR_ADD)
+        elif column.predict and not are_codes:
+            remedies.insert(0, ADD_CLASSES)
         if not column.predict:
-            hint = f"; to take them as other values, {self._setting('values', '{}')}{hint}"
-        self._refuse(f"{shown} ({named(column.values)}){hint}", reasons.VALUES)
+            remedies.insert(0, self._confirm_values("to take them as other values, "))
+        listed = named(column.values)
+        message = Message(
+            f"{shown} in the job ({listed})", *remedies, page=f"{shown} in the study ({listed})"
+        )
+        self._refuse(message, reasons.VALUES)
 
     def _answers(self, cells: Cells, empty: Mask) -> Numbers:
         values = cells.converted(rules.yes_or_no)
@@ -221,12 +286,23 @@ class Conversion:
             own = _sorted_numbers(text for text in cells.counts if not rules.is_missing(text))
             # However few have the 2: the many with the 1 would all be taken for yes.
             if own[:2] == [1, 2] and self.name not in self.own.values:
-                text = "has 1 and 2, and the job reads 1 as yes and 0 as no"
-                self._refuse(f"{text}; {self._own_words(YES_OR_NO)}", reasons.UNCLEAR)
+                message = Message(
+                    "has 1 and 2, and the job reads 1 as yes and 0 as no",
+                    self._own_words("", YES_OR_NO),
+                    page="has 1 and 2, and the study reads 1 as yes and 0 as no",
+                )
+                self._refuse(message, reasons.UNCLEAR)
                 values[:] = numpy.nan
             else:
-                counts = 'for counts, ask the job\'s author for kind = "number", or ' * bool(own)
-                self._say_odd(cells, odd, empty, counts + self._own_words(YES_OR_NO))
+                remedy = self._own_words("", YES_OR_NO)
+                if own:
+                    remedy = OwnSetting(
+                        f'for counts, ask the job\'s author for kind = "number", or'
+                        f" {remedy.terminal}",
+                        page=f"for counts, ask the study's contact to make it a number, or"
+                        f" {remedy.page}",
+                    )
+                self._say_odd(cells, odd, empty, remedy)
         return values
 
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:
@@ -248,7 +324,8 @@ class Conversion:
             self._say_odd(cells, odd, empty, "write dates as 2024-03-21")
         if self.column.spread and suspicions.are_far(median, self.column):
             jobs = date_text(round(self.column.typical))
-            self._note(f"about {date_text(round(median))} here, {jobs} in the job; check the years")
+            both = f"about {date_text(round(median))} here, {jobs}"
+            self._note(f"{both} in the job", "check the years", page=f"{both} in the study")
         return values
 
     def _ask_for_count(self, example: float, likely: str) -> None:
@@ -257,11 +334,14 @@ class Conversion:
             if likely
             else f"known: {', '.join(DATE_NUMBERS)}"
         )
-        self._refuse(
-            f"has numbers such as {number_text(example)} for dates ({how}); to say how they count,"
-            f" {self._setting('date_numbers', toml_value(likely or '…'))}",
-            reasons.UNCLEAR,
+        finding = f"has numbers such as {number_text(example)} for dates"
+        remedy = self._setting(
+            "to say how they count, ",
+            "date_numbers",
+            toml_value(likely or "…"),
+            page="save them as dates in your table",
         )
+        self._refuse(Message(f"{finding} ({how})", remedy, page=finding), reasons.UNCLEAR)
 
     def _numbers(self, cells: Cells, empty: Mask) -> Numbers:
         column, factor = self.column, self.own.factors.get(self.name)
@@ -272,49 +352,63 @@ class Conversion:
             values = cells.converted(lambda text: _number(text, column.unit, unit))
             if (odd := numpy.isnan(values) & ~empty).any():
                 levels = [*map(number_text, column.levels)]
-                hint = self._own_words(levels) if len(levels) > 1 else "correct these cells"
+                hint = self._own_words("", levels) if len(levels) > 1 else "correct these cells"
                 self._say_odd(cells, odd, empty, hint)
         known, before = suspicions.known_sample(values), len(self.problems)
         codes = suspicions.missing_codes(known, column)
-        on_codes = self._on_codes(codes, values) if codes else ""
+        on_codes = self._on_codes(codes, values) if codes else NO_MESSAGE
         if factor is not None:
             self._check_factor(known, factor)
         elif unit and column.unit and self.here != self.name and _differ(unit, column.unit):
-            self._ask_for_factor(f"in {unit} here, in {column.unit} in the job;", is_guess=False)
+            units = f"in {unit} here, in {column.unit}"
+            self._ask_for_factor(
+                Message(f"{units} in the job", page=f"{units} in the study"), is_guess=False
+            )
         elif not self._check_coding(known) and (times := suspicions.other_unit(known, column)):
             self._say_far(known, times, on_codes)
         if on_codes and len(self.problems) == before:
-            self._note(on_codes)
+            self.notes.append(Note(self.name, on_codes))
         return values if factor is None else values * factor
 
-    def _on_codes(self, codes: Iterable[float], values: Numbers) -> str:
+    def _on_codes(self, codes: Iterable[float], values: Numbers) -> Message:
         counts = {code: int((values == code).sum()) for code in codes}
         listed = f"[{', '.join(map(number_text, counts))}]"
-        return f"{suspicions.about_codes(counts)}; if so, {self._setting('missing', listed)}"
+        return Message(suspicions.about_codes(counts), self._declare_missing("if so, ", listed))
 
-    def _say_far(self, known: Numbers, times: str, on_codes: str) -> None:
+    def _say_far(self, known: Numbers, times: str, on_codes: Message) -> None:
+        """Refuse numbers that are far from the job's, and name the likely cause."""
         median, typical = suspicions.middle(known, self.column)
-        text = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)} in the job"
-        text += f"{times.rstrip()}: "
+        both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
+        text = f"{both} in the job{times.rstrip()}:"
+        page = f"{both} in the study{times.rstrip()}:"
         if not on_codes and median == 0:
             on_codes = self._on_codes([0.0], known)
-        if len(self.column.levels) == 1:
-            text += "the job's author had no other number, and can write its typical and spread. "
+        has_one_level = len(self.column.levels) == 1
+        if has_one_level:
+            text += " the job's author had no other number, and can write its typical and spread."
+            page += " the founder had no other number."
         if on_codes:
-            self._ask_for_factor(f"{text}{on_codes}. Else")
+            cause = suffixed(on_codes, ".")
         elif end := suspicions.fitting_end(known, self.column):
-            self._ask_for_factor(
-                f"{text}the {end} rows seem to fit. If the unit changes within the table, convert"
-                " the others in your file. Else"
+            cause = Message(
+                f"the {end} rows seem to fit.",
+                "If the unit changes within the table, convert the others in your file.",
             )
+        elif has_one_level:
+            self._ask_for_factor(Message(text, page=page), lead="Else ")
+            return
         else:
-            self._ask_for_factor(
-                text + ("Else" if len(self.column.levels) == 1 else "another unit?")
-            )
+            self._ask_for_factor(Message(f"{text} another unit?", page=f"{page} another unit?"))
+            return
+        self._ask_for_factor(cause.prefixed(f"{text} ", page=f"{page} "), lead="Else ")
 
-    def _ask_for_factor(self, text: str, *, is_guess: bool = True) -> None:
-        hint = "write under [data.factors] what yours are multiplied by, 1 for none"
-        self._refuse(f"{text} {hint}: {toml_value(self.name)} = …", reasons.UNIT, is_guess=is_guess)
+    def _ask_for_factor(self, finding: Message, *, lead: str = "", is_guess: bool = True) -> None:
+        factor = "what yours are multiplied by, 1 for none"
+        remedy = OwnSetting(
+            f"{lead}write under [data.factors] {factor}: {toml_value(self.name)} = …",
+            page=f"{lead}enter {factor}",
+        )
+        self._refuse(finding.with_remedies(remedy), reasons.UNIT, is_guess=is_guess)
 
     def _check_coding(self, known: Numbers) -> bool:
         """Whether the numbers seem to be other codes of answers than the job's, which is said."""
@@ -326,22 +420,23 @@ class Conversion:
         # A code for a missing value beside them is no answer.
         codes = suspicions.missing_codes(known)
         own = [one for one in own if one not in codes or one in jobs]
-        text = f"has {named([*map(number_text, own)], 10)} here"
+        here = f"has {named([*map(number_text, own)], 10)} here"
         levels = [*map(number_text, jobs)]
-        text += (
-            f", {named(levels, 10)} in the job"
-            if jobs
-            else f", unlike {rules.usual(as_rule(self.column))}"
-        )
-        hint = self._own_words(levels or ["the job's code"])
+        if jobs:
+            text = f"{here}, {named(levels, 10)} in the job"
+            page = f"{here}, {named(levels, 10)} in the study"
+        else:
+            usual = rules.usual_numbers(as_rule(self.column))
+            text = f"{here}, unlike the job's {usual}"
+            page = f"{here}, unlike the study's {usual}"
+        match_codes = self._own_words("if only the codes differ, ", levels or ["the job's code"])
         if suspicions.is_other_coding(own, jobs):
-            same = f"if they mean what they say, {self._setting('values', '{}')}"
-            self._refuse(
-                f"{text}; {same}; if only the codes differ, {hint}", reasons.UNCLEAR, is_guess=True
-            )
+            confirm = self._confirm_values("if they mean what they say, ")
+            message = Message(text, confirm, match_codes, page=page)
+            self._refuse(message, reasons.UNCLEAR, is_guess=True)
             return True
         if len(known) >= suspicions.FEWEST and suspicions.may_be_other_coding(own, self.column):
-            self._note(f"{text}; if only the codes differ, {hint}")
+            self._note(text, match_codes, page=page)
         return False
 
     def _check_factor(self, known: Numbers, factor: float) -> None:
@@ -349,27 +444,37 @@ class Conversion:
         numbers are right as they are."""
         if factor == 1 or not (times := suspicions.other_unit(known * factor, self.column)):
             return
-        text = (
-            f"multiplied by {factor:g}, the numbers are far from those of the job{times.rstrip()}"
-        )
+        far = f"multiplied by {factor:g}, the numbers are far from those"
+        text = f"{far} of the job{times.rstrip()}"
+        page = f"{far} of the study{times.rstrip()}"
         if suspicions.other_unit(known / factor, self.column):
-            self._note(f"{text}; check data.factors")
+            self._note(text, Remedy("check data.factors", page="check the factor"), page=page)
         else:
-            hint = f"to divide them, {self._setting('factors', f'{1 / factor:.6g}')}"
-            self._refuse(f"{text}; {hint}", reasons.UNIT, is_guess=True)
+            inverse = f"{1 / factor:.6g}"
+            divide = self._setting(
+                "to divide them, ", "factors", inverse, page=f"enter the factor {inverse}"
+            )
+            self._refuse(Message(text, divide, page=page), reasons.UNIT, is_guess=True)
 
-    def _say_odd(self, cells: Cells, odd: Mask, empty: Mask, hint: str) -> None:
+    def _say_odd(self, cells: Cells, odd: Mask, empty: Mask, otherwise: Remedy | str) -> None:
         """Cells that are neither missing nor of the column's kind."""
         texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
         kind = {"yes/no": "neither yes nor no"}.get(self.column.kind, f"no {self.column.kind}")
         count = int(odd.sum())
-        said = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
-        said += f" ({self.table.places(odd)})"
+        finding = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
+        finding += f" ({self.table.places(odd)})"
         if count <= (1 - MOSTLY) * int((~empty).sum()) or not self.column.spread:
-            self._note(f"{said}; missing values for the model")
+            self._note(finding, "missing values for the model")
             return
-        codes = self._setting("missing", toml_value(texts if len(texts) <= 3 else ["…"]))
-        self._refuse(f"{said}; if that means unknown, {codes}; else {hint}", reasons.KIND)
+        codes = toml_value(texts if len(texts) <= 3 else ["…"])
+        if isinstance(otherwise, str):
+            otherwise = Remedy(otherwise, page=otherwise)
+        message = Message(
+            finding,
+            self._declare_missing("if that means unknown, ", codes),
+            Remedy(f"else {otherwise.terminal}", page=f"else {otherwise.page}"),
+        )
+        self._refuse(message, reasons.KIND)
 
 
 def _number(text: str, *units: str) -> float | None:

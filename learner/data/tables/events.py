@@ -18,6 +18,7 @@ from collections.abc import Mapping
 import numpy
 
 from gossipd.inputs.columns import days, number
+from gossipd.messages import NO_MESSAGE, Message
 from learner.data.tables.files.cells import Cells, Mask, Numbers
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import Table
@@ -32,9 +33,14 @@ def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:
     return (names[0], names[1]) if len(names) == 2 and columns[names[1]].events else None
 
 
+def no_value_in(name: str) -> Message:
+    """Return why rows with an empty cell in this column are not used: they have 'no age'."""
+    return Message(f"no {name}", page=f"no value in “{name}”")
+
+
 def followed(
     name: str, column: Column, cells: Mapping[str, Cells], has_event: Numbers
-) -> tuple[Numbers, dict[str, Mask]]:
+) -> tuple[Numbers, dict[Message, Mask]]:
     """The times of the column `name`, and the rows without one by what they lack. `cells` has that
     column, its `since`, and perhaps its `censored_at`. `has_event` is as `happened` returns it."""
 
@@ -47,11 +53,13 @@ def followed(
 
     def explain(source: str, rows: Mask) -> None:
         if column.since:
-            lacking[f"a placeholder date in {source}"] = rows & placeholders[source]
-        lacking[f"no date in {source}" if column.since else f"no {source}"] = rows
+            lacking[Message(f"a placeholder date in {source}")] = rows & placeholders[source]
+            lacking[Message(f"no date in {source}")] = rows
+        else:
+            lacking[no_value_in(source)] = rows
 
     placeholders: dict[str, Mask] = {}
-    lacking: dict[str, Mask] = {}
+    lacking: dict[Message, Mask] = {}
     times = read(name)
     starts = read(column.since) if column.since else numpy.zeros(len(times))
     if column.since:
@@ -66,16 +74,18 @@ def followed(
     return times - starts, lacking
 
 
-def without_negative(times: Numbers, table: Table) -> tuple[Numbers, str, bool]:
-    """The times with NaN for negative ones, what to say of that ('' for nothing), and whether they
+def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bool]:
+    """The times with NaN for negative ones, what to say of that, and whether they
     are too many for mistakes."""
     is_negative = times < 0
     if not (count := int(is_negative.sum())):
-        return times, "", False
+        return times, NO_MESSAGE, False
     are_many = count > max(1, (1 - MOSTLY) * int((~numpy.isnan(times)).sum()))
-    said = f"{count} time{'s are' if count > 1 else ' is'} negative ({table.places(is_negative)}); "
-    said += "count from the start of follow-up, or empty these cells" if are_many else "not used"
-    return numpy.where(is_negative, numpy.nan, times), said, are_many
+    finding = (
+        f"{count} time{'s are' if count > 1 else ' is'} negative ({table.places(is_negative)})"
+    )
+    advice = "count from the start of follow-up, or empty these cells" if are_many else "not used"
+    return numpy.where(is_negative, numpy.nan, times), Message(finding, advice), are_many
 
 
 def happened(column: Column, values: Numbers) -> Numbers:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 import numpy
 
 from gossipd.inputs.columns import folded, is_missing, number, yes_or_no
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.tables.files.cells import Cells, joined
 from learner.data.tables.files.notation import MOSTLY, tidy
 from learner.data.tables.value_labels import by_labels
@@ -27,26 +28,30 @@ def as_codes(cells: Cells) -> Cells:
     return cells if cells.legend else cells.written.with_texts(tidy)
 
 
-def for_column(cells: Cells, column: Column, own_words: Iterable[str] = ()) -> tuple[Cells, str]:
-    """The cells for a column of the job, and a note or ''. `own_words`: the owner's for its
+def for_column(
+    cells: Cells, column: Column, own_words: Iterable[str] = ()
+) -> tuple[Cells, Message]:
+    """The cells for a column of the job, and perhaps a note. `own_words`: the owner's for its
     values."""
     if (labelled := by_labels(cells, column, own_words)) is not None:
-        return labelled, ""
+        return labelled, NO_MESSAGE
     if cells.legend:
         return _labels_or_codes(cells, column, own_words)
     if column.exact:
-        return as_codes(cells), ""
+        return as_codes(cells), NO_MESSAGE
     if cells.numbers is None:
-        return cells, ""
+        return cells, NO_MESSAGE
     if column.kind == "text":
-        return for_draft(cells), ""
+        return for_draft(cells), NO_MESSAGE
     if column.kind == "category" and SQL_NULL in column.values:
-        nulls = cells.written.with_texts(lambda text: text * (text == SQL_NULL))
-        return joined(cells.as_texts, nulls), ""
-    return cells, ""
+        nulls = cells.written.with_texts(lambda text: text if text == SQL_NULL else "")
+        return joined(cells.as_texts, nulls), NO_MESSAGE
+    return cells, NO_MESSAGE
 
 
-def _labels_or_codes(cells: Cells, column: Column, own_words: Iterable[str]) -> tuple[Cells, str]:
+def _labels_or_codes(
+    cells: Cells, column: Column, own_words: Iterable[str]
+) -> tuple[Cells, Message]:
     """A job has the labels if it was drafted from such a file, else perhaps the codes. Whether
     these mean the same at all sites, only the owner can tell."""
     labels = cells if cells.labelled is None else cells.labelled
@@ -65,9 +70,14 @@ def _labels_or_codes(cells: Cells, column: Column, own_words: Iterable[str]) -> 
         is_numbers = _share(labels, lambda text: number(text, column.unit) is not None) >= MOSTLY
         has_labels = labels is cells and is_numbers
     if has_labels:
-        return labels, ""
-    note = f"read as its codes ({cells.legend}); check that the job means the same by them"
-    return codes, note * (codes is not cells)
+        return labels, NO_MESSAGE
+    if codes is cells:
+        return codes, NO_MESSAGE
+    remedy = Remedy(
+        "check that the job means the same by them",
+        page="check that the study means the same by them",
+    )
+    return codes, Message(f"read as its codes ({cells.legend})", remedy)
 
 
 def _share(cells: Cells, fits: Callable[[str], bool]) -> float:

@@ -15,7 +15,9 @@ from collections.abc import Mapping, Sequence
 
 from gossipd.inputs.columns import NONE, is_missing, matched, one_line
 from gossipd.inputs.missing_words import CERTAIN, bare
+from gossipd.messages import Message, Remedy
 from learner.data.account import Account, Lost
+from learner.data.messages import OwnSetting
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import Unclear, named
@@ -44,14 +46,24 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         return []
     found = sorted((labels | {one.casefold(): one for one in others}).values())
     if taken := matched(found, table.columns.keys() - {name}):
-        raise Unclear(f"{named([*taken])} is a label in {name}, and a column; rename the column")
+        raise Unclear(
+            Message(f"{named([*taken])} is a label in {name}, and a column", "rename the column")
+        )
     rows = Counter(map(str.casefold, counts.elements()))
     if single := [one for one in found if rows[one.casefold()] == 1 and one not in others]:
-        raise Unclear(
-            f"{name}: only one row has {named(single)}, and all members would read it in the job;"
-            " remove it from its cell, or confirm it as a label with --classes"
+        finding = f"{name}: only one row has {named(single)}, and all members would read it"
+        advice = "remove it from its cell, or confirm it as a label"
+        remedy = Remedy(
+            f"{advice} with --classes", page=f"{advice} under further classes", field="classes"
         )
-    how = f"a list, split into {len(found)} labels; --kind category takes each cell as one class"
+        raise Unclear(Message(f"{finding} in the job", remedy, page=f"{finding} in the study"))
+    how = Message(
+        f"a list, split into {len(found)} labels",
+        Remedy(
+            "--kind category takes each cell as one class",
+            page="to take each cell as one class, say that the outcome has classes",
+        ),
+    )
     account.add(Lost.RETYPED, how, name=name)
     return found
 
@@ -70,15 +82,25 @@ def split_for_job(
         known, counts = {word.casefold() for word in words.values()}, _counts(table.columns[here])
         others = [label for label in counts if label.casefold() not in known]
         if others and name not in own.values:
-            text = (
-                f"{here} has labels that the job has not ({named(others)}); ask its author to add"
-                f" them, or write under [data.values]: {toml_value(name)} = {{}} to ignore them,"
-                f' or {{{toml_value(labels[0])} = "…"}} with your words'
+            remedy = OwnSetting(
+                f"ask its author to add them, or write under [data.values]: {toml_value(name)} ="
+                f" {{}} to ignore them,"
+                f' or {{{toml_value(labels[0])} = "…"}} with your words',
+                page="ask its contact to add them, or confirm your values as they are to ignore"
+                " them",
             )
-            problems.append(Problem(labels[0], text, reasons.VALUES))
+            message = Message(
+                f"{here} has labels that the job has not ({named(others)})",
+                remedy,
+                page=f"{here} has labels that the study does not have ({named(others)})",
+            )
+            problems.append(Problem(labels[0], message, reasons.VALUES))
         for label in others:
             account.add(
-                Lost.UNREAD, "a label that the job has not", name=label, count=counts[label]
+                Lost.UNREAD,
+                Message("a label that the job has not", page="a label that is not in the study"),
+                name=label,
+                count=counts[label],
             )
         _split(table, here, words, account)
     return problems

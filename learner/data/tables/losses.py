@@ -10,33 +10,46 @@ Rules kept here:
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy
 
 from gossipd.inputs import columns as rules
+from gossipd.messages import Message, Remedy
 from learner.data.account import Account, Lost
+from learner.data.messages import AS_MISSING, OwnSetting, suffixed, terminal_only
 from learner.data.tables.encoding import logarithms
-from learner.data.tables.events import time_and_event
+from learner.data.tables.events import no_value_in, time_and_event
 from learner.data.tables.files.cells import Cells, Mask, Numbers
-from learner.data.tables.files.notation import MOSTLY, named
+from learner.data.tables.files.notation import MOSTLY, LossNote, named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.own_codes import NO_FINDING
 from learner.job.columns import Column
 from learner.schema import toml_value
 
 EMPTY = "empty, or marked as missing"
+NO_SCALE = Message(
+    "the job has no typical and spread for it", page="the founder had too few values in it"
+)
+UNLISTED = Message(
+    "values that the job does not list share inputs", page="unlisted values count as “other”"
+)
+ONLY_IN_DROPPED_ROWS = Message(
+    "is empty in every usable row, and has values only in rows that are left out",
+    "if a patient has several rows, join them into one",
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """A loss that needs the owner's answer: a `flag` of init, or a partner's `setting`."""
+    """A loss in a `column` that would make the model wrong, and so needs the owner's answer.
+
+    The founder answers while drafting the job; a partner can only say how its table is read."""
 
     column: str
-    text: str
-    flag: str
-    setting: str
+    for_founder: Message
+    for_partner: Message
 
 
 def column_flag(name: str, kind: str) -> str:
@@ -47,7 +60,7 @@ def column_flag(name: str, kind: str) -> str:
 def count_reading(account: Account, table: Table) -> None:
     """Add the lines and columns of the file that are no part of the table."""
     for note in table.notes:
-        if "left out" in note:
+        if isinstance(note, LossNote):
             account.add(Lost.ROWS, note)
     for name, question in table.unclear.items():
         if question == NO_NAME:
@@ -68,7 +81,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
         often = sorted(words, key=lambda text: (-words[text], text))
         account.add(Lost.CELLS, named(often), name=name, count=sum(words.values()))
     if not column.predict and (gaps.all() or not column.spread):
-        why = "empty in every row" if gaps.all() else "the job has no typical and spread for it"
+        why = "empty in every row" if gaps.all() else NO_SCALE
         account.add(Lost.COLUMNS, why, name=name)
         return
     if empty and not column.predict:  # those of an outcome count as rows
@@ -84,8 +97,7 @@ def _count_merged(
     account: Account, name: str, column: Column, cells: Cells, places: Numbers
 ) -> None:
     if others := int(((places < 0) | (places >= len(column.values))).sum()):
-        why = "values that the job does not list share inputs"
-        account.add(Lost.MERGED, why, name=name, count=others)
+        account.add(Lost.MERGED, UNLISTED, name=name, count=others)
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
     same = cells.written if may_hide_zeros else cells.as_texts
     of_text = numpy.full(len(same.texts), numpy.nan)
@@ -95,8 +107,11 @@ def _count_merged(
         if 0 <= place < len(column.values):
             spellings.setdefault(place, []).append(text)
     if merged := [" = ".join(sorted(texts)) for texts in spellings.values() if len(texts) > 1]:
-        hint = f"; init {column_flag(name, 'codes')} keeps them apart" * (not column.exact)
-        account.add(Lost.MERGED, named(merged) + hint, name=name)
+        reason = Message(named(merged))
+        if not column.exact:
+            keep_apart = terminal_only(f"init {column_flag(name, 'codes')} keeps them apart")
+            reason = Message(reason.text, keep_apart, page=f"{reason.text} (read as one value)")
+        account.add(Lost.MERGED, reason, name=name)
 
 
 def _count_shared_labels(account: Account, name: str, cells: Cells) -> None:
@@ -125,7 +140,10 @@ def _count_limited(
         return
     seen, reach = logarithms(values, column.log_around), rules.LIMIT * column.spread
     if count := int(((seen < column.typical - reach) | (seen > column.typical + reach)).sum()):
-        why = f"clipped to {rules.LIMIT:g} spreads from the typical number, for the model"
+        why = Message(
+            f"clipped to {rules.LIMIT:g} spreads from the typical number, for the model",
+            page=f"the model limits extreme values to {rules.LIMIT:g} standard deviations",
+        )
         account.add(Lost.MERGED, why, name=name, count=count)
 
 
@@ -138,47 +156,52 @@ def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> It
     words = [text for text in counts if text.lower() in NO_FINDING]
     if (count := sum(counts[word] for word in words)) <= few:
         return
-    as_flag, as_setting = _as_missing(name, words)
-    flag = f"if it is a class, add --classes={shlex.quote(words[0])}"
-    setting = "if it is one of the job's classes, say which under [data.values]"
+    finding = f"{count:,} rows with {named(words)} would be left out"
+    flag, setting = _as_missing("if it means unknown", name, words)
     if column.kind == "number":
-        flag = setting = "if it means 0, write 0 into these cells"
-    yield Stop(
-        name,
-        f"{count:,} rows with {named(words)} would be left out",
-        f"{flag}; if it means unknown, {as_flag}",
-        f"{setting}; if it means unknown, {as_setting}",
+        write_zero = "if it means 0, write 0 into these cells"
+        yield Stop(name, Message(finding, write_zero, flag), Message(finding, write_zero, setting))
+        return
+    add_class = Remedy(
+        f"if it is a class, add --classes={shlex.quote(words[0])}",
+        page="if it is a class, add it to the further classes",
+        field="classes",
     )
+    match_class = OwnSetting(
+        "if it is one of the job's classes, say which under [data.values]",
+        page="if it is one of the study's classes, match your values",
+    )
+    yield Stop(name, Message(finding, add_class, flag), Message(finding, match_class, setting))
 
 
-def _as_missing(name: str, words: list[str]) -> tuple[str, str]:
-    """The flag and the setting that declare these words to be missing values."""
-    return (
-        f"add --missing {shlex.quote(name + '=' + ','.join(words))}",
-        f"write under [data.missing]: {toml_value(name)} = {toml_value(words)}",
-    )
+def _as_missing(lead: str, name: str, words: list[str]) -> tuple[Remedy, Remedy]:
+    """Return the founder's and a partner's remedy that declare words to be missing values."""
+    flag = f"{lead}, add --missing {shlex.quote(name + '=' + ','.join(words))}"
+    setting = f"{lead}, write under [data.missing]: {toml_value(name)} = {toml_value(words)}"
+    page = f"{lead}, {AS_MISSING}"
+    return Remedy(flag, page, field="missing"), OwnSetting(setting, page, field="missing")
 
 
 def count_rows(
     account: Account,
     columns: Mapping[str, Column],
     values: Mapping[str, Numbers],
-    reasons: Mapping[str, Mask],
+    reasons: Mapping[Message, Mask],
 ) -> list[Stop]:
     """Add the rows that lack something to predict, and return the stops that follow. `reasons`
     tells of some of them what they have instead, such as 'a negative time'."""
     targets = [name for name, column in columns.items() if column.predict]
     if not targets or not values.keys() >= set(targets):
         return []
-    lacking: dict[str, Mask] = {}
+    lacking: dict[Message, Mask] = {}
     for name in targets:
         listed_in = columns[name].listed_in
-        reason = f"an empty cell in {listed_in}" if listed_in else f"no {name}"
+        reason = Message(f"an empty cell in {listed_in}") if listed_in else no_value_in(name)
         lacking[reason] = lacking.get(reason, False) | numpy.isnan(values[name])
     dropped = numpy.logical_or.reduce([*lacking.values()])
     if not dropped.any():
         return []
-    causes: dict[str, Mask] = {}
+    causes: dict[Message, Mask] = {}
     rest = dropped
     for reason, rows in (*reasons.items(), *lacking.items()):
         if (rows & rest).any():
@@ -193,8 +216,7 @@ def count_rows(
             account.add(Lost.ROWS, reason, count=count)
     if dropped.all():
         return []
-    stops = [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]
-    return stops or [*_emptied_inputs(columns, values, dropped)]
+    return [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]
 
 
 def _by_class(column: Column, values: Numbers) -> dict[str, int]:
@@ -210,10 +232,10 @@ def _lost_classes(
     name: str,
     columns: Mapping[str, Column],
     values: Mapping[str, Numbers],
-    causes: Mapping[str, Mask],
+    causes: Mapping[Message, Mask],
 ) -> Iterator[Stop]:
     """The classes that lose all their rows, or nearly all while the others keep most."""
-    column, pair = columns[name], time_and_event(columns)
+    column = columns[name]
     total = _by_class(column, values[name])
     lost = {reason: _by_class(column, values[name][rows]) for reason, rows in causes.items()}
     all_lost = sum(sum(counts.values()) for counts in lost.values())
@@ -222,36 +244,74 @@ def _lost_classes(
         do_others_stay = 2 * (all_lost - count) < sum(total.values()) - rows
         if count < rows and not (count >= MOSTLY * rows and do_others_stay):
             continue
-        why = " or ".join(reason for reason, counts in lost.items() if value in counts)
-        text = f"{count:,} of the {rows:,} rows with {value} would be left out: they have {why}"
-        flag = setting = "fill these cells"
-        if pair is None:
-            flag += ", or give one --predict"
-        elif value not in column.events:
-            text += ". Without censored rows, all risks are too high"
-            if other := columns[pair[0]].censored_at:
-                setting += f', or write under [data.names]: {toml_value(other)} = "…"'
-            else:
-                flag = "name the column with their times: --censored-at COLUMN"
-        elif not columns[pair[0]].censored_at:
-            flag = f"give their column as --time, and add --censored-at {shlex.quote(pair[0])}"
-        if len(column.classes) > 2:
-            as_flag, as_setting = _as_missing(name, [value])
-            flag += f"; to do without them, {as_flag}"
-            setting += f"; to do without them, {as_setting}"
-        yield Stop(name, text, flag, setting)
+        if column.events:
+            # A rare status, such as "moved away", may go if others like it stay.
+            is_event = value in column.events
+            alike = [other for other in total if (other in column.events) == is_event]
+            lost_alike = sum(counts.get(other, 0) for counts in lost.values() for other in alike)
+            if lost_alike <= (1 - MOSTLY) * sum(total[other] for other in alike):
+                continue
+        why = either([reason for reason, counts in lost.items() if value in counts])
+        finding = why.prefixed(
+            f"{count:,} of the {rows:,} rows with {value} would be left out: they have "
+        )
+        yield _stop_for_class(name, value, columns, finding)
 
 
-def _emptied_inputs(
-    columns: Mapping[str, Column], values: Mapping[str, Numbers], dropped: Mask
-) -> Iterator[Stop]:
-    join = "if a patient has several rows, join them into one; "
-    for name, some in values.items():
-        gaps = numpy.isnan(some)
-        if not columns[name].predict and (gaps | dropped).all() and not gaps.all():
-            yield Stop(
-                name,
-                "is empty in every usable row, and has values only in rows that are left out",
-                f"{join}to do without it, add {column_flag(name, 'left out')}",
-                f"{join}to do without it, write under [data]: unmeasured = {toml_value([name])}",
+def either(reasons: Sequence[Message]) -> Message:
+    """Join the reasons for which rows are not used: 'no age or a negative time'."""
+    return Message(
+        " or ".join(reason.text for reason in reasons),
+        page=" or ".join(reason.page for reason in reasons),
+    )
+
+
+def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], finding: Message) -> Stop:
+    """Add the remedies to the finding that the class `value` of an outcome is lost."""
+    column = columns[name]
+    pair = time_and_event(columns)
+    fill = "fill these cells"
+    flag = Remedy(fill, page=fill)
+    setting = flag
+    if pair is None:
+        flag = Remedy(f"{fill}, or give one --predict", page=fill)
+    elif value not in column.events:
+        finding = suffixed(finding, ". Without censored rows, all risks are too high")
+        if other := columns[pair[0]].censored_at:
+            setting = OwnSetting(
+                f'{fill}, or write under [data.names]: {toml_value(other)} = "…"',
+                page=f"{fill}, or choose your column for {other}",
             )
+        else:
+            name_it = "name the column with their times"
+            flag = Remedy(f"{name_it}: --censored-at COLUMN", page=name_it, field="censored_at")
+    elif not columns[pair[0]].censored_at:
+        flag = Remedy(
+            f"give their column as --time, and add --censored-at {shlex.quote(pair[0])}",
+            page=f"give their column as the time; rows without the event have theirs in {pair[0]}",
+            field="time",
+        )
+    for_founder = finding.with_remedies(flag)
+    for_partner = finding.with_remedies(setting)
+    if len(column.classes) > 2:
+        flag, setting = _as_missing("to do without them", name, [value])
+        for_founder = for_founder.with_remedies(flag)
+        for_partner = for_partner.with_remedies(setting)
+    return Stop(name, for_founder, for_partner)
+
+
+def emptied_inputs(columns: Mapping[str, Column], values: Mapping[str, Numbers]) -> list[str]:
+    """Return the inputs that have values only in rows without an outcome, as a reason for dropping
+    out has."""
+    targets = [name for name, column in columns.items() if column.predict]
+    if not targets or not values.keys() >= set(targets):
+        return []
+    dropped = numpy.logical_or.reduce([numpy.isnan(values[name]) for name in targets])
+    if dropped.all() or not dropped.any():
+        return []
+    emptied = []
+    for name, numbers in values.items():
+        gaps = numpy.isnan(numbers)
+        if name not in targets and (gaps | dropped).all() and not gaps.all():
+            emptied.append(name)
+    return emptied

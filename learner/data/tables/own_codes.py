@@ -12,6 +12,7 @@ import numpy
 
 from gossipd.inputs.columns import ORIGIN, folded, matched, number
 from gossipd.inputs.missing_words import is_missing_word
+from gossipd.messages import Message
 from learner.data.tables.files.cells import Cells, Mask, Numbers, of_places
 from learner.data.tables.files.notation import possible_dates
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
@@ -28,17 +29,17 @@ def by_column(setting: Mapping[str, Any], names: Iterable[str], own: OwnTable) -
     return {here: chosen[key] for key, here in pairs.items()}
 
 
-def unknown_columns(names: Iterable[str], own: OwnTable) -> list[str]:
-    """The settings for columns that the table does not have, as 'data.missing.chol'."""
-    found, names = [], list(names)
+def unknown_columns(names: Iterable[str], own: OwnTable) -> list[Message]:
+    """Return a message for each setting that is for a column which the table does not have."""
+    headings = list(names)
+    messages = []
     for title, setting in (("missing", own.missing), ("date_numbers", own.date_numbers)):
-        pairs = matched([own.names.get(key, key) for key in setting], names)
-        found += [
-            f"data.{title}.{key}"
-            for key in setting
-            if key != ALL_COLUMNS and own.names.get(key, key) not in pairs
-        ]
-    return found
+        pairs = matched([own.names.get(key, key) for key in setting], headings)
+        for key in setting:
+            if key != ALL_COLUMNS and own.names.get(key, key) not in pairs:
+                page = f"you have said how {key} is written, but there is no such column"
+                messages.append(Message(f"data.{title}.{key} names no column", page=page))
+    return messages
 
 
 def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from gossipd.inputs.columns import NONE, is_missing
 from gossipd.inputs.picture_files.formats import SUFFIXES
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.disk import masks
 from learner.data.disk.left_out import FOR_SCRIPTS, by_suffix
 from learner.data.disk.listing import is_picture
@@ -30,11 +31,15 @@ SAMPLED = 50  # cells that tell what a column is
 # Cells without an ending are looked up only under such headings; numbers only under the first.
 OF_FILES = re.compile(r"image|img|picture|photo|foto|bild|scan|file|datei|path|dicom", re.I)
 OF_IDS = re.compile(r"id(?![a-z])|name", re.I)
-WHERE = (
+WHERE = Remedy(
     "write paths from the table's folder, or put the table beside the pictures. Code that a job"
-    " brings needs their folder in learner.code_reads"
+    " brings needs their folder in learner.code_reads",
+    page="choose a folder that has both the table and the pictures",
 )
-NOT_FOUND = "many of the pictures that it names are not found; write paths from the table's folder"
+NOT_FOUND = Message(
+    "many of the pictures that it names are not found",
+    Remedy("write paths from the table's folder", page=WHERE.page),
+)
 
 
 class Finder:
@@ -74,18 +79,19 @@ class Finder:
         return found
 
 
-def located(table: Table, cells: Cells) -> tuple[Cells, str, bool]:
+def located(table: Table, cells: Cells) -> tuple[Cells, Message, bool]:
     """The cells as absolute paths, '' without a file; what to say of the files that are not found,
-    or ''; and whether those are too many. It quotes no path, which may name a patient."""
+    if any; and whether those are too many. It quotes no path, which may name a patient."""
     paths = cells.written.with_texts(Finder(table.folder).path)
     is_named = ~missing(cells)
     if not (lost := paths.rows_with([""]) & is_named).any():
-        return paths, "", False
-    said = (
+        return paths, NO_MESSAGE, False
+    message = Message(
         f"{lost.sum():,} of {is_named.sum():,} pictures are not found, or several files have their"
-        f" name ({table.places(lost)}); {WHERE}"
+        f" name ({table.places(lost)})",
+        WHERE,
     )
-    return paths, said, bool(lost.sum() > (1 - MOSTLY) * is_named.sum())
+    return paths, message, bool(lost.sum() > (1 - MOSTLY) * is_named.sum())
 
 
 def files_in(paths: Cells) -> list[Path]:
@@ -93,7 +99,7 @@ def files_in(paths: Cells) -> list[Path]:
     return [Path(text) for text in paths.counts if text]
 
 
-def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, str] | None:
+def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, Message] | None:
     """The column for a job and a comment, if the cells of this column name files."""
     cells, is_called_so = table.columns[name], OF_FILES.search(name) is not None
     if cells.numbers is not None and (is_predicted or not is_called_so):
@@ -110,14 +116,16 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     if not have_endings and (is_predicted or not may_be_names):
         return None
     if is_predicted:
-        return Column("left out"), f"it names pictures, such as the {masks.MASKS}"
+        return Column("left out"), masks.MASKS.prefixed("it names pictures, such as the ")
     paths, _, are_many_lost = located(table, cells)
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
         return (Column("left out"), NOT_FOUND) if have_endings or len(files) > SAMPLED else None
     if masks.NAME.search(f"{name} {some[0]}") and masks.are_flat(files):
         return Column("left out"), masks.MASKS
-    return Column("picture", flag="" in paths.counts), "files, found from the table's folder"
+    return Column("picture", flag="" in paths.counts), Message(
+        "files, found from the table's folder"
+    )
 
 
 def _has_value(text: str) -> bool:

@@ -13,8 +13,10 @@ import numpy
 
 from gossipd.inputs.columns import plain
 from gossipd.inputs.preparation import AS_STORED, NEWEST, WHOLE
+from gossipd.messages import Message, Remedy
 from learner.data.disk.encoding import CellEncoding, Encoding
 from learner.data.disk.left_out import FOR_SCRIPTS, by_suffix
+from learner.data.messages import asks_for_setting, chained, suffixed
 from learner.data.tables import picture_inputs, plain_numbers
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
@@ -30,8 +32,10 @@ from learner.schema import suggestion
 SHOWN_PROBLEMS = 4
 # Whole numbers of which so few occur are amounts, not classes.
 MOST_CLASSES = 20
-OWN_SETTINGS = "write under [data"  # in a problem, if the owner can solve it
-DRAFT = "gossipd init --data FILE --predict COLUMN writes a job for such a table"
+DRAFT = Remedy(
+    "gossipd init --data FILE --predict COLUMN writes a job for such a table",
+    page="this study needs a number in every cell",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +47,7 @@ class TableSamples:
     y: Any
     classes: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()
+    notes: tuple[Message, ...] = ()
     by_columns: Samples | None = None
 
 
@@ -64,7 +68,9 @@ def by_columns(
     of_cells: CellEncoding | None = encoding
     if picture_inputs.columns_of(found):
         if encoding is None or data is None:
-            raise LearnerError("job", "a column of pictures needs the job's base; use load_job")
+            raise LearnerError(
+                "job", Message("a column of pictures needs the job's base", "use load_job")
+            )
         of_cells = picture_inputs.encoded(found, data, own, encoding)
     try:
         made = samples(found, of_cells)
@@ -77,20 +83,26 @@ def by_columns(
 
 def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> LearnerError:
     """The error that says why a table cannot be used."""
-    more = len(problems) - SHOWN_PROBLEMS
-    shown = "; ".join(map(str, problems[:SHOWN_PROBLEMS])) + f"; and {more} more" * (more > 0)
-    told = joined(reason(problem.code, problem.column) for problem in problems)
-    return LearnerError("data", f"{source} does not fit the job. {_with_place(shown, own)}", told)
+    messages = [problem.with_column() for problem in problems[:SHOWN_PROBLEMS]]
+    if len(problems) > SHOWN_PROBLEMS:
+        messages.append(Message(f"and {len(problems) - SHOWN_PROBLEMS} more"))
+    message = chained(messages).prefixed(
+        f"{source} does not fit the job. ", page=f"{source} does not fit the study. "
+    )
+    for_members = joined(reason(problem.code, problem.column) for problem in problems)
+    return LearnerError("data", _with_place(message, own), for_members)
 
 
-def _with_place(text: str, own: OwnTable) -> str:
-    """A text, and where the settings go that it asks for."""
+def _with_place(message: Message, own: OwnTable) -> Message:
+    """Add the file into which the settings go that a message asks for."""
+    if not asks_for_setting(message):
+        return message
     place = f" (in {own.file}, which you may have to create with its folder; then restart gossipd)"
-    return text + place * (OWN_SETTINGS in text)
+    return suffixed(message, place, page="")
 
 
-def _notes(table: Table, found: Fit) -> tuple[str, ...]:
-    return (*table.notes, *found.notes)
+def _notes(table: Table, fitted: Fit) -> tuple[Message, ...]:
+    return (*map(Message, table.notes), *(note.with_column() for note in fitted.notes))
 
 
 def opened(
@@ -112,14 +124,18 @@ def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
     try:
         yield
     except FileNotFoundError:
-        message = f"{source}: there is no such file; check the path"
+        message = Message(f"{source}: there is no such file", "check the path")
         raise LearnerError("data", message, UNREADABLE) from None
     except OSError as error:
         raise LearnerError("data", f"{source}: {error.strerror or error}", UNREADABLE) from error
     except Unclear as error:
         if (what := by_suffix(Path(source))) in FOR_SCRIPTS:
-            raise LearnerError("data", f"{source}: such files are {what}", UNREADABLE) from error
-        raise LearnerError("data", _with_place(f"{source}: {error}", own), UNREADABLE) from error
+            raise LearnerError(
+                "data", what.prefixed(f"{source}: such files are "), UNREADABLE
+            ) from error
+        raise LearnerError(
+            "data", _with_place(Message.of(error).prefixed(f"{source}: "), own), UNREADABLE
+        ) from error
 
 
 def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
@@ -158,9 +174,14 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
             f"it has {named([*table.columns], 30)}"
         )  # fmt: skip
         raise LearnerError(
-            "data", f"{source}: set data.options.target to the column to predict, or a list of"
-            f" them: {hint}",
-        )  # fmt: skip
+            "data",
+            Message(
+                f"{source}: set data.options.target to the column to predict, or a list of them:"
+                f" {hint}",
+                Remedy("", page="ask the study's contact what it is called"),
+                page=f"{source} lacks the column to predict: {hint}",
+            ),
+        )
     inputs = [name for name in table.columns if name not in names]
     x = numpy.stack([_numbers(source, table, name) for name in inputs], 1)
     classes: tuple[str, ...] = ()
@@ -186,7 +207,7 @@ def _numbers(source: str, table: Table, name: str) -> Any:
         raise _gap(source, table, name)
     if cells.numbers is None:
         raise LearnerError(
-            "data", f"{source}: {name} has texts ({named(list(cells.counts), 3)}); {DRAFT}"
+            "data", Message(f"{source}: {name} has texts ({named(list(cells.counts), 3)})", DRAFT)
         )
     return cells.numbers
 
@@ -195,21 +216,27 @@ def _gap(source: str, table: Table, name: str) -> LearnerError:
     empty = missing(table.columns[name])
     verb = "cell is" if empty.sum() == 1 else "cells are"
     return LearnerError(
-        "data", f"{source}: {int(empty.sum())} {verb} empty in {name} ({table.places(empty)});"
-        f" {DRAFT}",
-    )  # fmt: skip
+        "data",
+        Message(
+            f"{source}: {int(empty.sum())} {verb} empty in {name} ({table.places(empty)})", DRAFT
+        ),
+    )
 
 
-def _on_class_numbers(source: str, name: str, values: Any) -> tuple[str, ...]:
+def _on_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...]:
     """A note if most class numbers up to the largest do not occur. Raises LearnerError (data) if
     hardly any occurs twice: prices are no classes."""
     different = numpy.unique(values)
     if not len(different) or different[-1] < max(MOST_CLASSES, 2 * len(different)):
         return ()
-    found = (
+    message = Message(
         f"{name} has whole numbers up to {different[-1]:g}, and only {len(different)} of them"
-        ' occur; to predict an amount set data.target = "value"'
+        f" occur",
+        Remedy(
+            'to predict an amount set data.target = "value"',
+            page="if they are amounts, tell the study's contact",
+        ),
     )
     if 2 * len(different) > len(values):
-        raise LearnerError("data", f"{source}: {found}")
-    return (found,)
+        raise LearnerError("data", message.prefixed(f"{source}: "))
+    return (message,)

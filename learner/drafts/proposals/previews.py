@@ -21,9 +21,11 @@ from gossipd.inputs.columns import ORIGIN, matched, one_line
 from gossipd.inputs.proposal import Match
 from gossipd.inputs.units import unit_in
 from gossipd.inputs.value_labels import with_label
+from gossipd.messages import Message
 from learner.data.account import HEADING, NOTHING
 from learner.data.disk import folders
 from learner.data.disk.brightness import CONFIRMED
+from learner.data.tables.converting import Note
 from learner.data.tables.files.cells import number_text
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.matching import Fit, fit
@@ -174,7 +176,9 @@ def _matched(source: str, table: Table, job: Job, own: OwnTable) -> tuple[View, 
     own = replace(own, **matching)
     # A copy, because `fit` takes the cells out of its table.
     found = fit(replace(table, columns=dict(table.columns)), columns, own, is_strict=True)
-    found.notes += [*far_shares(found), *_on_regression(found, job)]
+    found.notes += [
+        Note("", Message(line)) for line in (*far_shares(found), *_on_regression(found, job))
+    ]
     unmeasured = [Match(n, meaning_of(columns[n])) for n in own.unmeasured if n in columns]
     matches = sorted([*proposal.matches, *unmeasured], key=lambda one: one.column)
     names = {one.column for one in matches}
@@ -188,7 +192,7 @@ def _matched(source: str, table: Table, job: Job, own: OwnTable) -> tuple[View, 
         if wrong
         else f"{usable:,} of {len(table):,} rows can be used.",
         "problems": [str(problem) for problem in found.problems if problem.column not in names],
-        "notes": [note for note in found.notes if not note.startswith(of_columns)],
+        "notes": [note for note in map(str, found.notes) if not note.startswith(of_columns)],
         "account": _apart(found.account.lines())[1],
     }
     if usable and job.base is not None:  # its pictures or texts have checks of their own
@@ -220,7 +224,9 @@ def _on_regression(found: Fit, job: Job) -> list[str]:
 def _column(match: Match, found: Fit, table: Table, own: OwnTable) -> View:
     name, column = match.column, found.columns.get(match.column)  # None for a list of labels
     words = {**_own_words(match, found, table), **own.values.get(name, {})}
-    notes = [note[len(name) + 2 :] for note in found.notes if note.startswith(f"{name}: ")]
+    notes = [
+        note[len(name) + 2 :] for note in map(str, found.notes) if note.startswith(f"{name}: ")
+    ]
     values, labels = (listed_values(column), column.labels) if column else ((), {})
     return {
         "name": name,
@@ -241,7 +247,7 @@ def _column(match: Match, found: Fit, table: Table, own: OwnTable) -> View:
         ],
         "is_changed": name in own.names or name in own.values or name in own.factors,
         "guesses": [*match.guesses],
-        "problems": [problem.text for problem in found.problems if problem.column == name],
+        "problems": [str(problem.message) for problem in found.problems if problem.column == name],
         "notes": [*match.doubts, *notes],
     }
 

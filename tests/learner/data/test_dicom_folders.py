@@ -76,6 +76,6 @@ def test_anonymised_ids_are_noticed(patients, patterns, ids, is_told):
     headers = [Ids(a.strip("_"), b) for a, b in zip(patients.split(), "1122", strict=True)]
     found = groups_of([PurePath(name, "IM1") for name in "pppq"], headers, patterns)
     assert found.ids == ids.split()
-    assert [note[:31] for note in found.notes] == [
+    assert [note.text[:31] for note in found.notes] == [
         f"{2 if 'B' in patients else 4} DICOM files have no PatientID"
     ] * is_told

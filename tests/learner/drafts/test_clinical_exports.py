@@ -133,7 +133,7 @@ def test_a_frequent_mark_in_the_outcome_is_asked_about(site, values):
     assert numpy.bincount(samples(site.fit()).y).tolist() == [40, 40, 40]
     assert len(site.draft(missing={"y": values[:1]})["y"].values) == 2
     assert "rows not used: 40: no y" in site.said
-    assert "[data.missing]" in site.fit().problems[0].text
+    assert "[data.missing]" in str(site.fit().problems[0].message)
 
 
 @pytest.mark.parametrize("word", ["UNK", "not done", "[Not Available]", "haemolysed"])
@@ -188,7 +188,7 @@ def test_the_living_have_their_times_in_another_column(site):
     expected = [[day, n % 2] for n, day in enumerate(DAYS[:-1])]
     assert samples(site.fit()).y.tolist() == expected
     site.write(y=cycle("Alive", "Dead"), death=death, zuletzt=last)
-    assert '[data.names]: "last"' in site.fit().problems[0].text
+    assert '[data.names]: "last"' in str(site.fit().problems[0].message)
     assert samples(site.fit(names={"last": "zuletzt"})).y.tolist() == expected
 
 
@@ -198,7 +198,7 @@ def test_a_time_between_two_dates_names_the_date_that_rows_lack(site):
     assert site.draft(time="end", since="start")["end"].unit == "days"
     assert "y = no (1), y = yes (1): no date in start" in site.said
     assert samples(site.fit()).y[:, 0].tolist() == DAYS[2:]
-    assert "needs start" in site.write(end=ends).fit().problems[0].text
+    assert "needs start" in str(site.write(end=ends).fit().problems[0].message)
 
 
 def test_a_founder_without_censoring_can_have_a_partner_with_it(site):
@@ -208,7 +208,7 @@ def test_a_founder_without_censoring_can_have_a_partner_with_it(site):
     assert samples(site.fit()).y.tolist() == [[day, 1] for day in DAYS]
     assert samples(site.write(days=DAYS, event=cycle(0, 1)).fit()).y[:, 1].tolist() == cycle(0, 1)
     (problem,) = site.write(days=DAYS, tot=cycle(0, 1)).fit().problems
-    assert "If one of tot tells censored rows" in problem.text
+    assert "If one of tot tells censored rows" in str(problem.message)
     assert not site.fit(unmeasured=["event"]).problems
 
 
@@ -232,7 +232,7 @@ def test_a_job_without_the_new_keys_reads_as_before(site):
     }
     found = fit(read(str(site.path)), job)
     assert not found.problems
-    assert "345.1 = 345.10" in found.account.of(Lost.MERGED)[0].reason
+    assert "345.1 = 345.10" in str(found.account.of(Lost.MERGED)[0].reason)
     assert samples(found).x.tolist() == [[1]] * 80
 
 

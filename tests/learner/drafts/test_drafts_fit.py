@@ -71,7 +71,9 @@ def outcome(seed, folder):
             try:
                 seen = model.inputs({name: cells[name] for name in once})
             except ValueError:  # training notes such cells, and takes them as missing
-                assert any("missing values for the model" in note for note in found.notes), cells
+                assert any("missing values for the model" in str(note) for note in found.notes), (
+                    cells
+                )
                 continue
         numpy.testing.assert_allclose(seen[0], x[place], atol=1e-4, err_msg=str(cells))
     return job.data.target
@@ -148,4 +150,4 @@ def test_a_table_in_the_jobs_words_is_told_how_to_do_without_the_owners(tmp_path
     columns = drafted(tmp_path, ["age", "b"], lambda n: [n % 17, n % 2], ["b"])
     own = OwnTable(names={"age": "Alter"})
     (problem,) = matching.fit(opened(str(tmp_path / "ward.csv"), own), columns, own).problems
-    assert "use --config with an empty file" in problem.text
+    assert "use --config with an empty file" in str(problem.message)

@@ -57,7 +57,7 @@ class Cells:
         different, places = numpy.unique(self.numbers, return_inverse=True)
         is_long = self.are_codes and (abs(different) >= EXACT).any()
         if is_long and not (different > numpy.floor(different)).any():
-            return self.written.with_texts(lambda text: text * (not is_missing(text)))
+            return self.written.with_texts(lambda text: "" if is_missing(text) else text)
         return Cells(None, tuple(map(number_text, different.tolist())), places)
 
     @cached_property

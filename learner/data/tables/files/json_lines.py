@@ -15,9 +15,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from gossipd.inputs.limits import amount, unpacked_limit
+from gossipd.messages import Message
 from learner.data.tables.files import sizes, text_form
 from learner.data.tables.files.cells import Contents, Typed
-from learner.data.tables.files.notation import Unclear, tidy
+from learner.data.tables.files.notation import LossNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
 START = re.compile(r'\s*(\[\s*)?\{\s*(\}|"(?:[^"\\]|\\.)*"\s*:)')
@@ -55,11 +56,13 @@ def read(packed: Packed) -> Contents:
     for key in [*columns]:
         cells, name = columns.pop(key), tidy(_encodable(key))
         if any(isinstance(cell, list | dict) for cell in cells):
-            found.notes.append(f"{name:.60}: lists and objects are no single values: left out")
+            found.notes.append(
+                LossNote(f"{name:.60}: lists and objects are no single values: left out", name)
+            )
             continue
         found.add(name, [*map(_cell, cells), *[""] * (len(lines) - len(cells))])
     if not found.names:
-        raise Unclear(f"has no record with single values; {ONE_A_LINE}")
+        raise Unclear(Message("has no record with single values", ONE_A_LINE))
     return found
 
 
@@ -69,8 +72,11 @@ def _check_size(rows: int, columns: int, size_bytes: int) -> None:
     sizes.check_cells(rows * columns * CELL_BYTES // sizes.CELL_BYTES)
     if rows * columns * CELL_BYTES > (allowed := unpacked_limit(size_bytes)):
         raise Unclear(
-            f"its {columns:,} different keys need more than {amount(allowed)} of memory, which is"
-            " the limit for JSON of its size; save the table as .csv"
+            Message(
+                f"its {columns:,} different keys need more than {amount(allowed)} of memory, which"
+                f" is the limit for JSON of its size",
+                "save the table as .csv",
+            )
         )
 
 
@@ -83,7 +89,9 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
         try:
             if start.decode(text.encoding, "replace").lstrip().startswith("["):
                 if len(whole := text.read(most + 1)) > most:
-                    raise Unclear(f"is a list of more than {amount(most)}, the limit; {ONE_A_LINE}")
+                    raise Unclear(
+                        Message(f"is a list of more than {amount(most)}, the limit", ONE_A_LINE)
+                    )
                 for number, record in enumerate(decoder.decode(whole), 1):
                     yield number, _checked(record, f"entry {number}")
                 return
@@ -94,13 +102,19 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
                     yield line, _checked(decoder.decode(written.rstrip()), f"line {line}")
         except json.JSONDecodeError as error:
             where = f"line {line + error.lineno - 1}"
-            raise Unclear(f"{where} is no JSON ({error.msg}); {ONE_A_LINE}") from None
+            raise Unclear(Message(f"{where} is no JSON ({error.msg})", ONE_A_LINE)) from None
         except KeyError as error:
-            raise Unclear(f"line {line} has the key {error!s:.60} twice; rename one") from None
+            raise Unclear(
+                Message(f"line {line} has the key {error!s:.60} twice", "rename one")
+            ) from None
         except RecursionError:
-            raise Unclear(f"line {line} has too many levels of lists; {ONE_A_LINE}") from None
+            raise Unclear(
+                Message(f"line {line} has too many levels of lists", ONE_A_LINE)
+            ) from None
         except UnicodeError:
-            raise Unclear("is not UTF-8, as JSON must be; save it with this encoding") from None
+            raise Unclear(
+                Message("is not UTF-8, as JSON must be", "save it with this encoding")
+            ) from None
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -115,7 +129,7 @@ def _whole_number(digits: str) -> int | str:
 
 def _checked(record: Any, place: str) -> dict[str, Any]:
     if not isinstance(record, dict):
-        raise Unclear(f"{place} is no object with the names of columns; {ONE_A_LINE}")
+        raise Unclear(Message(f"{place} is no object with the names of columns", ONE_A_LINE))
     return record
 
 

@@ -14,6 +14,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from gossipd.inputs.columns import is_missing
+from gossipd.messages import Message
+from learner.data.messages import OwnSetting
 from learner.data.tables.files.cells import Cells
 
 DAY_FIRST, MONTH_FIRST = "day first", "month first"
@@ -42,7 +44,18 @@ SHOWN_LINES = 5
 
 
 class Unclear(ValueError):
-    """Data that can be read in two ways or in none. The message says what to write."""
+    """Data that can be read in two ways or in none. Its argument is a `Message` or a text."""
+
+
+class LossNote(str):
+    """A note on lines of a file, or on its `column`, that are left out of the table."""
+
+    column: str
+
+    def __new__(cls, text: str, column: str = "") -> LossNote:
+        note = super().__new__(cls, text)
+        note.column = column
+        return note
 
 
 def tidy(text: str) -> str:
@@ -72,8 +85,18 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     usual = {",": ".", ";": ","}.get(separator, "")
     if usual == "." or (usual and usual in doubtful):
         return usual
+    whole = re.sub(r"[.,]", "", doubtful)
     raise Unclear(
-        f'is {doubtful} a fraction or a thousand? write under [data]: decimal = "." or ","'
+        Message(
+            f"is {doubtful} a fraction or a thousand?",
+            OwnSetting(
+                'write under [data]: decimal = "." or ","',
+                page="choose the decimal mark",
+                field="decimal",
+            ),
+            page=f"your file has numbers such as {doubtful}, which may mean {whole} or have decimal"
+            f" places",
+        )
     )
 
 
@@ -120,10 +143,12 @@ def plain_dates(cells: Cells, order: str = "") -> Cells:
     for text, day in fitting[0].items():
         others = {days[text] for days in fitting if text in days} - {day}
         if others:
-            raise Unclear(
-                f"is {text} {day} or {others.pop()}? write under [data]:"
-                f' dates = "{DAY_FIRST}" or "{MONTH_FIRST}"'
+            remedy = OwnSetting(
+                f'write under [data]: dates = "{DAY_FIRST}" or "{MONTH_FIRST}"',
+                page="choose whether the day or the month comes first",
+                field="dates",
             )
+            raise Unclear(Message(f"is {text} {day} or {others.pop()}?", remedy))
     return cells.with_texts(lambda text: fitting[0].get(text, text))
 
 
@@ -143,7 +168,10 @@ def _date(text: str, form: str) -> str:
 
 def in_lines(lines: Sequence[int], count: int) -> str:
     """'lines 2, 52, …' for the first `lines` of so many."""
-    return f"line{'s' * (count > 1)} {', '.join(map(str, lines))}{', …' * (count > len(lines))}"
+    listed = ", ".join(map(str, lines))
+    if count > len(lines):
+        listed += ", …"
+    return f"lines {listed}" if count > 1 else f"line {listed}"
 
 
 def named(texts: Sequence[str], most: int = 5) -> str:

@@ -27,6 +27,7 @@ from gossipd.inputs.limits import (
     memory_bytes,
     unpacked_limit,
 )
+from gossipd.messages import Message, Remedy
 from learner.data.disk.zip_files import ZipRefused, open_zip
 from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import Unclear, named
@@ -108,7 +109,7 @@ class Packed:
         with self.opened() as file:
             while chunk := file.read(CHUNK_BYTES):
                 if lack := beyond_memory(2 * found.tell()):
-                    raise Unclear(f"needs {lack}; {UNPACK}")
+                    raise Unclear(Message(f"needs {lack}", UNPACK))
                 found.write(chunk)
         return found.getvalue()
 
@@ -178,9 +179,9 @@ def _damage() -> Iterator[None]:
     except (zipfile.BadZipFile, lzma.LZMAError, zlib.error, EOFError, OSError) as error:
         if isinstance(error, OSError) and error.errno is not None:
             raise
-        raise Unclear(f"is damaged or not complete ({error}); copy it again") from error
+        raise Unclear(Message(f"is damaged or not complete ({error})", "copy it again")) from error
     except NotImplementedError as error:
-        raise Unclear(f"cannot be unpacked here ({error}); {UNPACK}") from error
+        raise Unclear(Message(f"cannot be unpacked here ({error})", UNPACK)) from error
 
 
 def located(source: str) -> Packed:
@@ -197,15 +198,15 @@ def located(source: str) -> Packed:
             with open_zip(file) as archive:
                 members = archive.infolist()
         except ZipRefused as error:
-            raise Unclear(f"{error}; save the table as .csv") from error
+            raise Unclear(Message(f"{error}", "save the table as .csv")) from error
     if WORKBOOK_PARTS & {member.filename.lower() for member in members}:
         return Packed(path, size, sheet=part)
     member, sheet = _member(path.name, members, part)
     if member.flag_bits & 1:
-        raise Unclear(f"has a password; {UNPACK}")
+        raise Unclear(Message("has a password", UNPACK))
     # Python unpacks the other methods without a bound.
     if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
-        raise Unclear(f"is compressed in an unusual way; {UNPACK}")
+        raise Unclear(Message("is compressed in an unusual way", UNPACK))
     sizes.check_unpacked(member.file_size, size)
     return Packed(path, size, "zip", member.filename, sheet)
 
@@ -224,13 +225,17 @@ def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zi
         tables = [*files]
     if not tables:
         raise Unclear(
-            f"has no table in it ({named([*files]) or 'it is empty'}); if these are pictures,"
-            " unpack them and name their folder"
+            Message(
+                f"has no table in it ({named([*files]) or 'it is empty'})",
+                "if these are pictures, unpack them and name their folder",
+            )
         )
     if len(tables) > 1:
-        said = f"has no {part}, but" if part else "has"
-        raise Unclear(
-            f"{said} {len(tables)} tables ({named(tables, 10)}); name one of them, as in"
-            f" {archive}#{tables[0]:.200}"
+        has = f"has no {part}, but" if part else "has"
+        remedy = Remedy(
+            f"name one of them, as in {archive}#{tables[0]:.200}",
+            page="enter the name of one of them",
+            field="sheet",
         )
+        raise Unclear(Message(f"{has} {len(tables)} tables ({named(tables, 10)})", remedy))
     return files[tables[0]], part

@@ -17,7 +17,7 @@ import numpy
 
 from learner.data.tables.files import sizes, text_files, text_parts
 from learner.data.tables.files.cells import EXACT, Cells, Contents, of_numbers, of_places
-from learner.data.tables.files.notation import Unclear, tidy
+from learner.data.tables.files.notation import LossNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
 START = b"PAR1"
@@ -159,14 +159,14 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
 
     found = Contents([], [], [], mark=".")
     for name, kind in fields:
-        left_out = f"{name}: {kind} is no single value in each row: left out"
+        left_out = LossNote(f"{name}: {kind} is no single value in each row: left out", name)
         if pyarrow.types.is_nested(kind):
             found.notes.append(left_out)
             continue
         try:
             cells = _cells(columns.pop())
         except pyarrow.ArrowException:
-            no_text = f"{name}: its bytes are not all UTF-8 text: left out"
+            no_text = LossNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
             found.notes.append(no_text if "binary" in str(kind) else left_out)
             continue
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from gossipd.inputs.columns import NUMBER
+from gossipd.messages import Message
 from learner.data.tables.files.notation import Unclear
 
 # Lines between two marks are rows if so many numbers are in place, or if they are so many.
@@ -97,8 +98,11 @@ def rows_in(
             cells, is_stray, again = _cells(taken[0], separator), True, again + len(taken) - 1
             if again > MOST_AGAIN + TIMES_AGAIN * end + longest // 8:
                 raise Unclear(
-                    f"line {end + 1} and many before it have a quotation mark that is not closed;"
-                    " export the table again, with quotes around its texts"
+                    Message(
+                        f"line {end + 1} and many before it have a quotation mark that is not"
+                        f" closed",
+                        "export the table again, with quotes around its texts",
+                    )
                 )
             source.take_back(taken[1:])
             del taken[1:]

@@ -24,6 +24,7 @@ import numpy
 
 from gossipd.inputs.columns import NONE, is_missing
 from gossipd.inputs.preparation import NEWEST
+from gossipd.messages import Message
 from learner.data.disk import limited
 from learner.data.tables.files import (
     json_lines,
@@ -47,6 +48,7 @@ from learner.data.tables.files.cells import (
 from learner.data.tables.files.codebook import Codebook
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
+    LossNote,
     Unclear,
     decimal_mark,
     has_points_only,
@@ -68,7 +70,7 @@ OTHER_FILES = {
     rb"RD[AX][23]\n|X\n\x00\x00\x00[\x02\x03]": "is a file of R; save the table with write.csv",
 }
 SUM = re.compile(r"(grand )?(total|sum|gesamt|summe|somme|suma)s?:?", re.IGNORECASE)
-NO_NAME = "has no name: left out"
+NO_NAME = Message("has no name: left out")
 
 
 @dataclass(slots=True)
@@ -78,7 +80,7 @@ class Table:
 
     columns: dict[str, Cells]
     notes: list[str]
-    unclear: dict[str, str]
+    unclear: dict[str, Message]
     rows: Places
     _lines: Callable[[Sequence[int]], list[int]] = field(repr=False)
     folder: Path = Path()  # of the file
@@ -114,7 +116,8 @@ def read(
     own = own or OwnTable()
 
     def finished(contents: Contents) -> Table:
-        contents.notes[:0] = [f"{packed.member} of the archive"] * bool(packed.member)
+        if packed.member:
+            contents.notes.insert(0, f"{packed.member} of the archive")
         table = replace(_finished(contents, own), folder=packed.path.absolute().parent)
         if (parts := contents.parts) is not None:
             table.parts = lambda: map(finished, parts())
@@ -124,7 +127,7 @@ def read(
         packed = packing.located(source)
         return finished(_contents(packed, own, preparation, in_parts))
     except MemoryError:
-        raise Unclear(f"does not fit into the memory; {sizes.SMALLER}") from None
+        raise Unclear(Message("does not fit into the memory", sizes.SMALLER)) from None
 
 
 def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts: bool) -> Contents:
@@ -132,7 +135,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts:
     if start.startswith(WORKBOOKS):
         found = _workbook(packed, preparation)
     elif packed.member and packed.sheet:
-        raise Unclear(f"has no {packed.sheet}; its table is {packed.member}")
+        raise Unclear(Message(f"has no {packed.sheet}", f"its table is {packed.member}"))
     elif start.startswith(parquet.START):
         found = parquet.read(packed, in_parts=in_parts)
     elif form := statistics.format_of(start):
@@ -150,7 +153,7 @@ def _workbook(packed: packing.Packed, preparation: int) -> Contents:
     try:
         filled = workbooks.filled_rows(packed)
     except limited.Refused as error:
-        raise Unclear(str(error)) from None
+        raise Unclear(Message.of(error)) from None
     rows = dict(filled)
     table = table_rows(((number, _AsTexts(cells)) for number, cells in filled), preparation)
     found = Contents([], [], [*table.notes], lines=lambda some: [table.lines[n] for n in some])
@@ -200,11 +203,13 @@ def _finished(contents: Contents, own: OwnTable) -> Table:
         try:
             plain = plain_dates(column, own.dates)
         except Unclear as question:
-            unclear[name], plain = str(question), column
+            unclear[name] = Message.of(question)
+            plain = column
         else:
             # A column from another program may have points where the others have commas.
             if mark == "," and not own.decimal and has_points_only(column.texts):
-                notes += [f"{name} has decimal points"] * (plain is column)
+                if plain is column:
+                    notes.append(f"{name} has decimal points")
             elif mark and plain is column:
                 plain = plain_numbers(column, mark)
         written = column.read_again or partial(joined, column, typed)
@@ -221,24 +226,25 @@ def _finished(contents: Contents, own: OwnTable) -> Table:
     return table
 
 
-def _named(contents: Contents) -> tuple[dict[str, int], dict[str, str]]:
+def _named(contents: Contents) -> tuple[dict[str, int], dict[str, Message]]:
     """The places of the columns by different names, and questions about these. Raises Unclear."""
     places: dict[str, int] = {}
-    unclear: dict[str, str] = {}
+    unclear: dict[str, Message] = {}
     total = Counter(contents.names)
     for place, name in enumerate(contents.names):
         if name and total[name] > 1:
-            question = f"{total[name]} columns are called {name}; rename them"
+            question = Message(f"{total[name]} columns are called {name}", "rename them")
             name = name if name not in places else f"{name} (column {place + 1})"
             unclear[name] = question
         if not name and not all(map(is_missing, _all_texts(contents, place))):
             name = f"column {place + 1}"
-            name += " (no name)" * (name in total)
+            if name in total:
+                name += " (no name)"
             unclear[name] = NO_NAME
         if name:
             places[name] = place
     if len(places) - list(unclear.values()).count(NO_NAME) < 2:
-        raise Unclear("there is one column only; at least two are needed")
+        raise Unclear(Message("there is one column only", "at least two are needed"))
     return places, unclear
 
 
@@ -274,15 +280,17 @@ def _superfluous(table: Table, goes_on: bool) -> Mask:
         empty &= missing(column)
     if count := int(empty.sum()):
         rows = f"{count} rows without any value are" if count > 1 else "a row without any value is"
-        notes.append(f"{rows} left out ({table.places(empty)})")
+        notes.append(LossNote(f"{rows} left out ({table.places(empty)})"))
     if name in first.texts:
         repeated = first.rows_with([name])
         for other, column in columns.items():
             repeated &= column.rows_with([other])
         if repeated.any():
             notes.append(
-                f"the column names are repeated {repeated.sum()} times: left out"
-                f" ({table.places(repeated)})"
+                LossNote(
+                    f"the column names are repeated {repeated.sum()} times: left out"
+                    f" ({table.places(repeated)})"
+                )
             )
             empty |= repeated
     last = len(empty) - 1 - int(numpy.argmin(empty[::-1]))
@@ -290,7 +298,7 @@ def _superfluous(table: Table, goes_on: bool) -> Mask:
         text = first.texts[first.places[last]]
         if SUM.fullmatch(text) and (empty[-1] or not goes_on):
             line = table.places(table.rows == last)
-            notes.append(f"the last row ({named([text])}) is a sum: left out ({line})")
+            notes.append(LossNote(f"the last row ({named([text])}) is a sum: left out ({line})"))
             empty[last] = True
     return empty
 

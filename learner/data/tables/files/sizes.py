@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import IO, Any
 
 from gossipd.inputs.limits import amount, beyond_expansion, beyond_memory
+from gossipd.messages import Message
 from learner.data.tables.files.notation import Unclear
 
 MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
@@ -30,15 +31,17 @@ def check_columns(count: int) -> None:
     """Raises Unclear."""
     if count > MAX_COLUMNS:
         raise Unclear(
-            f"has more than {MAX_COLUMNS:,} columns, which is the limit; check its line breaks, or"
-            " save the numbers as an .npz file"
+            Message(
+                f"has more than {MAX_COLUMNS:,} columns, which is the limit",
+                "check its line breaks, or save the numbers as an .npz file",
+            )
         )
 
 
 def check_cells(count: int) -> None:
     """Raises Unclear if so many cells do not fit into the memory."""
     if lack := beyond_memory(count * CELL_BYTES):
-        raise Unclear(f"its cells need {lack}; {SMALLER}")
+        raise Unclear(Message(f"its cells need {lack}", SMALLER))
 
 
 def check_parquet_footer(file: IO[bytes]) -> None:
@@ -48,8 +51,11 @@ def check_parquet_footer(file: IO[bytes]) -> None:
     claimed = int.from_bytes(file.read(4), "little")
     if MAX_FOOTER_BYTES < claimed < size:
         raise Unclear(
-            f"describes its columns in {amount(claimed)}, and the limit is"
-            f" {amount(MAX_FOOTER_BYTES)}; write it with larger row groups, or as .csv"
+            Message(
+                f"describes its columns in {amount(claimed)}, and the limit is"
+                f" {amount(MAX_FOOTER_BYTES)}",
+                "write it with larger row groups, or as .csv",
+            )
         )
 
 
@@ -63,12 +69,15 @@ def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole
     cells = width * max(facts.num_rows, sum(abs(group.num_rows) for group in groups))
     if cells > (allowed := max(PARQUET_CELLS, PARQUET_CELLS_PER_BYTE * size_bytes)):
         raise Unclear(
-            f"has {cells:,} cells, and the limit for a Parquet file of {amount(size_bytes)} is"
-            f" {allowed:,}; {SMALLER}"
+            Message(
+                f"has {cells:,} cells, and the limit for a Parquet file of {amount(size_bytes)} is"
+                f" {allowed:,}",
+                SMALLER,
+            )
         )
     unpacked = sum(abs(group.total_byte_size) for group in groups)
     if excess := beyond_expansion(unpacked, size_bytes):
-        raise Unclear(f"{excess}; write it without compression")
+        raise Unclear(Message(f"{excess}", "write it without compression"))
     check_cells(cells if is_whole else min(cells, width * part_rows(max(1, len(kinds)))))
 
 
@@ -81,4 +90,4 @@ def _fixed_bytes(kind: Any) -> int:
 def check_unpacked(unpacked_bytes: int, size_bytes: int) -> None:
     """Raises Unclear."""
     if excess := beyond_expansion(unpacked_bytes, size_bytes):
-        raise Unclear(f"{excess}; {UNPACK}")
+        raise Unclear(Message(f"{excess}", UNPACK))

@@ -20,6 +20,7 @@ from typing import IO, Any
 import numpy
 
 from gossipd.inputs.limits import amount
+from gossipd.messages import Message, Remedy
 from learner.data.disk import limited
 from learner.data.tables.files import sizes
 from learner.data.tables.files.cells import Cells, Contents, Numbers, number_text, of_places
@@ -74,21 +75,29 @@ def read(packed: Packed, form: str) -> Contents:
     program = PROGRAMS[form]
     if importlib.util.find_spec("pyreadstat") is None:
         raise Unclear(
-            f"is a file of {program}, which needs a library: pip install 'gossipd[statistics]';"
-            " or save the table as .csv"
+            Message(
+                f"is a file of {program}, which needs a library: pip install 'gossipd[statistics]'",
+                Remedy("or save the table as .csv", page="save the table as .csv"),
+                page=f"is a file of {program}, for which a library is not installed",
+            )
         )
     try:
         columns, notes = limited.answer_of(__name__, packed.whole(), packed.allowed_bytes, form)
     except MemoryError:
         raise Unclear(
-            f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit"
-            f" for a file of {program} of its size; save the table as .csv"
+            Message(
+                f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit for"
+                f" a file of {program} of its size",
+                "save the table as .csv",
+            )
         ) from None
     except limited.Refused as error:
-        raise Unclear(str(error)) from None
+        raise Unclear(Message.of(error)) from None
     except limited.ReaderFailed as error:
         reason = limited.in_one_line(error)
-        raise Unclear(f"is no readable file of {program} ({reason}); save it as .csv") from None
+        raise Unclear(
+            Message(f"is no readable file of {program} ({reason})", "save it as .csv")
+        ) from None
     found = Contents([], [], notes)
     partly = []
     for name, shown_as, numbers, texts, places, labels, description in columns:

@@ -23,9 +23,10 @@ import numpy
 
 from gossipd.inputs.columns import MISSING, NONE
 from gossipd.inputs.limits import amount
+from gossipd.messages import Message
 from learner.data.tables.files import sizes, text_lines
 from learner.data.tables.files.cells import EXACT, Cells, Contents
-from learner.data.tables.files.notation import SHOWN_LINES, Unclear, tidy
+from learner.data.tables.files.notation import SHOWN_LINES, LossNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_form import WINDOWS, Form, find_form
 from learner.errors import LearnerError
@@ -309,8 +310,11 @@ def _other_form(form: Form, error: str) -> Form:
         return replace(form, encoding=WINDOWS)
     if TOO_LONG in error:
         raise Unclear(
-            f"has a row of more than {amount(form.block_bytes)}, which is the limit after such"
-            " short first rows; look for a quote that is not closed"
+            Message(
+                f"has a row of more than {amount(form.block_bytes)}, which is the limit after such"
+                f" short first rows",
+                "look for a quote that is not closed",
+            )
         ) from None
     if (found := NOT_A_TYPE.search(error)) is None:
         raise Unclear(f"cannot be read: {error}") from None
@@ -337,13 +341,15 @@ def _remarks(
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
     if not wrong and len(filled) <= MOST_REMARKS and len(rejected) < MOST_REJECTED:
-        found = zip_longest(lines(filled), filled, fillvalue=0)
-        return [
-            f"{f'line {line} is ' * bool(line)}left out: {' '.join(rejected[place].split()):.80}"
-            for line, place in found
-        ]
+        notes: list[str] = []
+        for line, place in zip_longest(lines(filled), filled, fillvalue=0):
+            note = f"left out: {' '.join(rejected[place].split()):.80}"
+            notes.append(LossNote(f"line {line} is {note}" if line else note))
+        return notes
     wrong = wrong or filled or [*range(len(rejected))]
-    count = f"{len(wrong)}{' or more' * (len(rejected) >= MOST_REJECTED)}"
+    count = str(len(wrong))
+    if len(rejected) >= MOST_REJECTED:
+        count += " or more"
     hint = f"put cells with {form.separator!r} in quotes"
     if any('"' in rejected[place] for place in wrong[:SHOWN_LINES]):
         hint += ', close each quote, and write " inside one as ""'
@@ -351,6 +357,9 @@ def _remarks(
         hint = "add the missing cells, or remove lines that are no records, such as totals"
     have = "line has" if count == "1" else "lines have"
     raise Unclear(
-        f"{count} {have} another number of cells than the {len(form.names)} names"
-        f" (line {', '.join(map(str, lines(wrong[:SHOWN_LINES])))}); {hint}"
+        Message(
+            f"{count} {have} another number of cells than the {len(form.names)} names (line"
+            f" {', '.join(map(str, lines(wrong[:SHOWN_LINES])))})",
+            hint,
+        )
     )

@@ -17,8 +17,9 @@ from gossipd.inputs.columns import NONE, NUMBER, is_missing
 from gossipd.inputs.limits import amount
 from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.preparation import WHOLE
+from gossipd.messages import Message
 from learner.data.tables.files import sizes
-from learner.data.tables.files.notation import Unclear, decimal_mark, named, tidy
+from learner.data.tables.files.notation import LossNote, Unclear, decimal_mark, named, tidy
 from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.quotes import Row, rows_in
 
@@ -74,7 +75,9 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     place, names = _header(rows, preparation)
     notes += [f"cells separated by {separator!r}"] if separator != "," else []
     if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
-        notes.append(f"the column names are in line {rows[place].begin}; what is above is left out")
+        notes.append(
+            LossNote(f"the column names are in line {rows[place].begin}; what is above is left out")
+        )
     body = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
     expected = 0 if packed.codec else len(body) * packed.size_bytes // len(raw)
     sizes.check_cells(expected * len(names))
@@ -212,8 +215,11 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
         if len(names) != width:
             if len(names) > 1 and are_names and len(following) > len(body) / 2:
                 raise Unclear(
-                    f"line {row.begin} has {len(names)} column names, the rows have {width} cells."
-                    " Are there decimal commas between commas? Save it with ; between the cells"
+                    Message(
+                        f"line {row.begin} has {len(names)} column names, the rows have {width}"
+                        f" cells. Are there decimal commas between commas? Save it with ",
+                        "between the cells",
+                    )
                 )
             continue
         names[0] = names[0].removeprefix("#").strip()
@@ -222,10 +228,15 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
             numbers = [sum(map(_has_numbers, zip(cells, strict=True))) for cells in following[1:]]
             if min(numbers) and not _has_numbers(names):
                 raise Unclear(
-                    f"lines {row.begin} and {body[0].begin} both look like column names; delete one"
+                    Message(
+                        f"lines {row.begin} and {body[0].begin} both look like column names",
+                        "delete one",
+                    )
                 )
         return place, tuple(names)
-    raise Unclear("there is no line with a name for each column; write one above the rows")
+    raise Unclear(
+        Message("there is no line with a name for each column", "write one above the rows")
+    )
 
 
 def _comments(rows: Sequence[Row]) -> int:
@@ -264,7 +275,7 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
     place, names = _header(rows, preparation)
-    note = f"the column names are in line {rows[place].begin}; what is above is left out"
+    note = LossNote(f"the column names are in line {rows[place].begin}; what is above is left out")
     below = tuple(row.begin for row in rows[place + 1 :])
     return SheetRows(names, below, (note,) if place else ())
 
@@ -291,8 +302,10 @@ def _check_names(names: Sequence[str], line: int) -> None:
         is_series, is_year = is_series and len(values) > 2 and values[0] == 0, False
     if numbers and not is_series and not is_year:
         raise Unclear(
-            f"line {line} has numbers ({named(numbers, 3)}) where the column names should be; write"
-            " a name for each column above the rows"
+            Message(
+                f"line {line} has numbers ({named(numbers, 3)}) where the column names should be",
+                "write a name for each column above the rows",
+            )
         )
 
 

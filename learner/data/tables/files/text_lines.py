@@ -34,7 +34,8 @@ class Some:
     def add(self, row: Row) -> None:
         """Count one more."""
         self.count += 1
-        self.first += [row] * (len(self.first) < SHOWN_LINES)
+        if len(self.first) < SHOWN_LINES:
+            self.first.append(row)
 
 
 @dataclass(slots=True)
@@ -56,7 +57,7 @@ class Survey:
         if count := self.several.count:
             spans = named([f"{row.begin}-{row.end}" for row in self.several.first])
             rows = f"{count} rows have" if count > 1 else "a row has"
-            more = ", …" * (count > SHOWN_LINES)
+            more = ", …" if count > SHOWN_LINES else ""
             notes.append(f"{rows} a cell of several lines in quotes (lines {spans}{more})")
         return notes
 

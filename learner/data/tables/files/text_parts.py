@@ -44,7 +44,9 @@ def read(packed: Packed, decimal: str, preparation: int) -> Contents:
 
 def are_ambiguous(columns: Iterable[Sequence[str]], decimal: str) -> bool:
     """Whether a text of these columns can be read in two ways. `decimal`: the mark, if known."""
-    doubts = [DAY_OR_MONTH] + [THOUSAND_OR_FRACTION] * (not decimal)
+    doubts = [DAY_OR_MONTH]
+    if not decimal:
+        doubts.append(THOUSAND_OR_FRACTION)
     return any(any(map(doubt.match, texts)) for texts in columns for doubt in doubts)
 
 

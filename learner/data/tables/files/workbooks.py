@@ -13,6 +13,7 @@ import sys
 from typing import IO, TYPE_CHECKING, Any
 
 from gossipd.inputs.limits import amount
+from gossipd.messages import Message, Remedy
 from learner.data.disk import limited
 from learner.data.disk.limited import Refused
 from learner.data.disk.zip_files import ZipRefused, open_zip
@@ -34,9 +35,12 @@ def filled_rows(packed: Packed) -> list[SheetRow]:
         )
     except MemoryError:
         raise Refused(
-            f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit"
-            " for a workbook of its size. Is there a cell far from the table? Ctrl+End goes to the"
-            " last one; delete it, or save the table as .csv"
+            Message(
+                f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit for"
+                f" a workbook of its size. Is there a cell far from the table? Ctrl+End goes to the"
+                f" last one",
+                "delete it, or save the table as .csv",
+            )
         ) from None
     except limited.ReaderFailed as error:
         raise Refused(_unreadable(error)) from None
@@ -65,17 +69,20 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
                 rows = _rows(sheet, allowed_bytes) if len(filled) == 1 else []
             del sheet  # before the next one takes its memory
     except ZipRefused as error:
-        raise Refused(f"{error}; save it as .csv") from error
+        raise Refused(Message(f"{error}", "save it as .csv")) from error
     except CalamineError as error:
         if "Cell limit exceeded" in str(error):  # its own limit is 3 GB
             raise MemoryError from error
         raise Refused(_unreadable(error)) from error
     if len(filled) != 1:
         example = " ".join(next(iter(filled), "SHEET").splitlines())
-        names = f" ({' '.join(', '.join(filled).split()):.300})" * bool(filled)
-        raise Refused(
-            f"{len(filled)} sheets have rows{names}; name one of them, as in {name}#{example}"
+        names = f" ({' '.join(', '.join(filled).split()):.300})" if filled else ""
+        remedy = Remedy(
+            f"name one of them, as in {name}#{example}",
+            page="enter the name of one of them",
+            field="sheet",
         )
+        raise Refused(Message(f"{len(filled)} sheets have rows{names}", remedy))
     return rows
 
 

@@ -34,7 +34,7 @@ def found(folder, preparation=3):
     """The files that are used, and the notes."""
     contents = folders.contents(folder, preparation)
     used = [str(file.relative_to(folder)) for _, _, files in contents for file in files]
-    return used, contents.left_out.notes()
+    return used, list(map(str, contents.left_out.notes()))
 
 
 def test_linked_folders_are_used_from_version_3_on_and_counted_before(scans):

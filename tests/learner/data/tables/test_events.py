@@ -72,7 +72,7 @@ def test_rows_without_a_time_are_left_out_and_many_negative_ones_do_not_fit(writ
     job = drafted(written())
     found = by_columns(written(days=[0, "", -3, *DAYS[3:]]), job.data.columns, OwnTable())
     assert found.y[:2, 0].tolist() == [0, DAYS[3]]
-    assert "1 time is negative (line 4)" in " ".join(found.notes)
+    assert "1 time is negative (line 4)" in " ".join(map(str, found.notes))
     with pytest.raises(LearnerError, match="times are negative"):
         by_columns(written(days=[day - 300 for day in DAYS]), job.data.columns, OwnTable())
 

@@ -65,4 +65,4 @@ def test_the_job_chooses_between_labels_and_codes(labels, column, has_labels):
     cells = replace(of_texts(labels), coded=Cells(numpy.array([0.0, 1.0])), legend="0 = …")
     found, note = for_column(cells, column)
     assert list(found) == (labels if has_labels else ["0", "1"])
-    assert ("read as its codes (0 = …)" in note) is not has_labels
+    assert ("read as its codes (0 = …)" in str(note)) is not has_labels

@@ -37,7 +37,7 @@ def test_columns_and_values_match_by_name(fitted):
 def test_rows_without_the_predicted_value_are_left_out_and_said(fitted):
     found = fitted(HEAD + ROWS)
     samples(found)
-    assert "1 row without outcome is left out" in found.notes
+    assert "1 row without outcome is left out" in list(map(str, found.notes))
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_few_odd_cells_are_missing_values_with_a_note(fitted):
     rows = "".join(f"{'home' if n % 2 else 'transfer'},north,yes,1.{n % 9}\n" for n in range(20))
     found = fitted(HEAD + rows + "home,north,yes,see notes\nhome,east,yes,#N/A\n")
     assert not found.problems
-    notes = " ".join(found.notes)
+    notes = " ".join(map(str, found.notes))
     assert "1 cell is no number: see notes (line 22)" in notes
     assert "spreadsheet errors are missing values: #N/A (line 23)" in notes
     assert "east (1 row) is not in the job, and taken as other" in notes
@@ -106,7 +106,7 @@ def test_other_patients_are_no_other_unit(fitted, median, fits):
 def test_a_column_that_a_site_never_measured_is_noted(fitted):
     found = fitted(HEAD + "home,north,,1\ntransfer,north,,1.2\n")
     assert not found.problems
-    assert found.notes == ["smoker: has no values here; the model does without it"]
+    assert list(map(str, found.notes)) == ["smoker: has no values here; the model does without it"]
 
 
 @pytest.mark.long
@@ -126,19 +126,19 @@ def test_a_wrong_table_of_thousands_of_columns_is_refused_at_once(tmp_path):
 def test_a_hint_never_guesses_which_word_means_which_value(fitted):
     text = HEAD + "verlegt,north,no,1\ndaheim,south,no,1\n"
     (problem,) = fitted(text).problems
-    assert problem.text.endswith('"outcome" = {"home" = "…", "transfer" = "…"}')
+    assert str(problem.message).endswith('"outcome" = {"home" = "…", "transfer" = "…"}')
     (problem,) = fitted(text, values={"outcome": {"home": "daheim"}}).problems
-    assert problem.text.endswith('"outcome" = {"transfer" = "…", "home" = "daheim"}')
+    assert str(problem.message).endswith('"outcome" = {"transfer" = "…", "home" = "daheim"}')
     (problem,) = fitted(HEAD + ROWS + "died,north,no,1\n").problems
-    assert "data.values" not in problem.text
+    assert "data.values" not in str(problem.message)
 
 
 def test_a_factor_is_checked_by_the_numbers_that_it_gives(fitted):
     text = HEAD.replace("mg/dl", "µmol/l") + "home,north,no,88\ntransfer,south,no,104\n"
     (problem,) = fitted(text, factors={"creatinine": 80}).problems
-    assert problem.text.endswith('"creatinine" = 0.0125')
+    assert str(problem.message).endswith('"creatinine" = 0.0125')
     (note,) = fitted(text, factors={"creatinine": 0.125}).notes
-    assert "multiplied by 0.125, the numbers are far from those of the job" in note
+    assert "multiplied by 0.125, the numbers are far from those of the job" in str(note)
     for factor in (0.0125, 1):
         found = fitted(text, factors={"creatinine": factor})
         assert (found.problems, found.notes) == ([], [])

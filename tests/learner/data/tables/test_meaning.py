@@ -128,7 +128,7 @@ def test_other_codes_are_refused_and_the_owners_answer_gives_the_founders_inputs
     wanted = job({"x": founder})
     if said:
         (problem,) = fit(table({"x": partner}), wanted).problems
-        assert said in problem.text
+        assert said in str(problem.message)
     found = fit(table({"x": partner}), wanted, OwnTable(**answer))
     assert not found.problems
     assert np.array_equal(samples(found).x, samples(fit(table({"x": founder}), wanted)).x)
@@ -176,14 +176,14 @@ def test_an_owner_can_say_that_other_codes_are_meant(table, job):
 def test_half_an_answer_is_refused(table, job):
     own = OwnTable(values={"x": {"yes": "2"}})
     (problem,) = fit(table({"x": cycle(1, 2)}), job({"x": cycle("no", "yes")}), own).problems
-    assert "add what your 1 means" in problem.text
+    assert "add what your 1 means" in str(problem.message)
 
 
 def test_a_stored_job_without_levels_notes_other_codes(table, job):
     wanted = {**job({}), "x": columns.Column(typical=1.5, spread=0.5)}
     found = fit(table({"x": cycle(0, 1)}), wanted)
     assert not found.problems
-    assert "x: has 0, 1 here, unlike the job's 1.5 ± 0.5" in found.notes[0]
+    assert "x: has 0, 1 here, unlike the job's 1.5 ± 0.5" in str(found.notes[0])
 
 
 def test_a_skewed_amount_in_another_unit_is_refused(table, job):
@@ -192,7 +192,7 @@ def test_a_skewed_amount_in_another_unit_is_refused(table, job):
     assert wanted["x"].log_around
     for factor in (10, 0.1):
         (problem,) = fit(table({"x": lambda n, f=factor: amount(n) * f}), wanted).problems
-        assert "another unit?" in problem.text
+        assert "another unit?" in str(problem.message)
     assert not fit(table({"x": lambda n: amount(n) * 3}), wanted).problems
 
 
@@ -205,7 +205,7 @@ def test_brackets_that_are_no_unit_tell_columns_apart(table, job):
         problem
     )
     (note,) = fit(table({"Death": answers, "weight": chol}), wanted).notes
-    assert "your 'Death' is taken for it" in note
+    assert "your 'Death' is taken for it" in str(note)
     found = fit(table({"death_30_days": answers, "Weight [kg]": chol}), wanted)
     assert (found.problems, found.notes) == ([], [])
 
@@ -213,19 +213,19 @@ def test_brackets_that_are_no_unit_tell_columns_apart(table, job):
 def test_an_owner_trains_without_a_column_that_was_never_measured(table, job):
     wanted = job({"x": chol})
     (problem,) = fit(table({}), wanted).problems
-    assert problem.text.endswith('write under [data]: unmeasured = ["x"]')
+    assert str(problem.message).endswith('write under [data]: unmeasured = ["x"]')
     found = fit(table({}), wanted, OwnTable(unmeasured=["x"]))
-    assert found.notes == ["x: is in data.unmeasured; the model does without it"]
+    assert list(map(str, found.notes)) == ["x: is in data.unmeasured; the model does without it"]
     assert samples(found).x[:, 2:].tolist() == [[0, 1]] * 120
     (problem,) = fit(table({}), wanted, OwnTable(unmeasured=["x", "age"])).problems
-    assert "nor has any other input" in problem.text
+    assert "nor has any other input" in str(problem.message)
 
 
 def test_a_column_that_the_founder_lacks_gets_its_scale_from_the_others(table, job):
     wanted = job({"x": lambda n: ""})
     found = fit(table({"x": chol}, 300), wanted)
     assert not found.problems
-    assert "the job has no scale for it" in found.notes[0]
+    assert "the job has no scale for it" in str(found.notes[0])
     shared = figures(found)
     assert not samples(found).x[:, 2:].any()
     found = fit(table({"x": chol}), columns.read(as_table(agreed(wanted, [shared]))))
@@ -248,11 +248,14 @@ def test_codes_for_missing_values_are_noted_at_founder_and_partner(table, job):
     drafted = drafted_columns(table(coded), ["y"], "", OwnTable(missing={"x": [0]}), least=10)["x"]
     assert (drafted.column.typical, drafted.why) == (230, "")
     (note,) = fit(table(coded), job({"x": chol})).notes
-    assert note == f'x: {said}write under [data.missing]: "x" = [0]'
+    assert str(note) == f'x: {said}write under [data.missing]: "x" = [0]'
     (problem,) = fit(table({"x": cycle(0)}), job({"x": chol})).problems
-    assert '[data.missing]: "x" = [0]' in problem.text
+    assert '[data.missing]: "x" = [0]' in str(problem.message)
     found = fit(table(coded), job({"x": chol}), OwnTable(missing={"X": [0], "z": [9]}))
-    assert (found.missing, found.notes) == ({"x": 30}, ["data.missing.z names no column here"])
+    assert (found.missing, list(map(str, found.notes))) == (
+        {"x": 30},
+        ["data.missing.z names no column here"],
+    )
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ def table(tmp_path):
 
 def cells(table):
     named = {name: column for name, column in table.columns.items() if "no name" not in
-             table.unclear.get(name, "")}  # fmt: skip
+             str(table.unclear.get(name, ""))}  # fmt: skip
     return {name: list(column) for name, column in named.items()}
 
 
@@ -85,7 +85,7 @@ def test_what_can_be_read_in_two_ways_is_asked(table):
     assert cells(table("a;b\n1.234;1\n5.678;2\n", decimal="."))["a"] == ["1.234", "5.678"]
     assert cells(table("a;b\n1.234;1\n5.678;2\n", decimal=","))["a"] == ["1234", "5678"]
     found = table("when,b\n02/03/2024,1\n04/05/2024,2\n")
-    assert "is 02/03/2024 2024-03-02 or 2024-02-03?" in found.unclear["when"]
+    assert "is 02/03/2024 2024-03-02 or 2024-02-03?" in str(found.unclear["when"])
     found = table("when,b\n02/03/2024,1\n04/05/2024,2\n", dates="month first")
     assert cells(found)["when"] == ["2024-02-03", "2024-04-05"]
     assert cells(table("when,b\n02/03/2024,1\n24/05/2024,2\n"))["when"][0] == "2024-03-02"
@@ -118,7 +118,7 @@ def test_columns_may_be_called_by_years_and_wavelengths(table):
 
 def test_two_columns_with_one_name_are_asked_about(table):
     found = table("day,value,value\n1,2,3\n4,5,6\n")
-    assert "2 columns are called value" in found.unclear["value"]
+    assert "2 columns are called value" in str(found.unclear["value"])
 
 
 def test_rows_are_named_by_their_lines(table):

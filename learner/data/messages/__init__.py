@@ -1,0 +1,56 @@
+"""Building blocks for the messages about an owner's data (see `gossipd.messages`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+
+AS_MISSING = "enter that as a code for missing values"  # on the page, in the field `missing`
+
+
+class OwnSetting(Remedy):
+    """A remedy whose terminal wording asks for a setting in the owner's gossipd.toml."""
+
+
+def asks_for_setting(message: Message) -> bool:
+    """Return whether the owner needs to know where gossipd.toml is to follow a remedy."""
+    return any(isinstance(remedy, OwnSetting) for remedy in message.remedies)
+
+
+def terminal_only(advice: str) -> Remedy:
+    """Return a remedy for which the page has no input."""
+    return Remedy(advice, page="")
+
+
+def chained(messages: Iterable[Message]) -> Message:
+    """Join messages into one. The later ones follow the remedies of the first."""
+    result = NO_MESSAGE
+    for message in filter(None, messages):
+        if result:
+            finding = Remedy(message.text, page=message.page, field=message.field)
+            result = result.with_remedies(finding, *message.remedies)
+        else:
+            result = message
+    return result
+
+
+def suffixed(message: Message, suffix: str, *, page: str | None = None) -> Message:
+    """Return the message with more text at its very end, after the remedies."""
+    page_suffix = suffix if page is None else page
+    shown = message.for_page()
+    text, advice = _with_suffix(message, suffix)
+    page_text, page_advice = _with_suffix(shown, page_suffix)
+    remedy_type = OwnSetting if asks_for_setting(message) else Remedy
+    return Message(text, remedy_type(advice, page_advice), page=page_text, field=message.field)
+
+
+def _with_suffix(message: Message, suffix: str) -> tuple[str, str]:
+    if message.advice:
+        return message.text, message.advice + suffix
+    return message.text + suffix, ""
+
+
+def rows_text(count: int) -> str:
+    """Return '1 row' or '12 rows'."""
+    return "1 row" if count == 1 else f"{count} rows"
