@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar
 
 from gossipd.inputs.proposal import Proposal
+from gossipd.messages import Message
 from gossipd.tasks.withholding import LEAST_RECORDS
 
 Answer = TypeVar("Answer")
@@ -46,7 +47,7 @@ class Checked:
 class CheckData(Question[Checked]):
     """What a model will see of data, and whether they fit the `job`, if there is one."""
 
-    answered_by = "learner.drafts.answers:checked"
+    answered_by = "learner.drafts.answers:answer_check"
     tells_progress = True
 
     source: str
@@ -66,10 +67,18 @@ class ProposeMatching(Question[Proposal]):
 
 
 @dataclass(frozen=True)
-class DraftJob(Question[str]):
-    """The TOML text of a job for these data; see `learner.drafts.drafted_job.draft_job`."""
+class Drafted:
+    """The TOML text of a drafted job, and the warnings about its columns, by their names."""
 
-    answered_by = "learner.drafts.answers:drafted"
+    text: str
+    warnings: dict[str, Message]
+
+
+@dataclass(frozen=True)
+class DraftJob(Question[Drafted]):
+    """A job for these data; `learner.drafts.options.DraftOptions` explains the fields."""
+
+    answered_by = "learner.drafts.answers:answer_draft"
     tells_progress = True
 
     source: str
@@ -95,7 +104,7 @@ class DraftJob(Question[str]):
 class ShowDraft(Question[tuple[str, Table]]):
     """The text of a drafted job, and the `draft` of the method steps.state."""
 
-    answered_by = "learner.drafts.proposals.previews:of_draft"
+    answered_by = "learner.drafts.proposals.previews:show_draft"
 
     draft: DraftJob
 
@@ -115,7 +124,7 @@ class Shown:
 class ShowData(Question[Shown]):
     """The first rows of data, and how they fit the `job` with the proposed matching."""
 
-    answered_by = "learner.drafts.proposals.previews:of_data"
+    answered_by = "learner.drafts.proposals.previews:show_data"
 
     source: str
     job: str

@@ -44,7 +44,8 @@ from cli.tables import table
 from gossipd.bases.storage import BASES
 from learner.data.augmentation import Augmented
 from learner.data.dataset import Dataset, load_job
-from learner.drafts.bases import FAST, NO_BASE
+from learner.drafts.bases import FAST
+from learner.drafts.options import NO_BASE
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.data_sources import source_of

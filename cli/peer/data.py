@@ -213,7 +213,7 @@ def _compare(arguments: argparse.Namespace, source: str, job: Job | None, start:
 
 
 def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
-    """Check a table with the proposed matching. It fits only once that is accepted."""
+    """Check a table with the proposed matching. If that is not accepted, check it without."""
     from cli.peer.matching import FORMS, accept, corrected, side_by_side, warnings
     from learner.job.proposal import matching_of, merged
 
@@ -240,15 +240,31 @@ def _match(arguments: argparse.Namespace, source: str, job: Job, start: Start) -
     has_codebook = any(one.get("description") or one.get("labels") for one in columns.values())
     if is_new or has_codebook or arguments.codebook or not checked.fits:
         print("\n".join(map(printable, side_by_side(proposal))))
-        print(f"to correct this: {FORMS}\n" + "\nwith this matching:" * is_new)
+        print(f"to correct this: {FORMS}\n")
+        if is_new:
+            print("with this matching:")
     status = _shown(checked)
     for line in warnings(proposal):
         print(printable(line))
-    if is_new:
-        return status if accept(arguments, start, job.name, matching) else 1
-    if arguments.accept:
-        print("nothing new is proposed, so nothing was written")
-    return status
+    if not is_new:
+        if arguments.accept:
+            print("nothing new is proposed, so nothing was written")
+        return status
+    if accept(arguments, start, job.name, matching):
+        return status
+    if arguments.match or arguments.factor or any(match.is_misread for match in proposal.matches):
+        return 1
+    return _check_without_proposal(CheckData(source, text, own | {"matching": stored}))
+
+
+def _check_without_proposal(question: CheckData) -> int:
+    """Print the check of a table as the daemon reads it now, if it fits so. Returns the exit
+    code."""
+    checked = look(question)
+    if checked is None or not checked.fits:
+        return 1
+    print("\nthe table also fits without this matching:")
+    return _shown(checked)
 
 
 def _check_invited(arguments: argparse.Namespace, source: str, start: Start) -> int:

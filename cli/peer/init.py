@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import re
 import sys
 from collections.abc import Iterable
 from dataclasses import asdict
@@ -16,7 +15,7 @@ from cli.peer.init_flags import add_flags, settle
 from gossipd.printable import printable
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.job.choices import Choices
-from learner.questions import DraftJob
+from learner.questions import Drafted, DraftJob
 
 
 def add_command(commands: Any) -> None:
@@ -48,13 +47,14 @@ def _init(arguments: argparse.Namespace) -> int:
     # Before a download, which can take minutes.
     if _are_taken(arguments.directory, (config.name, job.name)):
         return 1
-    if not (texts := _drafted(arguments)):
+    question = _question(arguments)
+    drafted = look(question)
+    if drafted is None:
         return 1
+    texts = {"gossipd.toml": _own_settings(question), "job.toml": drafted.text}
     if status := _write(arguments.directory, texts):
         return status
-    for line in texts["job.toml"].splitlines():
-        if warned := re.fullmatch(r"(.*?) = \{kind = .*\}  # WARNING: (.*)", line):
-            print(printable(f"gossipd: warning: {warned[1]}: {warned[2]}"), file=sys.stderr)
+    _print_warnings(drafted)
     print(
         f"read and correct {job}, then compare: gossipd data check {arguments.data} --job {job}\n"
         f"{start}"
@@ -62,24 +62,49 @@ def _init(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
-    """Files for the owner's data, {} if they cannot be used; the reason is printed."""
+def _question(arguments: argparse.Namespace) -> DraftJob:
+    """Turn the flags into the question for a draft."""
     from learner.job.data_sources import source_of
+
+    choices = Choices(
+        dict(arguments.column), arguments.censored_at, arguments.since, arguments.no_censoring
+    )
+    return DraftJob(
+        source=source_of(arguments.data),
+        own=own_table(arguments),
+        least=arguments.least_records,
+        events=arguments.event,
+        choices=asdict(choices),
+        trains=not arguments.no_model,
+        predict=arguments.predict,
+        kind=arguments.kind,
+        owners=arguments.owners,
+        rows=arguments.rows,
+        time=arguments.time,
+        classes=arguments.classes,
+        base=arguments.base,
+        secure_aggregation=arguments.secure_aggregation,
+        sites=arguments.sites,
+        epsilon=arguments.epsilon,
+        statistics=arguments.statistics,
+    )
+
+
+def _print_warnings(drafted: Drafted) -> None:
     from learner.schema import toml_value
 
-    own = own_table(arguments)
-    source = source_of(arguments.data)
-    flags = "predict", "kind", "owners", "rows", "time", "classes", "base", "secure_aggregation"
-    wishes = {name: getattr(arguments, name) for name in flags} | {"events": arguments.event}
-    wishes |= {"sites": arguments.sites, "epsilon": arguments.epsilon}
-    wishes |= {"statistics": arguments.statistics, "trains": not arguments.no_model}
-    times = arguments.censored_at, arguments.since, arguments.no_censoring
-    wishes["choices"] = asdict(Choices(dict(arguments.column), *times))
-    text = look(DraftJob(source=source, own=own, least=arguments.least_records, **wishes))
-    if text is None:
-        return {}
+    for name, warning in drafted.warnings.items():
+        text = " ".join(str(warning).split())
+        print(printable(f"gossipd: warning: {toml_value(name)}: {text}"), file=sys.stderr)
+
+
+def _own_settings(question: DraftJob) -> str:
+    """Write the founder's gossipd.toml."""
+    from learner.schema import toml_value
+
+    own = dict(question.own)
     own.pop("codebook", None)  # the job has what the daemon needs of it
-    kind, _, path = source.partition(":")
+    kind, _, path = question.source.partition(":")
     lines = [
         "# Settings of this peer alone. All of them: gossipd init ANOTHER_FOLDER",
         "[data]",
@@ -90,11 +115,11 @@ def _drafted(arguments: argparse.Namespace) -> dict[str, str]:
         if isinstance(table, dict):
             lines.append(f"[data.{key}]")
             lines += [f"{toml_value(name)} = {toml_value(value)}" for name, value in table.items()]
-    if arguments.least_records != LEAST_RECORDS:
-        lines += ["[share]", f"least_records = {arguments.least_records}"]
-    if arguments.secure_aggregation:
+    if question.least != LEAST_RECORDS:
+        lines += ["[share]", f"least_records = {question.least}"]
+    if question.secure_aggregation:
         lines += ["[privacy]", "secure_aggregation = true  # this peer trains no other job"]
-    return {"gossipd.toml": "\n".join(lines) + "\n", "job.toml": text}
+    return "\n".join(lines) + "\n"
 
 
 def _explained(arguments: argparse.Namespace) -> dict[str, str]:

@@ -82,12 +82,14 @@ def side_by_side(proposal: Proposal) -> Iterator[str]:
         yield f"job    {one.column:{width}}  {one.meaning}"
         yield f" yours {one.heading or '?':{width}}  {one.own_meaning}".rstrip()
         if changes := _changes(one):
-            guess = f" (A GUESS: {'; '.join(one.guesses)})" * bool(one.guesses)
+            guess = f" (A GUESS: {'; '.join(one.guesses)})" if one.guesses else ""
             yield f"       proposed: {', '.join(changes)}{guess}"
     if more := len(proposal.matches) - len(shown):
         yield f"and {more} more columns"
     if proposal.spare and not all(one.heading for one in proposal.matches):
-        spare = [*proposal.spare[:SHOWN_COLUMNS], *"…" * (len(proposal.spare) > SHOWN_COLUMNS)]
+        spare = list(proposal.spare[:SHOWN_COLUMNS])
+        if len(proposal.spare) > SHOWN_COLUMNS:
+            spare.append("…")
         yield f"your other columns: {', '.join(spare)}"
 
 
@@ -95,11 +97,15 @@ def warnings(proposal: Proposal) -> list[str]:
     """What only the owner can judge. The lines are not escaped."""
     lines = [f"warning: {one.column}: {why}" for one in proposal.matches for why in one.doubts]
     more = len(lines) - SHOWN_COLUMNS
-    return lines[:SHOWN_COLUMNS] + [f"and {more} more warnings"] * (more > 0)
+    if more > 0:
+        lines[SHOWN_COLUMNS:] = [f"and {more} more warnings"]
+    return lines
 
 
 def _changes(match: Match) -> list[str]:
-    changes = ["this column"] * match.is_renamed
+    changes = []
+    if match.is_renamed:
+        changes.append("this column")
     changes += [f"your {word} is {value}" for value, word in match.values.items()]
     return changes + ([] if match.factor is None else [f"multiply by {match.factor:g}"])
 
@@ -121,8 +127,11 @@ def accept(arguments: argparse.Namespace, start: Start, job: str, matching: Matc
     except (OSError, UnicodeError) as error:
         hint = "name another file with --config, here and at gossipd start"
         raise SchemaError([Problem(str(file), "", f"cannot be written: {error}", hint)]) from None
-    flags = ["--config", str(file)] * bool(arguments.config)
-    flags += ["--data-dir", arguments.data_dir] * bool(arguments.data_dir)
+    flags = []
+    if arguments.config:
+        flags += ["--config", str(file)]
+    if arguments.data_dir:
+        flags += ["--data-dir", arguments.data_dir]
     command = shlex.join(["gossipd", "start", *flags])
     print(printable(f"wrote the matching for the job {job} into {file}"))
     print(printable(f"{command} reads it; restart a daemon that is running"))

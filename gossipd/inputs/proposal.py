@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from gossipd.messages import Message
+
 
 @dataclass(frozen=True, slots=True)
 class Match:
@@ -24,8 +26,10 @@ class Match:
     """By what the owner's numbers are proposed to be multiplied."""
     guesses: tuple[str, ...] = ()
     """The evidence for what follows from no name, label or unit."""
-    doubts: tuple[str, ...] = ()
+    doubts: tuple[Message, ...] = ()
     """Why the two may differ although nothing is proposed, and the next step."""
+    is_misread: bool = False
+    """Whether units or labels show that the column is read wrongly without what is proposed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,8 @@
-"""Which predicted numbers a draft marks as `never_negative`, for the task `amount`."""
+"""Mark predicted counts and amounts as `never_negative`, which selects the task `amount`.
+
+Numbers far above zero, such as a body temperature, are not marked. They keep least squares, which
+is nearly the same loss there, and whose untrained model already answers the typical number.
+"""
 
 from __future__ import annotations
 
@@ -7,21 +11,25 @@ from dataclasses import replace
 
 from gossipd.inputs.columns import UNUSUAL
 from learner.data.tables.files.cells import Numbers
-from learner.drafts.drafting import Draft
+from learner.drafts.column_draft import Draft
+from learner.job.columns import Column
 
 
-def with_amounts(drafted: Mapping[str, Draft], values: Mapping[str, Numbers]) -> dict[str, Draft]:
-    """The same columns; the predicted ones are marked if all are counts or amounts in the founder's
-    `values`. Numbers far above zero, such as a body temperature, keep least squares: there it is
-    the same loss, and its first answer is already the typical number."""
-    found = dict(drafted)
-    predicted = {name: one.column for name, one in drafted.items() if one.column.predict}
-    if all(
-        column.kind == "number"
-        and column.typical <= UNUSUAL * column.spread
-        and not (values[name] < 0).any()
-        for name, column in predicted.items()
-    ):
-        for name, column in predicted.items():
-            found[name] = replace(found[name], column=replace(column, never_negative=True))
-    return found
+def with_amounts(drafts: Mapping[str, Draft], values: Mapping[str, Numbers]) -> dict[str, Draft]:
+    """Mark the predicted columns if all of them are amounts. `values` has their numbers, by
+    name."""
+    marked = dict(drafts)
+    outcomes = [name for name, drafted in drafts.items() if drafted.column.predict]
+    if all(_is_amount(drafts[name].column, values[name]) for name in outcomes):
+        for name in outcomes:
+            column = replace(drafts[name].column, never_negative=True)
+            marked[name] = replace(drafts[name], column=column)
+    return marked
+
+
+def _is_amount(column: Column, values: Numbers) -> bool:
+    """Return whether a column has numbers that come near to zero, but never below it."""
+    if column.kind != "number":
+        return False
+    is_near_zero = column.typical <= UNUSUAL * column.spread
+    return is_near_zero and not (values < 0).any()

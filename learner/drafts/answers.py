@@ -5,80 +5,79 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from dataclasses import asdict, replace
 from typing import Any
 
-from gossipd.bases.storage import Say
+from gossipd.messages import Message
 from gossipd.printable import escaping, printable
 from learner.data.tables.matching import fit
 from learner.data.tables.source import does_not_fit, opened
 from learner.drafts.check import check
-from learner.drafts.drafted_job import draft_job
-from learner.drafts.drafting import Draft, figures
+from learner.drafts.drafted_job import DraftedJob, draft_from_options
+from learner.drafts.options import DraftOptions, Notify
+from learner.drafts.rare_values import figures
 from learner.job import columns
 from learner.job.choices import Choices
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
-from learner.questions import CheckData, Checked, ColumnFigures, DraftJob
+from learner.questions import CheckData, Checked, ColumnFigures, Drafted, DraftJob
 
 
-def checked(question: CheckData) -> Checked:
-    """Raises LearnerError if the data cannot be read."""
-    job = _job(question.job) if question.job else None
+def answer_check(question: CheckData) -> Checked:
+    """Run `gossipd data check`. Raises LearnerError if the data cannot be read."""
+    job = parse_job(question.job) if question.job else None
     with _escaped_output():
-        return Checked(*check(question.source, job, OwnTable(**question.own)))
+        fits, lines = check(question.source, job, OwnTable(**question.own))
+    return Checked(fits, lines)
 
 
-def drafted(question: DraftJob) -> str:
-    """Raises LearnerError if the data cannot be used."""
-    return text_of(
-        question, lambda line: print(f"gossipd: {printable(line)}", file=sys.stderr, flush=True)
-    )
+def answer_draft(question: DraftJob) -> Drafted:
+    """Draft a job for `gossipd init`, and print its notes. Raises LearnerError."""
+    job = draft_for(question, notify=_print_note)
+    for line in job.account.lines():
+        _print_note(line)
+    warnings = {
+        name: drafted.remarks for name, drafted in job.columns.items() if drafted.is_warning
+    }
+    return Drafted(job.text, warnings)
 
 
-def text_of(question: DraftJob, say: Say, columns: dict[str, Draft] | None = None) -> str:
-    """The same with `say` and `columns` of `draft_job`."""
+def draft_for(question: DraftJob, *, notify: Notify) -> DraftedJob:
+    """Draft the job that a question asks for. Raises LearnerError if the data cannot be used."""
+    # The question has the same fields as the options, but two of them as dictionaries.
+    fields = asdict(question)
+    fields["own"] = OwnTable(**question.own)
+    fields["choices"] = Choices(**question.choices)
     with _escaped_output():
-        text = draft_job(
-            question.source,
-            question.predict,
-            question.kind,
-            OwnTable(**question.own),
-            question.owners,
-            least=question.least,
-            rows=question.rows,
-            time=question.time,
-            events=question.events,
-            classes=question.classes,
-            choices=Choices(**question.choices),
-            base=question.base,
-            secure_aggregation=question.secure_aggregation,
-            sites=question.sites,
-            epsilon=question.epsilon,
-            statistics=question.statistics,
-            trains=question.trains,
-            say=say,
-            columns=columns,
-        )
-    return text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8
+        job = draft_from_options(DraftOptions(**fields), notify)
+    text = job.text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8
+    return replace(job, text=text)
 
 
 def column_figures(question: ColumnFigures) -> dict[str, Any]:
-    """Raises LearnerError if the table does not fit the job."""
-    path, own = question.source.partition(":")[2], OwnTable(**question.own)
-    data = _job(question.job).data
-    found = fit(opened(path, own, preparation=data.preparation), columns.read(data.columns), own)
-    if found.problems:
-        raise does_not_fit(path, found.problems, own)
-    return figures(found, least=question.least)
+    """Compute the rounded means and spreads of a table. Raises LearnerError if it does not fit."""
+    path = question.source.partition(":")[2]
+    own = OwnTable(**question.own)
+    data = parse_job(question.job).data
+    table = opened(path, own, preparation=data.preparation)
+    fitted = fit(table, columns.read(data.columns), own)
+    if fitted.problems:
+        raise does_not_fit(path, fitted.problems, own)
+    return figures(fitted, least=question.least)
 
 
-def _job(text: str) -> Job:
+def parse_job(text: str) -> Job:
+    """Read the JSON of a job in a question. Raises SchemaError."""
     return job_from_json(text, source="the job", limit=MAX_WHOLE_JOB_BYTES)
+
+
+def _print_note(note: Message | str) -> None:
+    print(f"gossipd: {printable(str(note))}", file=sys.stderr, flush=True)
 
 
 @contextmanager
 def _escaped_output() -> Iterator[None]:
-    """What is printed in the block goes to the owner's terminal, and may quote their files."""
+    """Escape control characters in all that the block prints, because it may quote files."""
     with redirect_stderr(escaping(sys.stderr)), redirect_stdout(sys.stderr):
         yield

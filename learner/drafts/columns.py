@@ -1,10 +1,14 @@
-"""The columns that `gossipd init` writes into a job, tried on the table that they came from.
+"""Draft the columns of a job, and try them on the table that they came from.
+
+`drafting` proposes each column from its cells. This module then reads the table as training will
+(`fit`), and leaves out what the model could not use.
 
 Rules kept here:
 - a draft fits its own table. An input that does not is left out, and its comment says so;
-- if a predicted column does not fit, or no input is left, there is no draft;
-- nor is there one if a loss depends on the outcome (`losses.Stop`);
-- a calendar date is an input only if the founder asks: new records lie beyond all known dates;
+- there is no draft if a predicted column does not fit, if no input is left, or if the rows that are
+left out would bias the outcome (`losses.Stop`);
+- a calendar date is an input only if the founder asks, or if there is no other: new records lie
+beyond all known dates;
 - comments quote no cell, because the job's file may be handed to others.
 """
 
@@ -16,31 +20,37 @@ from dataclasses import replace
 
 import numpy
 
-from gossipd.inputs.columns import UNSEEN, matched, one_line
+from gossipd.inputs.columns import one_line
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.account import Account, Lost
-from learner.data.tables.files.cells import Cells
+from learner.data.messages import chained, suffixed
+from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
-from learner.data.tables.files.reading import NO_NAME, Table
+from learner.data.tables.files.reading import Table
 from learner.data.tables.label_lists import labels_of
 from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.drafts.amounts import with_amounts
-from learner.drafts.codebook import (
-    categories,
-    codebook_of,
-    described,
-    event_values,
-    without_bookkeeping,
-)
-from learner.drafts.design_effect import design_effect
-from learner.drafts.drafting import Draft, draft
-from learner.drafts.outcomes import draft_with_time, with_warnings
+from learner.drafts.codebook import codebook_of, coded_categories, event_values, with_descriptions
+from learner.drafts.column_draft import Draft, job_columns, kind_remedy, left_out
+from learner.drafts.drafting import draft
+from learner.drafts.giveaways import with_giveaway_warnings
+from learner.drafts.headings import find_heading, list_headings, with_exact_headings
+from learner.drafts.redcap import bookkeeping_columns
+from learner.drafts.survival import draft_with_time
 from learner.job.choices import CODES, Choices
 from learner.job.columns import Column, OwnTable, tasks_for
 
-MOST_NAMED = 30
-A_DATE = "a calendar date misleads on later records; to use it, give --column NAME=date"
+MAX_SHOWN_STOPS = 30
+MAX_SHOWN_REASONS = 3
+CALENDAR_DATE = Message(
+    "a calendar date misleads on later records",
+    kind_remedy("to use it", "give --column NAME=date", "date"),
+)
+REDCAP_COLUMN = Message(
+    "REDCap's bookkeeping", kind_remedy("to use it", "give --column NAME=category", "category")
+)
 
 
 def drafted_columns(
@@ -55,182 +65,267 @@ def drafted_columns(
     classes: Sequence[str] = (),
     choices: Choices | None = None,
     account: Account | None = None,
+    why_no_pictures: Message = NO_MESSAGE,
 ) -> dict[str, Draft]:
-    """A job's columns by name; the arguments are those of `draft_job`. What the job loses of the
-    table is added to `account`. Raises Unclear or ValueError."""
-    names = [" ".join(name.split()) for name in table.columns if table.unclear.get(name) != NO_NAME]
-    there_are = f"there are {named(names, MOST_NAMED)}"
-    choices, account = choices or Choices(), account or Account()
-    if not predict and not time:
-        raise Unclear(
-            "say which column the model is to predict:"
-            f" --predict {shlex.quote(names[-1])} ({there_are})"
-        )
-    if classes and (len(predict) > 1 or not predict or kind == "number"):
-        raise Unclear("--classes needs one column to predict, and no --kind number")
-    if unknown := unknown_columns(table.columns, own):
-        raise Unclear(f"{unknown[0]}; {there_are}")
-    predict = [_heading(table, typed, there_are) for typed in predict]
-    choices = _by_headings(table, choices, there_are)
-    for name, chosen in choices.kinds.items():
-        if name in predict and chosen not in ("category", CODES, *["number"] * (not time)):
-            raise Unclear(f"{column_flag(name, chosen)}: that cannot be predicted; leave it out")
-    meant = replace(table, columns=_with_joined_spellings(as_meant(table.columns, own), own))
-    may_be_list = len(predict) == 1 and not kind and predict[0] not in choices.kinds
+    """Draft a job's columns, by their names. `DraftOptions` explains most arguments.
+
+    What the job loses of the table is added to `account`. With `why_no_pictures`, columns of
+    pictures are left out for that reason. Raises Unclear or ValueError."""
+    account = account or Account()
+    _check_request(table, predict, kind, own, time=time, classes=classes)
+    predict = [find_heading(table, typed) for typed in predict]
+    choices = with_exact_headings(table, choices or Choices())
+    _check_outcome_kinds(predict, choices, has_time=bool(time))
+
+    cleaned = _apply_own_settings(table, own)
     codebook = codebook_of(table, own)
-    choices = replace(choices, kinds={**categories(codebook, meant, predict), **choices.kinds})
+    kinds = dict.fromkeys(coded_categories(codebook, cleaned, predict), "category")
+    kinds.update(choices.kinds)
     if time:
-        events = event_values(codebook, meant, predict, events)
-        time = _heading(table, time, there_are)
-        drafted = draft_with_time(
-            meant, predict, time, events, fewest=least, classes=classes, choices=choices
+        events = event_values(codebook, cleaned, predict, events)
+        drafts = draft_with_time(
+            cleaned,
+            predict,
+            find_heading(table, time),
+            events,
+            least=least,
+            classes=classes,
+            choices=replace(choices, kinds=kinds),
         )
-    elif may_be_list and (labels := labels_of(meant, predict[0], classes, account)):
-        drafted = _with_labels(meant, predict[0], labels, least, choices)
+    elif len(predict) == 1 and not kind and predict[0] not in kinds:
+        drafts = _draft_possible_list(cleaned, predict[0], classes, kinds, least, account)
     else:
-        drafted = draft(meant, predict, kind, fewest=least, classes=classes, chosen=choices.kinds)
-    tasks_for({name: one.column for name, one in drafted.items()})
-    drafted = _without_dates(
-        drafted, choices.kinds.keys() | by_column(own.date_numbers, table.columns, own)
-    )
-    drafted = without_bookkeeping(drafted, codebook, meant, choices.kinds)
-    found = _tried(table, drafted, own)
-    drafted = _fitting(found, drafted, len(table))
-    account.losses += _explained(found, drafted).losses
-    drafted = described(with_amounts(drafted, found.values), codebook, meant)
-    return with_warnings(meant, drafted, found.values)
+        drafts = draft(cleaned, predict, kind, least=least, classes=classes, chosen=kinds)
+    tasks_for(job_columns(drafts))  # raises ValueError if no task predicts such columns
+
+    numbered_dates = by_column(own.date_numbers, table.columns, own)
+    _leave_out_dates(drafts, wanted={*kinds, *numbered_dates})
+    _leave_out_bookkeeping(drafts, bookkeeping_columns(cleaned, codebook) - kinds.keys())
+    if why_no_pictures:
+        _leave_out_pictures(drafts, why_no_pictures)
+    fitted = _try_on_table(table, drafts, own)
+    if not _has_input(drafts, fitted, len(table)):
+        _use_fallback_inputs(cleaned, drafts, least)
+        fitted = _try_on_table(table, drafts, own)
+    if not _has_input(drafts, fitted, len(table)):
+        raise Unclear(_why_no_input(drafts))
+
+    account.losses += _explained_losses(fitted, drafts).losses
+    drafts = with_amounts(drafts, fitted.values)
+    drafts = with_descriptions(drafts, codebook, cleaned)
+    return with_giveaway_warnings(cleaned, drafts, fitted.values)
 
 
-def _with_joined_spellings(columns: dict[str, Cells], own: OwnTable) -> dict[str, Cells]:
-    """Where `data.values` says that one text of a column means another, the job lists only that."""
-    return columns | {
-        heading: in_jobs_words(columns[heading], words)
-        for heading, words in by_column(own.values, columns, own).items()
-        if words and words.keys() <= {*columns[heading].texts}
-    }
+def account_of(table: Table, drafts: Mapping[str, Draft]) -> Account:
+    """Count what these columns would lose of a table, before an outcome is chosen."""
+    drafts = dict(drafts)
+    _leave_out_dates(drafts, wanted=())
+    fitted = fit(table.copy(), job_columns(drafts), is_split=False)
+    return _explained_losses(fitted, drafts)
 
 
-def _by_headings(table: Table, choices: Choices, there_are: str) -> Choices:
-    """The choices with the table's names for those that were typed. Raises Unclear."""
-    kinds = {_heading(table, typed, there_are): kind for typed, kind in choices.kinds.items()}
-    for name, kind in kinds.items():
-        if name in table.unclear and kind != "left out":
-            raise Unclear(f"{name}: {table.unclear[name]}")
-    return replace(
-        choices,
-        kinds=kinds,
-        censored_at=choices.censored_at and _heading(table, choices.censored_at, there_are),
-        since=choices.since and _heading(table, choices.since, there_are),
-    )
-
-
-def _with_labels(
-    table: Table, listed_in: str, labels: Sequence[str], least: int, choices: Choices
-) -> dict[str, Draft]:
-    """The columns of a job that predicts each of the labels in a column of lists."""
-    others = {name: cells for name, cells in table.columns.items() if name != listed_in}
-    inputs = draft(replace(table, columns=others), (), fewest=least, chosen=choices.kinds)
-    column = Column("yes/no", predict=True, listed_in=one_line(listed_in))
-    return inputs | {label: Draft(column, heading=label) for label in labels}
-
-
-def account_of(table: Table, drafted: Mapping[str, Draft]) -> Account:
-    """What these columns would lose of a table, before an outcome is chosen."""
-    drafted = _without_dates(drafted, ())
-    return _explained(_tried(table, drafted, OwnTable()), drafted)
-
-
-def class_counts(table: Table, drafted: Mapping[str, Draft], own: OwnTable) -> list[int]:
-    """The rows of each class of the one predicted column, if the table has any."""
-    outcome = {name: one for name, one in drafted.items() if one.column.predict}
-    (values,) = _tried(table, outcome, own).values.values()
-    return [*map(int, numpy.unique(values[~numpy.isnan(values)], return_counts=True)[1])]
-
-
-def redundancy(table: Table, drafted: Mapping[str, Draft], own: OwnTable, *, least: int) -> int:
-    """The table's design effect."""
-    if all(one.column.kind != "group" for one in drafted.values()):
-        return 1
-    return design_effect(_tried(table, drafted, own, is_split=True), least=least)
-
-
-def _without_dates(drafted: Mapping[str, Draft], asked: Collection[str]) -> dict[str, Draft]:
-    return {
-        name: Draft(Column("left out"), A_DATE, one.heading)
-        if one.column.kind == "date" and one.heading not in asked
-        else one
-        for name, one in drafted.items()
-    }
-
-
-def _tried(
-    table: Table, drafted: Mapping[str, Draft], own: OwnTable, *, is_split: bool = False
-) -> Fit:
-    columns = {name: one.column for name, one in drafted.items()}
-    # A copy, because `fit` takes the cells out of its table.
-    return fit(replace(table, columns=dict(table.columns)), columns, own, is_split=is_split)
-
-
-def _explained(found: Fit, drafted: Mapping[str, Draft]) -> Account:
-    """The account of a `Fit`, with the draft's own reasons for its columns."""
-    times = {
-        name for one in drafted.values() for name in (one.column.censored_at, one.column.since)
-    }
-    account, unread = Account(), set()
-    for name, one in drafted.items():
-        if (one.column.kind == "left out" and name not in times) or not one.column.spread:
-            account.add(Lost.COLUMNS, one.why, name=name)
-            unread |= {name, one.heading}
-        elif one.is_retyped:
-            account.add(Lost.RETYPED, f"a {one.column.kind}, because {one.why}", name=name)
-    account.losses += [loss for loss in found.account.losses if loss.name not in unread]
-    return account
-
-
-def _heading(table: Table, typed: str, there_are: str) -> str:
-    """The column that the owner means; a heading may be wrapped in its cell, or typed in
-    other capitals."""
-    alike = [name for name in table.columns if one_line(name) == one_line(typed)]
-    if not alike and len(alike := [n for n in table.columns if _lower(n) == _lower(typed)]) > 1:
-        raise Unclear(f"{typed} may be {' or '.join(alike)}; write it with the same capitals")
-    if not (alike := alike or [*matched([typed], table.columns).values()]):
-        raise Unclear(f"there is no column {typed or repr(typed)}; {there_are}")
-    heading = typed if typed in alike else alike[0]
-    if table.unclear.get(heading) == NO_NAME:
-        raise Unclear(f"{heading} has no name in the file; give it one")
-    return heading
-
-
-def _lower(name: str) -> str:
-    return one_line(name).casefold()
-
-
-def _fitting(found: Fit, drafted: Mapping[str, Draft], rows: int) -> dict[str, Draft]:
-    """The draft without the inputs that the table itself does not fit. Raises Unclear."""
-    if found.stops:
-        raise Unclear("\n".join(f"{s.column}: {s.for_founder}" for s in found.stops[:MOST_NAMED]))
-    for name in found.emptied:
-        flag = column_flag(name, "left out")
-        raise Unclear(f"{name}: {ONLY_IN_DROPPED_ROWS}; to do without it, add {flag}")
-    kept = dict(drafted)
-    for problem in found.problems:
-        one = drafted[problem.column]
-        if one.column.predict and problem.is_guess:
-            raise Unclear(
-                f"too few rows (or groups) have {problem.column} to put its scale into a job that"
-                " others read; add rows, or lower --least-records"
+def _check_request(
+    table: Table,
+    predict: Sequence[str],
+    kind: str,
+    own: OwnTable,
+    *,
+    time: str,
+    classes: Sequence[str],
+) -> None:
+    """Raise Unclear if the outcome is missing, or if flags do not suit each other or the table."""
+    if not predict and not time:
+        last_heading = list(table.named_columns())[-1]
+        example = shlex.quote(" ".join(last_heading.split()))
+        request = "say which column the model is to predict"
+        raise Unclear(
+            Message(
+                f"{request}: --predict {example} ({list_headings(table)})",
+                page=request,
+                field="outcome",
             )
-        if one.column.predict:
-            raise Unclear(str(problem))
-        why = f'your cells do not fit kind = "{one.column.kind}"; set it, and data check says why'
-        kept[problem.column] = Draft(Column("left out"), why, one.heading)
-    targets = [name for name, column in found.columns.items() if column.predict]
-    if numpy.isnan([found.values[name] for name in targets]).any(0).all():
-        raise Unclear(f"no row has a value for each of {named(targets)}")
-    others = {name: one for name, one in kept.items() if not one.column.predict}
-    if all(
-        one.column.kind in UNSEEN or found.missing.get(name) == rows for name, one in others.items()
-    ):
-        reasons = "; ".join(f"{name}: {one.why}" for name, one in [*others.items()][:3])
-        raise Unclear("there is no column to predict from" + f" ({reasons})" * bool(others))
-    return kept
+        )
+    if classes and (len(predict) != 1 or kind == "number"):
+        raise Unclear(
+            Message(
+                "--classes needs one column to predict, and no --kind number",
+                Remedy(
+                    "", page="remove them, or say that the outcome has classes", field="classes"
+                ),
+                page="an amount has no further classes",
+            )
+        )
+    if unknown := unknown_columns(table.columns, own):
+        raise Unclear(unknown[0].with_remedies(list_headings(table)))
+
+
+def _check_outcome_kinds(predict: Sequence[str], choices: Choices, *, has_time: bool) -> None:
+    """Raise Unclear if the founder has given an outcome a kind that cannot be predicted."""
+    allowed = ["category", CODES]
+    if not has_time:
+        allowed.append("number")
+    for heading, kind in choices.kinds.items():
+        if heading in predict and kind not in allowed:
+            raise Unclear(
+                Message(
+                    f"{column_flag(heading, kind)}: that cannot be predicted",
+                    Remedy("leave it out", page="choose another kind", field="kinds"),
+                    page=f"{heading} as “{kind}” cannot be predicted",
+                )
+            )
+
+
+def _apply_own_settings(table: Table, own: OwnTable) -> Table:
+    """Empty the owner's codes for missing values, and join the spellings that mean the same."""
+    columns = as_meant(table.columns, own)
+    for heading, spellings in by_column(own.values, columns, own).items():
+        if spellings and spellings.keys() <= set(columns[heading].texts):
+            columns[heading] = in_jobs_words(columns[heading], spellings)
+    return replace(table, columns=columns)
+
+
+def _draft_possible_list(
+    table: Table,
+    outcome: str,
+    classes: Sequence[str],
+    kinds: Mapping[str, str],
+    least: int,
+    account: Account,
+) -> dict[str, Draft]:
+    """Draft for one outcome. If it has lists such as 'Edema|Mass', each label becomes a yes/no."""
+    labels = labels_of(table, outcome, classes, account)
+    if not labels:
+        return draft(table, [outcome], least=least, classes=classes, chosen=kinds)
+    inputs = table.copy()
+    del inputs.columns[outcome]
+    drafts = draft(inputs, predict=(), least=least, chosen=kinds)
+    for label in labels:
+        drafts[label] = Draft(
+            Column("yes/no", predict=True, listed_in=one_line(outcome)), heading=label
+        )
+    return drafts
+
+
+def _leave_out_dates(drafts: dict[str, Draft], *, wanted: Collection[str]) -> None:
+    for name, drafted in drafts.items():
+        if drafted.column.kind == "date" and drafted.heading not in wanted:
+            drafts[name] = left_out(CALENDAR_DATE, drafted.heading, fallback_kind="date")
+
+
+def _leave_out_bookkeeping(drafts: dict[str, Draft], headings: Collection[str]) -> None:
+    for name, drafted in drafts.items():
+        if drafted.heading in headings and not drafted.column.predict:
+            kind = "number" if drafted.column.kind == "number" else "category"
+            drafts[name] = left_out(REDCAP_COLUMN, drafted.heading, fallback_kind=kind)
+
+
+def _leave_out_pictures(drafts: dict[str, Draft], why: Message) -> None:
+    for name, drafted in drafts.items():
+        if drafted.column.kind == "picture":
+            drafts[name] = left_out(why, drafted.heading, fallback_kind="category")
+
+
+def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> Fit:
+    """Read the table as training will, and leave the unusable inputs out of `drafts`.
+
+    Raises Unclear if an outcome is unusable."""
+    fitted = fit(table.copy(), job_columns(drafts), own, is_split=False)
+    if fitted.stops:
+        stops = [
+            stop.for_founder.prefixed(f"{stop.column}: ") for stop in fitted.stops[:MAX_SHOWN_STOPS]
+        ]
+        message = stops[0]
+        for stop in stops[1:]:
+            message = suffixed(message, f"\n{stop}", page=f"\n{stop.for_page()}")
+        raise Unclear(message)
+    for problem in fitted.problems:
+        column = fitted.columns[problem.column]
+        if column.predict:
+            raise Unclear(_why_outcome_fails(problem))
+        why = Message(
+            f'your cells do not fit kind = "{column.kind}"',
+            Remedy("set it, and data check says why", page="correct them, or choose another kind"),
+            page=f"your cells do not fit the kind “{column.kind}”",
+        )
+        drafts[problem.column] = left_out(why, drafts[problem.column].heading)
+    for name in fitted.emptied:
+        drafts[name] = left_out(ONLY_IN_DROPPED_ROWS, drafts[name].heading, is_warning=True)
+
+    outcomes = [name for name, column in fitted.columns.items() if column.predict]
+    lacks_outcome = numpy.isnan([fitted.values[name] for name in outcomes]).any(axis=0)
+    if lacks_outcome.all():
+        raise Unclear(f"no row has a value for each of {named(outcomes)}")
+    return fitted
+
+
+def _why_outcome_fails(problem: Problem) -> Message:
+    if not problem.is_guess:
+        return problem.with_column()
+    # The founder's numbers are far from the draft's scale only if the real scale was withheld.
+    too_few = f"too few rows (or groups) have {problem.column} to put its scale"
+    return Message(
+        f"{too_few} into a job that others read",
+        Remedy("add rows, or lower --least-records", page="add rows"),
+        page=f"{too_few} into a study that others read",
+    )
+
+
+def _has_input(drafts: Mapping[str, Draft], fitted: Fit, rows: int) -> bool:
+    """Return whether the model reads a column that is not empty."""
+    return any(
+        drafted.is_input and fitted.missing.get(name) != rows for name, drafted in drafts.items()
+    )
+
+
+def _use_fallback_inputs(table: Table, drafts: dict[str, Draft], least: int) -> None:
+    """Make inputs, with a warning, of the columns that were left out only as a precaution."""
+    fallbacks = {
+        drafted.heading: drafted.fallback_kind
+        for drafted in drafts.values()
+        if drafted.fallback_kind
+    }
+    redrafted = draft(table, predict=(), least=least, chosen=fallbacks)
+    usable = {drafted.heading: drafted for drafted in redrafted.values() if drafted.is_input}
+    for name, drafted in drafts.items():
+        if drafted.fallback_kind and drafted.heading in usable:
+            precaution = Message(drafted.why.text, page=drafted.why.page)
+            why = suffixed(
+                precaution,
+                f"; it is used as a {drafted.fallback_kind} only because there is no other input",
+            )
+            drafts[name] = replace(usable[drafted.heading], why=why, is_warning=True)
+
+
+def _why_no_input(drafts: Mapping[str, Draft]) -> Message:
+    finding = "there is no column to predict from"
+    reasons = [
+        drafted.why.prefixed(f"{name}: ")
+        for name, drafted in drafts.items()
+        if not drafted.column.predict
+    ]
+    if not reasons:
+        return Message(finding)
+    shown = chained(reasons[:MAX_SHOWN_REASONS])
+    return Message(
+        f"{finding} ({shown})", page=f"{finding} ({shown.for_page()})", field=shown.field
+    )
+
+
+def _explained_losses(fitted: Fit, drafts: Mapping[str, Draft]) -> Account:
+    """Return the account of a trial, with the draft's own reasons for unused and retyped
+    columns."""
+    parts_of_time = set()
+    for drafted in drafts.values():
+        parts_of_time |= {drafted.column.censored_at, drafted.column.since}
+    account = Account()
+    unused = set()
+    for name, drafted in drafts.items():
+        column = drafted.column
+        is_left_out = column.kind == "left out" and name not in parts_of_time
+        if is_left_out or not column.spread:  # without a spread, the model sees no value
+            account.add(Lost.COLUMNS, drafted.why, name=name)
+            unused |= {name, drafted.heading}
+        elif drafted.is_retyped:
+            account.add(Lost.RETYPED, drafted.why.prefixed(f"a {column.kind}, because "), name=name)
+    account.losses += [loss for loss in fitted.account.losses if loss.name not in unused]
+    return account

@@ -16,33 +16,49 @@ from learner.data.tables.files.cells import Numbers, Places
 from learner.data.tables.matching import Fit
 
 # The penalty also shrinks inputs that vary within a group, and no larger factor was measured.
-MOST = 4
+MAX_DESIGN_EFFECT = 4
 
 
-def design_effect(found: Fit, *, least: int) -> int:
-    """A whole number, because all members read it; 1 with fewer than `least` groups."""
-    if found.group is None:
+def design_effect(fitted: Fit, *, least: int) -> int:
+    """Estimate the design effect of a table.
+
+    All members can tell it from the job. So it is rounded to a whole number, and is 1 for a table
+    with fewer than `least` groups."""
+    if fitted.group is None:
         return 1
-    _, ids, has_id = found.group
-    different, groups = numpy.unique(ids[has_id], return_inverse=True)
-    inputs: list[float] = []
-    outcomes: list[float] = []
-    for name, values in found.values.items():
-        if (correlation := _within(groups, values[has_id])) is not None:
-            (outcomes if found.columns[name].predict else inputs).append(correlation)
-    if len(different) < least or not (inputs and outcomes):
+    _, ids, has_id = fitted.group
+    group_ids, group_of_row = numpy.unique(ids[has_id], return_inverse=True)
+    input_correlations = []
+    outcome_correlations = []
+    for name, values in fitted.values.items():
+        correlation = _intraclass_correlation(group_of_row, values[has_id])
+        if correlation is None:
+            continue
+        if fitted.columns[name].predict:
+            outcome_correlations.append(correlation)
+        else:
+            input_correlations.append(correlation)
+    if len(group_ids) < least or not input_correlations or not outcome_correlations:
         return 1
-    rows = len(ids) / (len(different) + int((~has_id).sum()))
-    return min(MOST, round(1 + (rows - 1) * statistics.fmean(inputs) * statistics.fmean(outcomes)))
+    group_count = len(group_ids) + int((~has_id).sum())  # a row without an id is its own group
+    rows_per_group = len(ids) / group_count
+    rho_x = statistics.fmean(input_correlations)
+    rho_y = statistics.fmean(outcome_correlations)
+    return min(MAX_DESIGN_EFFECT, round(1 + (rows_per_group - 1) * rho_x * rho_y))
 
 
-def _within(groups: Places, values: Numbers) -> float | None:
-    """The correlation of two rows of one group, from 0 to 1; None if the values cannot tell."""
+def _intraclass_correlation(group_of_row: Places, values: Numbers) -> float | None:
+    """Estimate the correlation of two rows of one group, from 0 to 1.
+
+    Returns None if no group has two values, or if all values are equal."""
     is_known = numpy.isfinite(values)
-    groups, values = groups[is_known], values[is_known]
-    sizes = numpy.bincount(groups)
-    repeats = len(values) - numpy.count_nonzero(sizes)
-    if not repeats or not numpy.ptp(values):
+    group_of_row = group_of_row[is_known]
+    values = values[is_known]
+    group_sizes = numpy.bincount(group_of_row)
+    degrees_of_freedom = len(values) - numpy.count_nonzero(group_sizes)
+    if degrees_of_freedom == 0 or numpy.ptp(values) == 0:
         return None
-    means = numpy.bincount(groups, values)[groups] / sizes[groups]
-    return max(0.0, float(1 - ((values - means) ** 2).sum() / repeats / values.var(ddof=1)))
+    group_sums = numpy.bincount(group_of_row, weights=values)
+    deviations = values - group_sums[group_of_row] / group_sizes[group_of_row]
+    variance_within = (deviations**2).sum() / degrees_of_freedom
+    return max(0.0, float(1 - variance_within / values.var(ddof=1)))

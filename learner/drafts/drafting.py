@@ -1,58 +1,39 @@
-"""Draft the columns of a job from the founder's table, for a person to read and correct.
+"""Propose each column of a job from the cells of the founder's table.
 
-All members read the job, so it has rounded figures, and no value or scale that rests on fewer rows
-or groups than the owner allows (except the classes to predict, which every owner needs).
+A column names files, identifies patients, is an outcome (`outcomes`) or is an input (`kinds`).
+`rare_values` then removes what too few records have, because all members read the job.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 import numpy
 
-from gossipd.inputs.columns import (
-    MANY_BUCKETS,
-    SCALED,
-    UNIT,
-    days,
-    matched,
-    number,
-    one_line,
-    yes_or_no,
-)
-from gossipd.inputs.units import unit_in
+from gossipd.inputs.columns import one_line
+from gossipd.messages import Message, Remedy
 from gossipd.tasks.withholding import LEAST_RECORDS
+from learner.data.disk.left_out import FOR_SCRIPTS
 from learner.data.held_out.digests import Digests
+from learner.data.messages import AS_MISSING, chained
 from learner.data.tables import picture_paths, suspicions
-from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Mask, number_text
 from learner.data.tables.files.notation import Unclear, named
-from learner.data.tables.files.reading import NO_NAME, Table
-from learner.data.tables.forms import as_codes, for_draft
-from learner.data.tables.groups import are_enough, ids_in, repeating
-from learner.data.tables.matching import Fit
-from learner.drafts import meanings
-from learner.drafts.kinds import (
-    HASHED,
-    MOST_CELLS,
-    MOST_VALUES,
-    Draft,
-    as_input,
-    as_predicted,
-    spellings_of,
-)
-from learner.job import scales
+from learner.data.tables.files.reading import Table
+from learner.data.tables.forms import for_draft
+from learner.data.tables.groups import ids_in, repeating
+from learner.drafts.column_draft import Draft, left_out
+from learner.drafts.headings import by_job_names, list_headings
+from learner.drafts.kinds import draft_input
+from learner.drafts.measurements import read_numbers
+from learner.drafts.outcomes import draft_outcome
+from learner.drafts.rare_values import Threshold, without_rare_values
 from learner.job.columns import Column
-from learner.job.scales import rounded
-from learner.schema import toml_value
 
-__all__ = ["HASHED", "Draft", "as_toml", "by_name", "draft", "figures"]
-
-MOST_LISTED = 500  # values of a category; the others share its buckets
-FEW_BUCKETS = 16  # for a small category with rare values, or with a single one
+# The reasons for leaving out files that the founder may have wanted the model to read.
+UNUSABLE_FILES = (*FOR_SCRIPTS, picture_paths.NOT_FOUND)
 
 
 def draft(
@@ -60,215 +41,113 @@ def draft(
     predict: Sequence[str],
     kind: str = "",
     *,
-    fewest: int = LEAST_RECORDS,
+    least: int = LEAST_RECORDS,
     classes: Sequence[str] = (),
     chosen: Mapping[str, str] | None = None,
 ) -> dict[str, Draft]:
-    """A job's columns, by name. `kind` is that of the predicted columns if the owner has chosen it:
-    number or category, to whose values `classes` are added. A value of another category, or a
-    scale, needs `fewest` rows or groups. `chosen` has the founder's kinds, by heading. Raises
-    Unclear."""
-    if unknown := [name for name in predict if name not in table.columns]:
-        raise Unclear(
-            f"there is no column {named(unknown)}; there are {named([*table.columns], 30)}"
-        )
-    found, chosen = [], chosen or {}
-    files = {
-        name: Draft(one[0], str(one[1]))
-        for name in table.columns.keys() - chosen.keys()
-        if (one := picture_paths.recognised(table, name, is_predicted=name in predict))
-    }
-    ids = _identifiers(table, [*predict, *chosen, *files])
-    # An id that the founder leaves out still tells how many patients have a value.
-    unseen = [name for name in table.columns if chosen.get(name) == "left out"]
-    patients = [*ids] or [one.name for one in repeating(table, unseen, by_name=True)]
-    group = ids_in(table.columns[patients[0]]) if patients else None
-    for name, cells in table.columns.items():
-        if table.unclear.get(name) == NO_NAME:
-            continue
-        if question := table.unclear.get(name, "" if one_line(name) else "its name is invisible"):
-            drafted = Draft(Column("left out"), str(question), quotes_cell=name in table.unclear)
-        elif name in files:
-            drafted = files[name]
-        elif name in predict:
-            wish = chosen.get(name, "category" if classes else kind)
-            drafted = as_predicted(name, cells, wish, classes)
+    """Draft all columns of a table, by their names in the job.
+
+    `chosen` has the kinds that the founder has chosen, by heading. `DraftOptions` explains the
+    other arguments. Raises Unclear."""
+    if unknown := [heading for heading in predict if heading not in table.columns]:
+        raise Unclear(Message(f"there is no column {named(unknown)}", list_headings(table)))
+    chosen = chosen or {}
+    outcome_kind = "category" if classes else kind
+    file_columns = _draft_file_columns(table, predict, skipped=chosen)
+    id_columns = _draft_id_columns(table, skipped={*predict, *chosen, *file_columns})
+    threshold = Threshold(least, _patient_ids(table, list(id_columns), chosen))
+
+    drafts = []
+    for heading, cells in table.named_columns().items():
+        if heading in table.unclear:
+            drafted = Draft(Column("left out"), table.unclear[heading], quotes_cell=True)
+        elif not one_line(heading):
+            drafted = left_out("its name is invisible")
+        elif heading in file_columns:
+            drafted = file_columns[heading]
+        elif heading in id_columns:
+            drafted = id_columns[heading]
+        elif heading in predict:
+            drafted = draft_outcome(heading, cells, chosen.get(heading, outcome_kind), classes)
         else:
-            drafted = ids.get(name) or as_input(
-                name, cells := for_draft(cells), chosen.get(name, "")
-            )
-        drafted = with_codes(name, _without_rare(drafted, cells, group, fewest), cells)
-        if name in predict and drafted.column.kind == "left out":
-            raise Unclear(f"{name} cannot be predicted: {drafted.why}")
-        found.append(replace(drafted, heading=name))
-    return by_name(found)
+            cells = for_draft(cells)
+            drafted = draft_input(heading, cells, chosen.get(heading, ""))
+        drafted = without_rare_values(drafted, cells, threshold)
+        drafted = with_missing_code_warning(heading, drafted, cells)
+        if heading in predict and drafted.column.kind == "left out":
+            raise Unclear(drafted.why.prefixed(f"{heading} cannot be predicted: "))
+        drafts.append(replace(drafted, heading=heading))
+    return by_job_names(drafts)
 
 
-def by_name(drafts: Sequence[Draft]) -> dict[str, Draft]:
-    """Columns by their names in the job: on one line, and without a unit unless that could mean
-    another column. Raises Unclear."""
-    names = [one_line(one.heading) or "column" for one in drafts]
-    whole, short = Counter(names), Counter(UNIT.sub("", name) for name in names)
-    found = {}
-    for place, (name, one) in enumerate(zip(names, drafts, strict=True), 1):
-        without_unit = UNIT.sub("", name)
-        if whole[name] > 1:
-            question = f"{whole[name]} columns are called {name}; rename them"
-            if one.column.predict:
-                raise Unclear(question)
-            name, one = f"{name} ({place})", Draft(Column("left out"), question, one.heading)
-        elif one.column.kind == "number" and unit_in(name) and short[without_unit] == 1:
-            name = without_unit if without_unit and without_unit not in whole else name
-        found[name] = one
-    pairs = matched(found, [one.heading for one in drafts])
-    is_found = {name: pairs.get(name) == one.heading for name, one in found.items()}
-    return dict(
-        sorted(
-            (
-                name if is_found[name] or one.column.kind == "left out" else one_line(one.heading),
-                one,
-            )
-            for name, one in found.items()
-        )
-    )
-
-
-def with_codes(name: str, drafted: Draft, cells: Cells) -> Draft:
-    """A draft whose `why` names the numbers that look like codes for missing values."""
+def with_missing_code_warning(heading: str, drafted: Draft, cells: Cells) -> Draft:
+    """Tell the founder of numbers, such as 999, that look like codes for missing values."""
     column = drafted.column
     if column.kind != "number" or not column.spread:
         return drafted
-    values = cells.numbers
-    if values is None:
-        values = cells.converted(lambda text: number(text, column.unit))
-    if not (codes := suspicions.missing_codes(suspicions.known_sample(values))):
-        if [*column.levels] != [0] or numpy.nan_to_num(values).any():
-            return drafted
-        said = "0 in every row; if that means not measured"
+    values = read_numbers(cells, column)
+    codes = list(suspicions.missing_codes(suspicions.known_sample(values)))
+    is_always_zero = list(column.levels) == [0] and not numpy.nan_to_num(values).any()
+    if codes:
+        finding = suspicions.about_codes({code: int((values == code).sum()) for code in codes})
+        condition = "if so"
+        drafted = replace(drafted, is_warning=True)
+    elif is_always_zero:
+        codes = [0.0]
+        finding = "0 in every row"
+        condition = "if that means not measured"
     else:
-        counts = {code: int((values == code).sum()) for code in codes}
-        said = f"{suspicions.about_codes(counts)}; if so"
-    flag = shlex.quote(f"{name}={','.join(map(number_text, codes or [0.0]))}")
-    return Draft(column, "; ".join(filter(None, [f"{said}, give --missing {flag}", drafted.why])))
-
-
-def _identifiers(table: Table, settled: Sequence[str]) -> dict[str, Draft]:
-    """The repeating identifiers: one is the group."""
-    names = [name for name in table.columns if name not in settled and name not in table.unclear]
-    return {
-        one.name: Draft(Column("left out"), f"another id: {one}")
-        if place
-        else Draft(Column("group"), f"{one}; the rows of an id are held out together")
-        for place, one in enumerate(repeating(table, names))
-    }
-
-
-def _without_rare(
-    drafted: Draft, cells: Cells, group: tuple[Digests, Mask] | None, fewest: int
-) -> Draft:
-    """A column without the values and the scale that too few rows or groups have."""
-    column, few = drafted.column, f"fewer than {fewest} {'groups' if group else 'rows'}"
-    if column.kind in SCALED and column.spread:
-        if cells.numbers is not None:
-            values = cells.numbers
-        else:
-            read = days if column.kind == "date" else lambda text: number(text, column.unit)
-            values = cells.converted(read)
-        if not are_enough(numpy.isfinite(values), group, fewest):
-            unscaled = Column(
-                column.kind, column.unit, predict=column.predict, missing_words=column.missing_words
-            )
-            why = f"{few} have a value: write typical and spread from general knowledge"
-            return Draft(
-                unscaled if column.predict else replace(unscaled, spread=0.0, flag=True), why
-            )
-        levels = tuple(one for one in column.levels if are_enough(values == one, group, fewest))
-        if len(levels) < len(column.levels):
-            # The distance of two numbers would tell the rare one.
-            is_pair = len(column.levels) == 2 and len(levels) == 1
-            column = replace(column, typical=levels[0], spread=1.0) if is_pair else column
-            return replace(drafted, column=replace(column, levels=levels if is_pair else ()))
-    if column.predict:
         return drafted
-    if column.kind == "yes/no":
-        answers = cells.converted(yes_or_no)
-        if all(are_enough(answers == answer, group, fewest) for answer in (1, -1)):
-            return drafted
-        is_known = are_enough(~numpy.isnan(answers), group, fewest)
-        share = float(round(column.shares["yes"])) if is_known else 0.5
-        return Draft(replace(column, shares={"yes": share}))
-    return _category(drafted, cells, group, fewest, few) if column.kind == "category" else drafted
-
-
-def _category(
-    drafted: Draft, cells: Cells, group: tuple[Digests, Mask] | None, fewest: int, few: str
-) -> Draft:
-    """A category that lists the frequent values, each in its most frequent spelling."""
-    exact = drafted.column.exact
-    cells = as_codes(cells) if exact else cells
-    spellings = spellings_of(meanings.with_values(cells.counts), exact=exact)
-    counts = {same[0]: sum(map(cells.counts.__getitem__, same)) for same in spellings.values()}
-    most = max(MOST_VALUES, min(MOST_LISTED, MOST_CELLS // len(cells) - MANY_BUCKETS))
-    frequent = [
-        value
-        for value in sorted(counts, key=lambda value: -counts[value])[:most]
-        if counts[value] >= fewest
-        and (group is None or are_enough(cells.rows_with(spellings[value]), group, fewest))
-    ]
-    listed = [value for value in frequent if value.isprintable()]  # the others get buckets
-    if not frequent:
-        return Draft(Column("left out"), drafted.why or f"each of its texts is in {few}")
-    rare = len(counts) - len(listed)
-    buckets = (
-        MANY_BUCKETS
-        if len(counts) > MOST_VALUES
-        else FEW_BUCKETS
-        if rare or len(counts) == 1
-        else 0
+    argument = shlex.quote(f"{heading}={','.join(map(number_text, codes))}")
+    remedy = Remedy(
+        f"{condition}, give --missing {argument}",
+        page=f"{condition}, {AS_MISSING}",
+        field="missing",
     )
-    values = tuple(sorted(listed))
-    shares = {value: share for value in values if (share := round(counts[value] / len(cells), 1))}
-    which = "rare" if len(listed) == len(frequent) else "rare or unprintable"
-    why = f"{rare} {which} values are not listed" if rare else ""
-    column = replace(drafted.column, values=values, shares=shares, buckets=buckets)
-    return replace(drafted, column=column, why="; ".join(filter(None, [drafted.why, why])))
+    return replace(drafted, why=chained([Message(finding, remedy), drafted.why]))
 
 
-def figures(found: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
-    """The rounded figures of the numbers that at least `least` rows or groups have, and at least
-    `scales.LEAST_ROWS`. From those of all owners, one scale is agreed."""
-    shown, group = {}, None if found.group is None else found.group[1:]
-    for name, column in found.columns.items():
-        if column.kind not in ("number", "date") or name not in found.values:
+def _draft_file_columns(
+    table: Table, predict: Sequence[str], *, skipped: Collection[str]
+) -> dict[str, Draft]:
+    """Draft the columns whose cells name files. Only pictures that are found become inputs."""
+    drafts = {}
+    for heading in table.columns:
+        if heading in skipped:
             continue
-        values = found.values[name]
-        has_value = ~numpy.isnan(values)
-        if are_enough(has_value, group, max(least, scales.LEAST_ROWS)):
-            known = logarithms(values[has_value], column.log_around)
-            shown[name] = rounded(float(known.mean()), float(known.std()))
-    return shown
+        recognised = picture_paths.recognised(table, heading, is_predicted=heading in predict)
+        if recognised is not None:
+            column, why = recognised
+            drafts[heading] = Draft(
+                column, why, is_warning=why in UNUSABLE_FILES, fallback_kind="category"
+            )
+    return drafts
 
 
-def as_toml(columns: Mapping[str, Draft]) -> str:
-    """The section `[data.columns]`, a line for each column."""
-    lines = ["[data.columns]"]
-    for name, drafted in columns.items():
-        column, default = drafted.column, Column()
-        given = {
-            key: getattr(column, key)
-            for key in Column.__slots__
-            if key == "kind"
-            or getattr(column, key) != getattr(default, key)
-            or (key in ("typical", "spread") and column.kind in ("number", "date"))
-        }
-        pairs = [f"{key} = {_value(value)}" for key, value in given.items()]
-        why = "unclear: see gossipd data check" if drafted.quotes_cell else drafted.why
-        why = " ".join(why.split())
-        lines.append(f"{toml_value(name)} = {{{', '.join(pairs)}}}" + (f"  # {why}" if why else ""))
-    return "\n".join(lines) + "\n"
+def _draft_id_columns(table: Table, *, skipped: Collection[str]) -> dict[str, Draft]:
+    """Draft the columns of ids that repeat. The first names the groups; the others are left out."""
+    headings = [
+        heading
+        for heading in table.columns
+        if heading not in skipped and heading not in table.unclear
+    ]
+    drafts: dict[str, Draft] = {}
+    for ids in repeating(table, headings):
+        if drafts:
+            drafts[ids.name] = left_out(f"another id: {ids}")
+        else:
+            drafts[ids.name] = Draft(
+                Column("group"), Message(f"{ids}; the rows of an id are held out together")
+            )
+    return drafts
 
 
-def _value(value: object) -> str:
-    if isinstance(value, tuple):
-        return f"[{', '.join(map(_value, value))}]"
-    return number_text(value) if isinstance(value, float) else toml_value(value)
+def _patient_ids(
+    table: Table, id_headings: Sequence[str], chosen: Mapping[str, str]
+) -> tuple[Digests, Mask] | None:
+    """Return each row's patient id and whether it has one; None if the table has no such column."""
+    if not id_headings:
+        # An id that the founder leaves out still tells how many patients have a value.
+        unused = [heading for heading in table.columns if chosen.get(heading) == "left out"]
+        id_headings = [ids.name for ids in repeating(table, unused, by_name=True)]
+    return ids_in(table.columns[id_headings[0]]) if id_headings else None

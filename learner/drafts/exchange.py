@@ -4,10 +4,10 @@ The first row that fits counts; `python -m benchmarks.drafts` compares these way
 
 | model | owners | partners in a round | wire | rounds |
 |---|---|---|---|---|
-| up to LARGE_BYTES | up to MOST_COMPLETE | all | fp32 | 100 |
+| up to LARGE_BYTES | up to MAX_COMPLETE_OWNERS | all | fp32 | 100 |
 | up to LARGE_BYTES | more | six | fp32 | 100 |
 | larger | up to FEW_OWNERS | all | int8 | 100 |
-| larger | up to MOST_COMPLETE | one | int8 | 500, of a fifth of the steps |
+| larger | up to MAX_COMPLETE_OWNERS | one | int8 | 500, of a fifth of the steps |
 | larger | more | six | int8 | 100 |
 
 With secure aggregation all are partners, and a larger model is sent as bf16.
@@ -27,49 +27,68 @@ from learner.job.settings import Training
 
 LARGE_BYTES = 10**6  # of a model in float32
 # In a sparse graph, large sites would agree only through small ones.
-MOST_COMPLETE = 32  # owners
+MAX_COMPLETE_OWNERS = 32
 # One partner is as accurate as all only in rounds that are so many times shorter. That saves bytes
 # if an owner has more partners than this.
-SHORTER = 5
-FEW_OWNERS = SHORTER + 1
+ROUND_SHORTENING = 5
+FEW_OWNERS = ROUND_SHORTENING + 1
 
-ALL = 'topology = "complete"  # each owner averages with all others; for many owners: "expander"\n'
-ONE = """\
+ALL_PARTNERS_LINE = (
+    'topology = "complete"  # each owner averages with all others; for many owners: "expander"\n'
+)
+ONE_PARTNER_LINES = """\
 topology = "base-k"  # partners take turns; in short rounds as accurate as "complete"
 degree = 1  # partners in a round; [robust] needs more: topology = "complete"
 """
-INT8 = 'wire = "int8"  # the model has {megabytes:.1f} MB: a quarter of the bytes of fp32\n'
-BF16 = 'wire = "bf16"  # the model has {megabytes:.1f} MB: half the bytes of fp32\n'
+BYTES_PER_WEIGHT = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """The section [gossip], '' for its defaults; the rounds, and the least steps of one."""
+    """A way to exchange models, and the rounds that suit it."""
 
-    section: str
+    section: str  # the TOML of [gossip]; '' if its defaults will do
     rounds: int = Training().rounds
-    local_steps: int = Training().local_steps
+    local_steps: int = Training().local_steps  # of a round, at least
 
 
-def exchange_for(weights: int, owners: int) -> Exchange:
-    """For a model that sends so many weights."""
-    is_large, usual = 4 * weights > LARGE_BYTES, Training()
-    wire = INT8.format(megabytes=4 * weights / 1e6) * is_large
-    if is_large and FEW_OWNERS < owners <= MOST_COMPLETE:
-        section = f"[gossip]\n{ONE}{wire}\n"
-        return Exchange(section, usual.rounds * SHORTER, usual.local_steps // SHORTER)
-    lines = ALL * (owners <= MOST_COMPLETE) + wire
-    return Exchange(f"[gossip]\n{lines}\n" if lines else "")
+def exchange_for(weight_count: int, owners: int) -> Exchange:
+    """Choose partners and format for a job without secure aggregation, as the table above says."""
+    size_bytes = BYTES_PER_WEIGHT * weight_count
+    topology = ALL_PARTNERS_LINE if owners <= MAX_COMPLETE_OWNERS else ""  # the default has six
+    if size_bytes <= LARGE_BYTES:
+        return Exchange(_gossip_section(topology))
+    wire = (
+        f'wire = "int8"  # the model has {size_bytes / 1e6:.1f} MB: a quarter of the bytes of'
+        f" fp32\n"
+    )
+    if FEW_OWNERS < owners <= MAX_COMPLETE_OWNERS:
+        usual = Training()
+        return Exchange(
+            _gossip_section(ONE_PARTNER_LINES + wire),
+            rounds=usual.rounds * ROUND_SHORTENING,
+            local_steps=usual.local_steps // ROUND_SHORTENING,
+        )
+    return Exchange(_gossip_section(topology + wire))
 
 
-def masked_exchange(weights: int) -> Exchange:
-    """The same for a job with secure aggregation."""
-    wire = BF16.format(megabytes=4 * weights / 1e6)
-    return Exchange(f"[gossip]\n{wire}\n" if 4 * weights > LARGE_BYTES else "")
+def masked_exchange(weight_count: int) -> Exchange:
+    """Choose the format for a job with secure aggregation."""
+    size_bytes = BYTES_PER_WEIGHT * weight_count
+    if size_bytes <= LARGE_BYTES:
+        return Exchange(section="")
+    wire = f'wire = "bf16"  # the model has {size_bytes / 1e6:.1f} MB: half the bytes of fp32\n'
+    return Exchange(_gossip_section(wire))
+
+
+def _gossip_section(lines: str) -> str:
+    return f"[gossip]\n{lines}\n" if lines else ""
 
 
 def weights_for_table(network: str, columns: Columns, outputs: int) -> int:
-    """The weights of the built-in `network` for these columns."""
-    numbers = len(continuous(columns)) if network == "table" else 0
-    features = width(columns) + numbers * sum(bends_of(numbers))
+    """Count the weights of a built-in `network` that reads these columns."""
+    features = width(columns)
+    if network == "table":  # it adds piecewise linear functions (bends) of each measurement
+        measurements = len(continuous(columns))
+        features += measurements * sum(bends_of(measurements))
     return count_weights(network, (features,), outputs, {})

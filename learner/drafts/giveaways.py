@@ -15,28 +15,34 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy
 
-from gossipd.inputs.columns import UNSEEN, days, number
+from gossipd.inputs.columns import days, number
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Cells, Numbers, Places
+from learner.data.tables.files.reading import Table
 from learner.data.tables.groups import ids_in
-from learner.drafts.meanings import with_values, words_of
+from learner.drafts import meanings
+from learner.drafts.column_draft import Draft, kind_remedy
 from learner.job.columns import Column
 
-MOST_ROWS = 20_000  # that are looked at
-FEWEST_ROWS, FEWEST_OF_CLASS = 20, 5
+MAX_ROWS = 20_000  # that are looked at
+MIN_ROWS = 20
+MIN_CLASS_ROWS = 5
 # Chatterjee's ξ. The best single input of the Wisconsin breast cancer data reaches 0.86; a copy of
 # the outcome in which 2 % are wrong has 0.92.
-DETERMINES = 0.9
-# Of the rows with a value (or of those without), this share has one class, and they are so many of
-# that class. Chance gives that less often than CHANCE.
-PURE, COVERS, CHANCE = 0.98, 0.5, 1e-6
-FEWEST_TIMES = 12  # different numbers; fewer are terms or visits that were planned
+MIN_XI = 0.9
+# Some rows single out a class if this share of them has the class, and they cover this much of it.
+MIN_PURITY = 0.98
+MIN_COVERAGE = 0.5
+MAX_CHANCE = 1e-6  # that a pattern is a coincidence
+MIN_DIFFERENT_TIMES = 12  # fewer are terms or visits that were planned
 UNITS = r"(time|days?|weeks?|months?|mos?|years?|yrs?|duration)"
-# Of names as lower-case words with spaces between them.
+# These patterns are for headings as lower-case words with spaces between them.
 FOLLOW_UP = re.compile(
     rf"follow ?up|\bfu ?{UNITS}|{UNITS} ?fu\b|\blenfol\b|\btte\b|surv(ival)? ?{UNITS}"
     rf"|{UNITS} (of )?surviv|^(overall )?survival$|\b(os|pfs|dfs|rfs|efs|dss) ?{UNITS}"
@@ -47,138 +53,183 @@ ANY_TIME = re.compile(rf"(t|time|days|weeks|months|years|duration)( (in )?{UNITS
 AN_EVENT = re.compile(
     r"died|dead|death|deceased|alive|surviv|mortal|event|status|cens|relaps|recur|progress|fail"
 )
-LATER = 'if it is not known when a prediction is needed, set kind = "left out"'
+LEAVE_IT_OUT = kind_remedy(
+    "if it is not known when a prediction is needed", 'set kind = "left out"', "left out"
+)
 
 
-def giveaways(
-    columns: Mapping[str, Column], cells: Mapping[str, Cells], targets: Mapping[str, Numbers]
-) -> dict[str, str]:
-    """A warning for each input that seems to give the outcome away. `cells` has the founder's
-    cells of the inputs, and `targets` the values of the predicted `columns`, as in a `Fit`."""
-    rows = _rows(columns, cells)
-    outcomes = {name: column for name, column in columns.items() if column.predict}
-    known = [(name, targets[name][rows]) for name in outcomes]
-    # With several codes for the event or for censoring, a copy of the event tells none of them.
-    known += [(n, happened(outcomes[n], values)) for n, values in known if outcomes[n].events]
-    found = {}
-    for name, column in columns.items():
-        if column.predict or column.kind in (*UNSEEN, "picture"):
+def with_giveaway_warnings(
+    table: Table, drafts: Mapping[str, Draft], values: Mapping[str, Numbers]
+) -> dict[str, Draft]:
+    """Mark the inputs that seem to give an outcome away. `values` has the outcomes as numbers, by
+    name."""
+    rows = _sample_rows(table, drafts)
+    outcomes = {name: drafted for name, drafted in drafts.items() if drafted.column.predict}
+    outcome_columns = {outcome.heading: outcome.column for outcome in outcomes.values()}
+    targets = [(outcome, values[name][rows]) for name, outcome in outcomes.items()]
+    # A status may have several codes for the event, none of which a copy of the event tells.
+    for name, outcome in outcomes.items():
+        if outcome.column.events:
+            targets.append((outcome, happened(outcome.column, values[name][rows])))
+
+    marked = dict(drafts)
+    for name, drafted in drafts.items():
+        if not drafted.is_input or drafted.column.kind == "picture":
             continue
-        values = _values(column, cells[name].only(rows))
-        signs = [
-            _sign(values, target, outcome, is_amount=outcomes[outcome].kind == "number")
-            for outcome, target in known
-        ]
-        warning = _as_follow_up(name, column, values, outcomes) or next(filter(None, signs), "")
+        inputs = _as_numbers(drafted.column, table.columns[drafted.heading].only(rows))
+        warning = _follow_up_warning(drafted, inputs, outcome_columns)
+        for outcome, target in targets:
+            if not warning:
+                warning = _dependence_warning(inputs, target, outcome)
         if warning:
-            found[name] = warning
-    return found
+            marked[name] = replace(drafted, giveaway=warning, is_warning=True)
+    return marked
 
 
-def _rows(columns: Mapping[str, Column], cells: Mapping[str, Cells]) -> Places:
-    """Some rows of different groups, in random order."""
-    count = len(next(iter(cells.values())))
-    rows = numpy.random.default_rng(0).choice(count, min(count, MOST_ROWS), replace=False)
-    for name, column in columns.items():
-        if column.kind == "group":
-            ids, has_id = ids_in(cells[name].only(rows))
-            is_first = ~has_id
-            is_first[numpy.unique(ids, return_index=True)[1]] = True
-            rows = rows[is_first]
+def _sample_rows(table: Table, drafts: Mapping[str, Draft]) -> Places:
+    """Draw rows in random order, at most one of each group."""
+    rows = numpy.random.default_rng(0).choice(len(table), min(len(table), MAX_ROWS), replace=False)
+    for drafted in drafts.values():
+        if drafted.column.kind == "group":
+            ids, has_id = ids_in(table.columns[drafted.heading].only(rows))
+            _, first_rows = numpy.unique(ids, return_index=True)
+            is_kept = ~has_id
+            is_kept[first_rows] = True
+            rows = rows[is_kept]
     return rows
 
 
-def _values(column: Column, cells: Cells) -> Numbers:
-    """A number for each cell, NaN if it is empty; those of texts are in no order."""
+def _as_numbers(column: Column, cells: Cells) -> Numbers:
+    """Give each cell a number, or NaN if it is empty. Texts are numbered in no special order."""
     if cells.numbers is not None:
         return cells.numbers
     assert cells.places is not None
-    used, places = numpy.unique(cells.places, return_inverse=True)
+    # Only the texts of the sampled rows are converted: the whole column may have millions.
+    used, text_of_row = numpy.unique(cells.places, return_inverse=True)
     texts = [cells.texts[place] for place in used.tolist()]
-    read: list[float | None]
-    if column.kind in ("number", "date"):
-        read = [
-            days(text) if column.kind == "date" else number(text, column.unit) for text in texts
-        ]
-    else:
-        known = with_values(dict.fromkeys(texts, 1))
-        read = [place if text in known else None for place, text in enumerate(texts)]
-    return numpy.array(read, numpy.float64)[places]
-
-
-def _sign(values: Numbers, outcome: Numbers, name: str, *, is_amount: bool) -> str:
-    """How an input gives an outcome away, or ''."""
-    values, outcome = values[~numpy.isnan(outcome)], outcome[~numpy.isnan(outcome)]
-    _, classes, counts = numpy.unique(outcome, return_inverse=True, return_counts=True)
-    if len(outcome) < FEWEST_ROWS or len(outcome) - counts.max() < FEWEST_OF_CLASS:
-        return ""
-    is_empty = numpy.isnan(values)
-    if not is_amount and any(_marks(classes[rows], counts) for rows in (is_empty, ~is_empty)):
-        return f"whether it is empty nearly tells {name}; {LATER}"
-    ordered = classes[values.argsort(kind="stable")]
-    is_copy = not is_amount and _is_recoded(values, classes, counts)
-    if is_copy or _determined(ordered, counts, is_amount=is_amount) >= DETERMINES:
-        return f"it alone nearly tells {name}; {LATER}"
-    return ""
-
-
-def _marks(some: Places, counts: Any) -> bool:
-    """Whether these rows are nearly all of one class, and much of it, although it is not the most
-    frequent class (in which a value that is rarely measured is often missing)."""
-    if not len(some):
-        return False
-    found = numpy.bincount(some, minlength=len(counts))
-    most = int(found.argmax())
-    share, count = counts[most] / counts.sum(), int(found[most])
-    covers = COVERS if share <= 0.5 else PURE
-    is_pure = count >= PURE * len(some) and count >= covers * counts[most]
-    return bool(is_pure and share < PURE and share**count < CHANCE)
-
-
-def _is_recoded(values: Numbers, classes: Places, counts: Any) -> bool:
-    """Whether each of an input's few values has one class, beyond chance. ξ misses that if the
-    classes alternate in the order of the values."""
-    _, first, places = numpy.unique(values, return_index=True, return_inverse=True)
-    if len(first) * FEWEST_OF_CLASS > len(values) or (classes != classes[first][places]).any():
-        return False
-    chances = numpy.log(counts[classes] / len(classes))
-    return bool(chances.sum() - chances[first].sum() < numpy.log(CHANCE) - len(first))
-
-
-def _determined(ordered: Places, counts: Any, *, is_amount: bool) -> float:
-    """How much more alike the outcomes of neighbours in an input's order are than those of any two
-    rows: 0 by chance, 1 if the input decides (ξ of Chatterjee, JASA 116, 2021)."""
-    total, kinds = len(ordered), len(counts)
-    if is_amount:
-        ranks = counts.cumsum()
-        steps = abs(numpy.diff(ranks[ordered])).sum()
-        by_chance = 2 * (counts * (below := ranks - counts) * (total - below)).sum() / total
-        least = total - counts[0]
-    else:
-        steps, least = (numpy.diff(ordered) != 0).sum(), kinds - 1
-        by_chance = total - (counts**2).sum() / total
-    return float((by_chance - steps) / (by_chance - least)) if by_chance > 2 * least else 0.0
-
-
-def _as_follow_up(
-    name: str, column: Column, values: Numbers, outcomes: Mapping[str, Column]
-) -> str:
-    """The warning for a column that seems to be how long a record was followed, or ''."""
-    words = words_of(name)
-    if time_and_event(outcomes):
-        is_one = column.kind in ("number", "date") and FOLLOW_UP.search(words)
-        return f"it looks like another time of follow-up; {LATER}" if is_one else ""
-    (outcome, predicted), *others = outcomes.items()
-    if others or not 2 <= len(predicted.classes) <= 3 or column.kind not in ("number", "date"):
-        return ""
+    numbers: list[float | None]
     if column.kind == "date":
-        return f"it looks like the end of follow-up; {LATER}" if FOLLOW_UP.search(words) else ""
-    known = values[~numpy.isnan(values)]
-    is_event = AN_EVENT.search(" ".join([outcome, *predicted.values]).lower())
-    is_time = is_event and ANY_TIME.fullmatch(words) and len(numpy.unique(known)) >= FEWEST_TIMES
-    if not (is_time or FOLLOW_UP.search(words)) or (known < 0).sum() > len(known) / 10:
-        return ""
-    return (
-        f"it looks like the time of follow-up, which gives {outcome} away. To predict the time to"
-        f' the event, draft again with --time {shlex.quote(name)}; or set kind = "left out"'
+        numbers = [days(text) for text in texts]
+    elif column.kind == "number":
+        numbers = [number(text, column.unit) for text in texts]
+    else:
+        filled = meanings.without_missing(dict.fromkeys(texts, 1))
+        numbers = [place if text in filled else None for place, text in enumerate(texts)]
+    return numpy.array(numbers, numpy.float64)[text_of_row]
+
+
+def _dependence_warning(inputs: Numbers, target: Numbers, outcome: Draft) -> Message:
+    """Warn if an input, or its being empty, nearly determines the `target` values of an outcome."""
+    has_target = ~numpy.isnan(target)
+    inputs = inputs[has_target]
+    # Each different number of an amount counts as a class here.
+    _, classes, class_sizes = numpy.unique(
+        target[has_target], return_inverse=True, return_counts=True
+    )
+    if len(classes) < MIN_ROWS or len(classes) - class_sizes.max() < MIN_CLASS_ROWS:
+        return NO_MESSAGE
+
+    is_amount = outcome.column.kind == "number"
+    if not is_amount:
+        is_empty = numpy.isnan(inputs)
+        for rows in (is_empty, ~is_empty):
+            if _singles_out_a_class(classes[rows], class_sizes):
+                return Message(f"whether it is empty nearly tells {outcome.heading}", LEAVE_IT_OUT)
+    is_copy = not is_amount and _is_recoded_copy(inputs, classes, class_sizes)
+    sorted_by_input = classes[inputs.argsort(kind="stable")]
+    if is_copy or _chatterjee_xi(sorted_by_input, class_sizes, is_amount=is_amount) >= MIN_XI:
+        return Message(f"it alone nearly tells {outcome.heading}", LEAVE_IT_OUT)
+    return NO_MESSAGE
+
+
+def _singles_out_a_class(classes: Places, class_sizes: Any) -> bool:
+    """Return whether some rows, which have these `classes`, are nearly all of one class and much of
+    it."""
+    if not len(classes):
+        return False
+    counts = numpy.bincount(classes, minlength=len(class_sizes))
+    main_class = int(counts.argmax())
+    count = int(counts[main_class])
+    prevalence = class_sizes[main_class] / class_sizes.sum()
+    # A value that is rarely measured is missing in much of the majority class. That is no leak.
+    min_coverage = MIN_COVERAGE if prevalence <= 0.5 else MIN_PURITY
+    is_pure = count >= MIN_PURITY * len(classes)
+    covers_class = count >= min_coverage * class_sizes[main_class]
+    is_beyond_chance = prevalence < MIN_PURITY and prevalence**count < MAX_CHANCE
+    return bool(is_pure and covers_class and is_beyond_chance)
+
+
+def _is_recoded_copy(inputs: Numbers, classes: Places, class_sizes: Any) -> bool:
+    """Return whether each of an input's few values always has the same class, beyond chance.
+
+    ξ misses that if the classes alternate in the order of the values."""
+    _, first_rows, value_of_row = numpy.unique(inputs, return_index=True, return_inverse=True)
+    value_count = len(first_rows)
+    if value_count * MIN_CLASS_ROWS > len(inputs):
+        return False
+    class_of_value = classes[first_rows]
+    if (classes != class_of_value[value_of_row]).any():
+        return False
+    # The chance that all later rows of each value draw the class of its first row.
+    log_chances = numpy.log(class_sizes[classes] / len(classes))
+    log_chance = log_chances.sum() - log_chances[first_rows].sum()
+    return bool(log_chance < numpy.log(MAX_CHANCE) - value_count)
+
+
+def _chatterjee_xi(sorted_by_input: Places, class_sizes: Any, *, is_amount: bool) -> float:
+    """Measure how well an input determines the outcome: 0 by chance, 1 if it does so fully.
+
+    With the rows sorted by the input, this adds up how much the outcome jumps from row to row, and
+    compares that with a random and a perfect order (ξ of Chatterjee, JASA 116, 2021)."""
+    rows = len(sorted_by_input)
+    if is_amount:  # a jump is a difference of ranks
+        ranks = class_sizes.cumsum()
+        rows_below = ranks - class_sizes
+        jumps = abs(numpy.diff(ranks[sorted_by_input])).sum()
+        random_jumps = 2 * (class_sizes * rows_below * (rows - rows_below)).sum() / rows
+        min_jumps = rows - class_sizes[0]
+    else:  # a jump is a change of class
+        jumps = (numpy.diff(sorted_by_input) != 0).sum()
+        random_jumps = rows - (class_sizes**2).sum() / rows
+        min_jumps = len(class_sizes) - 1
+    if random_jumps <= 2 * min_jumps:  # too close to tell the two orders apart
+        return 0.0
+    return float((random_jumps - jumps) / (random_jumps - min_jumps))
+
+
+def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, Column]) -> Message:
+    """Warn if an input's heading suggests that it is how long a record was followed."""
+    if drafted.column.kind not in ("number", "date"):
+        return NO_MESSAGE
+    heading_words = meanings.words_of(drafted.heading)
+    names_follow_up = FOLLOW_UP.search(heading_words) is not None
+    if names_follow_up and time_and_event(outcomes):
+        return Message("it looks like another time of follow-up", LEAVE_IT_OUT)
+
+    outcome_heading, outcome = next(iter(outcomes.items()))
+    may_be_status = len(outcomes) == 1 and 2 <= len(outcome.classes) <= 3
+    if not may_be_status:
+        return NO_MESSAGE
+    if drafted.column.kind == "date":
+        if names_follow_up:
+            return Message("it looks like the end of follow-up", LEAVE_IT_OUT)
+        return NO_MESSAGE
+
+    times = inputs[~numpy.isnan(inputs)]
+    is_time_beside_event = (
+        AN_EVENT.search(" ".join([outcome_heading, *outcome.values]).lower())
+        and ANY_TIME.fullmatch(heading_words)
+        and len(numpy.unique(times)) >= MIN_DIFFERENT_TIMES
+    )
+    is_often_negative = (times < 0).sum() > len(times) / 10
+    if is_often_negative or not (names_follow_up or is_time_beside_event):
+        return NO_MESSAGE
+    purpose = "To predict the time to the event"
+    return Message(
+        f"it looks like the time of follow-up, which gives {outcome_heading} away.",
+        Remedy(
+            f"{purpose}, draft again with --time {shlex.quote(drafted.heading)}",
+            page=f"{purpose}, go back and choose it as the time",
+        ),
+        Remedy('or set kind = "left out"', page="or set its kind to “left out”"),
     )

@@ -12,16 +12,16 @@ from collections.abc import Sequence
 
 from gossipd.inputs.words import UNSPACED, words
 
-# Of the words, this share has letters only, and a vowel if they are of the English alphabet.
-PROSE = 0.5
-NO_CODE = re.compile(r"[a-z]*[aeiouy][a-z]*|\D*[^\x00-\x7f]\D*")
-FOREIGN_LETTERS = 0.01  # English has fewer, in names and units
-ENGLISH = frozenset(
+MIN_SHARE_OF_WORDS = 0.5  # in prose; the rest may be codes and numbers
+# A word has no digit, and has a vowel or a letter beyond the English alphabet.
+REAL_WORD = re.compile(r"[a-z]*[aeiouy][a-z]*|\D*[^\x00-\x7f]\D*")
+MAX_FOREIGN_LETTER_SHARE = 0.01  # English has fewer, in names and units
+ENGLISH_WORDS = frozenset(
     re.findall(r"\w+", "the and of to with for not is was are has have my it this that from be")
 )
 # Frequent words of the languages that have few letters beyond the English ones, and that are no
 # English words or usual abbreviations.
-OTHERS = frozenset(
+FOREIGN_WORDS = frozenset(
     re.findall(
         r"\w+",
         """der das und nicht mit von ist ein eine bei nach auf zu im kein keine
@@ -38,24 +38,30 @@ OTHERS = frozenset(
 
 
 def is_prose(texts: Sequence[str]) -> bool:
-    """Whether the texts are mostly words of a language."""
-    parts = [part for text in texts for part in _parts(text)]
-    return sum(NO_CODE.fullmatch(part) is not None for part in parts) > PROSE * len(parts)
+    """Return whether the texts are mostly words of a language."""
+    tokens = [token for text in texts for token in _tokens(text)]
+    real_words = [token for token in tokens if REAL_WORD.fullmatch(token)]
+    return len(real_words) > MIN_SHARE_OF_WORDS * len(tokens)
 
 
-def _parts(text: str) -> list[str]:
-    """The words of a text, where "AB-12/x" is one."""
-    if UNSPACED.search(text):
+def _tokens(text: str) -> list[str]:
+    """Split a text at its spaces and drop the punctuation, so that "AB-12/x" stays one token."""
+    if UNSPACED.search(text):  # a script without spaces, such as Chinese
         return words(text)
-    return [joined for part in text.split() if (joined := "".join(words(part)))]
+    tokens = ["".join(words(part)) for part in text.split()]
+    return [token for token in tokens if token]
 
 
 def is_english(texts: Sequence[str]) -> bool:
-    """Whether a base that knows only English will do."""
+    """Return whether a base that knows only English will do."""
     letters = [letter for text in texts for letter in text if letter.isalpha()]
-    if sum(not letter.isascii() for letter in letters) > FOREIGN_LETTERS * len(letters):
+    foreign_letters = sum(not letter.isascii() for letter in letters)
+    if foreign_letters > MAX_FOREIGN_LETTER_SHARE * len(letters):
         return False
-    found = [word for text in texts for word in text.split()]  # "LA" and "Na" are abbreviations
-    if not any(word.islower() for word in found):
-        found = [word.lower() for word in found]
-    return 2 * sum(word in OTHERS for word in found) <= sum(word in ENGLISH for word in found)
+    # Capitals count, because "LA" and "Na" are abbreviations, unless no word is in lower case.
+    tokens = [token for text in texts for token in text.split()]
+    if not any(token.islower() for token in tokens):
+        tokens = [token.lower() for token in tokens]
+    english_count = sum(token in ENGLISH_WORDS for token in tokens)
+    foreign_count = sum(token in FOREIGN_WORDS for token in tokens)
+    return english_count >= 2 * foreign_count

@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from gossipd.inputs.columns import NONE, NUMBER, days, folded, is_missing, number, yes_or_no
 from gossipd.inputs.missing_words import CERTAIN, bare, is_missing_word
 from gossipd.inputs.units import is_unit
+from gossipd.messages import NO_MESSAGE, Message
+from gossipd.tasks.scoring import leaning
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.own_codes import NO_FINDING
 from learner.data.tables.suspicions import MEASURED
 
-PLUS = re.compile(r"\d?\++|\(\+\)|±|\+/-")
+PLUS = re.compile(r"\d?\++|\(\+\)|±|\+/-")  # a test's result: +, ++, 2+
 GENOTYPE = re.compile(r"(([a-z])[/|]?\2)+", re.IGNORECASE)  # Aa, A/a, AaBb
 DOTTED_CODE = re.compile(r"(V\d\d|[E0]\d{2,3})\.\d\d?")  # of ICD-9: V30.00, 038.9
 # The end of a name in `words_of`: OMOP's gender_concept_id, MIMIC's itemid and icd9_code.
@@ -28,94 +30,144 @@ CODE_NAME = re.compile(
     r"|\w cd( \d+)?$"  # sex_cd and dgns_cd_1, but CD4 is a count of cells
 )
 AMOUNT_NAME = re.compile(r"(n|num|number of|count|age at|time to|days|months|years) ")  # n_icd10
-AMOUNT = re.compile(r"[<>≤≥= ]*[+-]?\d*\.?\d+\s*(.*)")  # and what follows it
+AMOUNT = re.compile(r"[<>≤≥= ]*[+-]?\d*\.?\d+\s*(.*)")  # a number; the group is its unit
 
 
 def words_of(name: str) -> str:
-    """'os months' for 'OS_MONTHS' and 'osMonths'."""
-    return " ".join(re.findall(r"[^\W_]+", re.sub(r"([a-z])([A-Z])", r"\1 \2", name).lower()))
+    """Split a name into lower-case words: 'OS_MONTHS' and 'osMonths' become 'os months'."""
+    spaced = re.sub(r"([a-z])([A-Z])", r"\1 \2", name)
+    return " ".join(re.findall(r"[^\W_]+", spaced.lower()))
 
 
-def names_codes(name: str) -> bool:
-    """Whether a column's name says that its numbers identify concepts, and are no amounts."""
-    words = words_of(name)
+def is_name_of_codes(heading: str) -> bool:
+    """Return whether a heading says that the column's numbers are codes, and not amounts."""
+    words = words_of(heading)
     return bool(CODE_NAME.search(words)) and not AMOUNT_NAME.match(words)
 
 
-def with_values(counts: Mapping[str, int]) -> dict[str, int]:
-    """The texts that are values of a category: also Nil beside words, and - beside +."""
-    known = [text for text in counts if not is_missing(text)]
-    findings = {"nil"} if any(number(text) is None for text in known) else set()
-    if any(map(PLUS.fullmatch, known)):
-        findings |= NO_FINDING
-    kept = {*known, *(text for text in counts if text.lower() in findings)}
-    return {text: count for text, count in counts.items() if text in kept}
+def without_texts(counts: Mapping[str, int], texts: Collection[str]) -> dict[str, int]:
+    """Remove some texts from the counts."""
+    return {text: count for text, count in counts.items() if text not in texts}
 
 
-def are_exact(texts: Collection[str]) -> bool:
-    """Whether zeros or capitals tell these values apart. 1 and 1.0, or M and m, are one value."""
+def without_missing(counts: Mapping[str, int]) -> dict[str, int]:
+    """Remove the marks of missing values. Nil beside words, and - beside +, are findings and
+    stay."""
+    marks = {text for text in counts if is_missing(text)}
+    values = [text for text in counts if text not in marks]
+    findings = set()
+    if any(number(text) is None for text in values):
+        findings.add("nil")
+    if any(PLUS.fullmatch(text) for text in values):
+        findings.update(NO_FINDING)
+    return without_texts(counts, {mark for mark in marks if mark.lower() not in findings})
+
+
+def group_spellings(counts: Mapping[str, int], *, exact: bool) -> dict[str, list[str]]:
+    """Group the texts that are read as one value, such as M and m, under the most frequent one."""
+    groups: dict[str, list[str]] = {}
+    for text in sorted(counts, key=lambda text: (-counts[text], text)):
+        groups.setdefault(folded(text, exact=exact), []).append(text)
+    return {spellings[0]: spellings for spellings in groups.values()}
+
+
+def need_exact_spelling(texts: Collection[str]) -> bool:
+    """Return whether zeros or capitals tell these values apart.
+
+    They do in 345.1 and 345.10, in 01 and 1, and in Aa and AA. But 1 and 1.0, or M and m, are one
+    value."""
     numerals = [text for text in texts if NUMBER.fullmatch(text)]
-    if any(float(text) % 1 for text in numerals):
-        return _collide(numerals) or any(map(DOTTED_CODE.fullmatch, texts))
-    if numerals and any(map(is_missing, with_values(dict.fromkeys(texts, 1)))):
-        return True  # in a table with only Nil and numbers, Nil would be read as an empty cell
+    has_fractions = any(float(text) % 1 for text in numerals)
+    if has_fractions:
+        return _would_merge(numerals) or any(map(DOTTED_CODE.fullmatch, texts))
+    if numerals:
+        values = without_missing(dict.fromkeys(texts, 1))
+        if any(map(is_missing, values)):
+            return True  # in a table with only Nil and numbers, Nil would be read as an empty cell
     genotypes = [text for text in texts if GENOTYPE.fullmatch(text)]
-    are_genotypes = 2 * len(genotypes) > len(texts) and _collide(genotypes)
-    return are_genotypes or _collide([text for text in numerals if text.isdecimal()])
+    if len(genotypes) > len(texts) / 2 and _would_merge(genotypes):
+        return True
+    return _would_merge([text for text in numerals if text.isdecimal()])
 
 
-def _collide(texts: Collection[str]) -> bool:
-    return len({*map(folded, texts)}) < len(texts)
+def _would_merge(texts: Collection[str]) -> bool:
+    """Return whether two of the texts are equal apart from capitals and zeros."""
+    return len({folded(text) for text in texts}) < len(texts)
 
 
-def unknown_classes(counts: Mapping[str, int]) -> set[str]:
-    """The texts of an outcome or a yes/no that say that it is not known."""
+def which_is_event(labels: Sequence[str]) -> int | None:
+    """Return the index of the one of two labels that sounds like an event, as 'dead' does."""
+    if len(labels) != 2:
+        return None
+    # Without digits: some registries write '1:alive' and '2:dead'.
+    first, second = (leaning(re.sub(r"\d", " ", label)) for label in labels)
+    if first == second:
+        return None
+    return 0 if first > second else 1
+
+
+def words_for_unknown(counts: Mapping[str, int]) -> set[str]:
+    """Return the texts of an outcome or a yes/no which say that it is not known, such as UNK."""
     words = {text for text in counts if is_missing_word(text)}
-    rest = counts.keys() - words
-    if words and not all(yes_or_no(text) or number(text) is not None for text in rest):
+    others = counts.keys() - words
+    if words and not all(yes_or_no(text) or number(text) is not None for text in others):
+        # Among classes that are words, a word that only may mean "unknown" is one more class.
         words = {text for text in words if bare(text) in CERTAIN}
-    return words if len(counts) - len(words) > 1 else set()
+    leaves_two_classes = len(counts) - len(words) >= 2
+    return words if leaves_two_classes else set()
 
 
 def words_among_numbers(counts: Mapping[str, int]) -> set[str]:
-    """The words that stand in place of a measurement or a date; none if they may be values of a
-    category, as in 1, 2, 3, many, or the chromosomes X and Y."""
+    """Return the words that stand in place of a measurement or a date, such as 'haemolysed'.
+
+    There are none if the words may be values of a category, as in 1, 2, 3, many."""
     words = {text for text in counts if is_missing_word(text, "number")}
-    others = {text for text in words if not is_missing_word(text)}
-    different = len(counts) - len(words)
-    are_few = sum(counts[text] for text in others) <= (1 - MOSTLY) * sum(counts.values())
-    if different and are_few:
+    doubtful = {text for text in words if not is_missing_word(text)}  # no usual word for unknown
+    number_count = len(counts) - len(words)
+    doubtful_rows = sum(counts[text] for text in doubtful)
+    if number_count and doubtful_rows <= (1 - MOSTLY) * sum(counts.values()):
         return words
-    are_remarks = any(len(text) > 1 for text in others) or any("." in text for text in counts)
-    is_measured = different >= max(MEASURED, 2 * len(others))
-    return words if is_measured and are_remarks else set()
+    # Single letters among whole numbers are values, as the chromosomes X and Y are.
+    are_remarks = any(len(text) > 1 for text in doubtful) or any("." in text for text in counts)
+    is_measurement = number_count >= max(MEASURED, 2 * len(doubtful))
+    return words if is_measurement and are_remarks else set()
 
 
-def has_words(texts: Collection[str]) -> bool:
-    """Whether these words of a measurement need `missing_words`."""
+def need_missing_words(texts: Collection[str]) -> bool:
+    """Return whether some texts count as missing only with the column's key `missing_words`."""
     return any(text.lower() != NONE and not is_missing(text) for text in texts)
 
 
-def units_in(counts: Mapping[str, int]) -> Counter[str]:
-    """How many cells have each unit of measurement after their number."""
-    found = Counter[str]()
+def count_units(counts: Mapping[str, int]) -> Counter[str]:
+    """Count how many cells have each known unit after their number."""
+    suffixes = Counter[str]()
     for text, count in counts.items():
-        if (amount := AMOUNT.fullmatch(text)) and amount[1]:
-            found[amount[1]] += count
-    return Counter({unit: count for unit, count in found.items() if is_unit(unit)})
+        match = AMOUNT.fullmatch(text)
+        if match and match[1]:
+            suffixes[match[1]] += count
+    return Counter({suffix: count for suffix, count in suffixes.items() if is_unit(suffix)})
 
 
-def why_no_number(counts: Mapping[str, int], unit: str) -> str:
-    """Why a column that looks like a measurement is none, '' if it does not look like one."""
-    amounts = {t: rows for t, rows in counts.items() if AMOUNT.fullmatch(t) and days(t) is None}
-    if 2 * sum(amounts.values()) <= sum(counts.values()):
-        return ""
-    units = units_in(amounts)
-    with_others = sum(rows for text, rows in amounts.items() if number(text) is None)
-    if len({*units, unit} - {""}) > 1 and units.total() >= MOSTLY * with_others:
-        return "its numbers have several units: convert them to one"
+def why_no_number(counts: Mapping[str, int], heading_unit: str) -> Message:
+    """Explain why a column that looks like a measurement is not read as one, if it looks so."""
+    amounts = {
+        text: rows for text, rows in counts.items() if AMOUNT.fullmatch(text) and days(text) is None
+    }
+    if sum(amounts.values()) <= sum(counts.values()) / 2:
+        return NO_MESSAGE
+    units = count_units(amounts)
+    has_several_units = len({*units, heading_unit} - {""}) > 1
+    rows_with_text = sum(rows for text, rows in amounts.items() if number(text) is None)
+    if has_several_units and units.total() >= MOSTLY * rows_with_text:
+        return Message("its numbers have several units: convert them to one")
     if len(amounts) < MEASURED:
-        return ""
-    if 2 * sum(bool(re.fullmatch(r"-?\d+,\d+", text)) for text in amounts) > len(amounts):
-        return "it has commas where other columns have points: for an amount, give --decimal ,"
-    return "it has numbers with other text: for an amount, leave only the numbers"
+        return NO_MESSAGE
+    with_comma = [text for text in amounts if re.fullmatch(r"-?\d+,\d+", text)]
+    if len(with_comma) > len(amounts) / 2:
+        finding = "it has commas where other columns have points"
+        return Message(
+            f"{finding}: for an amount, give --decimal ,",
+            page=f"{finding}: for an amount, choose the decimal mark",
+            field="decimal",
+        )
+    return Message("it has numbers with other text: for an amount, leave only the numbers")

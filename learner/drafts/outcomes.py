@@ -1,185 +1,203 @@
-"""Draft a table's columns around what is to be predicted: a time to an event, and the warnings of
-inputs that give the outcome away.
+"""Draft a column that the model is to predict: a yes/no, an amount, or classes.
 
-Which value is the event is never guessed from numbers other than 0 and 1: R writes 2 for it, and
-others 1.
+If the cells allow both an amount and classes, the founder is asked, or gets the likelier one with a
+warning. Throughout, `counts` has the rows of each text.
 """
 
 from __future__ import annotations
 
-import re
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 import numpy
 
-from gossipd.inputs.columns import SERIAL, days, folded, plain, yes_or_no
-from gossipd.inputs.missing_words import is_missing_word
-from gossipd.tasks.baseline import unit_of
-from gossipd.tasks.scoring import leaning
-from learner.data.tables.events import followed, happened
-from learner.data.tables.files.cells import Cells, Numbers
-from learner.data.tables.files.notation import Unclear, named
-from learner.data.tables.files.reading import Table
-from learner.data.tables.matching import fit
-from learner.data.tables.suspicions import MAY_BE_MISSING
-from learner.drafts.drafting import Draft, by_name, draft, with_codes
-from learner.drafts.giveaways import giveaways
-from learner.drafts.meanings import with_values
-from learner.job.choices import Choices
+from gossipd.inputs.columns import NONE, is_missing, number, yes_or_no
+from gossipd.inputs.units import unit_in
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+from learner.data.tables.files.cells import Cells, Numbers, number_text
+from learner.data.tables.files.notation import MOSTLY, Unclear, named
+from learner.data.tables.forms import as_codes
+from learner.data.tables.losses import has_fractions
+from learner.drafts import meanings
+from learner.drafts.column_draft import Draft
+from learner.drafts.measurements import FEW_VALUES, are_mostly_read, scaled_column, unit_of_cells
+from learner.job.choices import CODES
 from learner.job.columns import Column
 
-WARNING = "WARNING: "  # in a column's comment
-# In the name of a column in which yes may mean that nothing has happened.
-NO_EVENT = re.compile(r"cens|cnsr|alive|living|surviv|free", re.IGNORECASE)
+MAX_CLASSES = 1000
+MIN_ROWS_PER_CLASS = 3  # on average, if there are more than FEW_VALUES classes
+FOR_CLASSES = Remedy(
+    "for classes, add --kind category",
+    page="for classes, say that the outcome has classes",
+    field="kind",
+)
+FOR_AMOUNTS = Remedy(
+    "for amounts, add --kind number",
+    page="for amounts, say that the outcome is a number",
+    field="kind",
+)
 
 
-def draft_with_time(
-    table: Table,
-    predict: Sequence[str],
-    time: str,
-    events: Sequence[str],
-    *,
-    fewest: int,
-    classes: Sequence[str] = (),
-    choices: Choices | None = None,
-) -> dict[str, Draft]:
-    """The columns of a job that predicts the `time` until the one column in `predict` has one of
-    the `events`, or the value whose word says so. All names are headings. Raises Unclear."""
-    choices = choices or Choices()
-    sources = [name for name in (choices.censored_at, choices.since) if name]
-    if len(predict) > 1 or time in predict or not (predict or choices.no_censoring):
-        raise Unclear(
-            "with --time, --predict names one other column: whether the event happened. If it"
-            " happened in every row, give --no-censoring instead"
-        )
-    if len({time, *predict, *sources}) <= len(predict) + len(sources):
-        raise Unclear("--predict, --time, --censored-at and --since must name different columns")
-    if unclear := [name for name in (time, *sources) if name in table.unclear]:
-        raise Unclear(f"{unclear[0]}: {table.unclear[unclear[0]]}")
-    event = _event(table, predict, events, classes, choices)
-    others = {name: cells for name, cells in table.columns.items() if name not in predict}
-    if sources:
-        others[time] = _times(table, time, event, choices)
-    elif _has_dates(others[time]):
-        raise Unclear(f"{time} has dates; name the date on which follow-up starts: --since COLUMN")
-    chosen = {**dict.fromkeys(sources, "left out"), **choices.kinds, time: "number"}
-    found = draft(replace(table, columns=others), [time], fewest=fewest, chosen=chosen)
-    found = by_name([*found.values(), event])
-    names = {one.heading: name for name, one in found.items()}
-    for source in set(sources) - choices.kinds.keys():
-        part = Draft(Column("number"), "no input, but part of the time")
-        if MAY_BE_MISSING in found[names[time]].why:  # the code may come from this column
-            part = with_codes(source, part, table.columns[source])
-        found[names[source]] = Draft(Column("left out"), part.why, source)
-    column = found[names[time]].column
-    if choices.since:
-        column = replace(column, since=names[choices.since], unit="days")
-    if choices.censored_at:
-        column = replace(column, censored_at=names[choices.censored_at])
-    return found | {names[time]: replace(found[names[time]], column=column)}
+def draft_outcome(heading: str, cells: Cells, kind: str, more_classes: Sequence[str] = ()) -> Draft:
+    """Draft an outcome. `kind` is number, category, codes, or '' if the cells tell. Raises
+    Unclear."""
+    counts = meanings.without_missing(cells.counts)
+    if not counts:
+        raise Unclear(Message(f"{heading} is empty in every row", "nothing can be predicted"))
+    counts = dict.fromkeys(more_classes, 0) | counts
+    unknown = meanings.words_for_unknown(counts) - set(more_classes)
+    answers = {yes_or_no(text) for text in counts if text not in unknown}
+    if kind in ("", "category") and answers == {-1.0, 1.0}:
+        return Draft(Column("yes/no", predict=True, missing_words=bool(unknown)))
+
+    warning = NO_MESSAGE
+    is_amount = kind == "number"
+    if not kind:
+        is_amount, warning = _guess_is_amount(heading, cells, counts)
+    if is_amount:
+        return Draft(_amount_column(heading, cells, counts), warning, is_warning=bool(warning))
+
+    as_written = dict.fromkeys(more_classes, 0) | meanings.without_missing(as_codes(cells).counts)
+    # Among numbers, only the cells as they are written tell a class Nil from an empty cell.
+    has_nil_class = cells.numbers is not None and any(
+        is_missing(name) or name.lower() == NONE for name in more_classes
+    )
+    exact = kind == CODES or has_nil_class or meanings.need_exact_spelling(as_written)
+    class_counts = meanings.without_texts(as_written if exact else counts, unknown)
+    classes = _sorted_classes(heading, class_counts, exact=exact)
+    _check_classes(heading, classes, rows=sum(class_counts.values()), is_chosen=bool(kind))
+    column = Column(
+        "category", values=classes, predict=True, exact=exact, missing_words=bool(unknown)
+    )
+    return Draft(column, warning, is_warning=bool(warning))
 
 
-def _event(
-    table: Table,
-    predict: Sequence[str],
-    events: Sequence[str],
-    classes: Sequence[str],
-    choices: Choices,
-) -> Draft:
-    """The column that says whether the event happened; the table need not have it."""
-    if choices.no_censoring:
-        if predict or events or choices.censored_at:
-            raise Unclear("with --no-censoring, leave out --predict, --event and --censored-at")
-        name = "event"
-        while plain(name) in map(plain, table.columns):
-            name += " seen"
-        column = Column("yes/no", predict=True, events=("yes",), uncensored=True)
-        return Draft(column, "an owner with censored rows needs such a column", name)
-    cells = table.columns[name := predict[0]]
-    if len({*map(folded, [*with_values(cells.counts), *classes])}) == 1:
-        raise Unclear(
-            f"{name} has only one value. If every row has the event, name the other owners' value"
-            " for censored rows with --classes, or give --no-censoring instead of --predict; if an"
-            " empty cell means no event, write that into it"
-        )
-    alone = replace(table, columns={name: cells})
-    (found,) = draft(alone, predict, "category", classes=classes, chosen=choices.kinds).values()
-    column = replace(found.column, events=_events(name, found.column, events))
-    why = "with its other values, a record was followed that long without the event"
-    return Draft(column, why, name)
+def _guess_is_amount(heading: str, cells: Cells, counts: Mapping[str, int]) -> tuple[bool, Message]:
+    """Return whether an outcome is an amount, and a warning if that is doubtful. Raises Unclear."""
+    if any(map(meanings.DOTTED_CODE.fullmatch, counts)):
+        return False, NO_MESSAGE
+    filled = meanings.without_texts(counts, meanings.words_among_numbers(counts))
+    values = cells.converted(partial(number, unit=unit_of_cells(heading, filled)))
+    are_numbers = are_mostly_read(values, filled)
+    class_counts = meanings.without_texts(counts, meanings.words_for_unknown(counts))
+    class_count = len(meanings.group_spellings(class_counts, exact=False))
+    may_be_classes = _may_be_classes(class_count, sum(class_counts.values()))
 
-
-def _has_dates(cells: Cells) -> bool:
-    """Whether most cells with digits are dates; five digits are rather a number."""
-    texts = [text for text in cells.counts if not is_missing_word(text, "date")]
-    dates = sum(days(text) is not None and not SERIAL.fullmatch(text) for text in texts)
-    return 2 * dates > len(texts)
-
-
-def _times(table: Table, time: str, event: Draft, choices: Choices) -> Cells:
-    """The times that training will make of several columns. Raises Unclear."""
-    ends = [name for name in (time, choices.censored_at) if name]
-    for name in filter(None, (*ends, choices.since)):
-        if not choices.since and _has_dates(table.columns[name]):
-            raise Unclear(
-                f"{name} has dates; name the date on which follow-up starts: --since COLUMN"
+    if meanings.is_name_of_codes(heading):
+        if are_numbers and not may_be_classes:
+            return True, Message(
+                "taken as an amount, although its name suggests codes", FOR_CLASSES
             )
-        if choices.since and numpy.isnan(table.columns[name].converted(days)).all():
-            raise Unclear(f"with --since, {name} must have dates; for numbers, add --date-numbers")
-    if len(units := {unit_of(name, {}) for name in ends} - {""}) > 1:
-        raise Unclear(f"{named(ends)} count in {' and '.join(sorted(units))}; convert one of them")
-    copy = replace(table, columns=dict(table.columns))  # `fit` takes the cells out
-    states = fit(copy, {event.heading: event.column}, is_split=False).values[event.heading]
-    column = Column(censored_at=choices.censored_at, since=choices.since)
-    return Cells(followed(time, column, table.columns, happened(event.column, states))[0])
+        return False, NO_MESSAGE
+    if len(filled) <= FEW_VALUES:
+        if not are_numbers:
+            return False, NO_MESSAGE
+        return _guess_for_few_numbers(heading, cells, values, word_count=len(counts) - len(filled))
+    if are_numbers:
+        return True, NO_MESSAGE
+    why = meanings.why_no_number(filled, unit_in(heading))
+    if not why:
+        return False, NO_MESSAGE
+    if may_be_classes:
+        return False, why.prefixed("taken as classes, because ")
+    raise Unclear(why.prefixed(f"{heading}: ").with_remedies(FOR_CLASSES))
 
 
-def _events(name: str, column: Column, chosen: Sequence[str]) -> tuple[str, ...]:
-    values = column.classes
-    known = {folded(value): value for value in values}
-    if column.kind == "yes/no":
-        known = {folded(one): values[said > 0] for one in chosen if (said := yes_or_no(one))}
-    if unknown := [value for value in chosen if folded(value) not in known]:
-        raise Unclear(f"--event: {name} has no value {named(unknown)}; it has {named(values)}")
-    events = tuple(
-        dict.fromkeys(value if value in values else known[folded(value)] for value in chosen)
+def _guess_for_few_numbers(
+    heading: str, cells: Cells, values: Numbers, *, word_count: int
+) -> tuple[bool, Message]:
+    """Guess as `_guess_is_amount`, for a few different numbers beside `word_count` words such as
+    'refused'."""
+    levels = numpy.unique(values[~numpy.isnan(values)])
+    if has_fractions(levels):
+        spellings = as_codes(cells).counts
+        if not meanings.need_exact_spelling(spellings):
+            return True, NO_MESSAGE
+        if not any(map(meanings.DOTTED_CODE.fullmatch, spellings)):
+            return True, Message(
+                "taken as an amount, so numbers that differ only in their zeros are equal",
+                FOR_CLASSES,
+            )
+    elif len(levels) <= 2 or numpy.ptp(levels) < len(levels):  # without gaps, as grades are
+        return False, NO_MESSAGE
+    elif len(levels) + word_count > FEW_VALUES:
+        return True, Message("taken as an amount, although it has words too", FOR_CLASSES)
+    elif word_count:
+        return False, Message(
+            "taken as classes, because it has words beside a few numbers", FOR_AMOUNTS
+        )
+    examples = ", ".join(map(number_text, levels[:4].tolist()))
+    remedy = Remedy(
+        "add --kind category or --kind number", page="choose one of the two", field="kind"
     )
-    if len(events) == len(values):
-        raise Unclear(f"--event: one value of {name} must remain for records without the event")
-    if events := events or _said_by_words(name, column):
-        return events
-    raise Unclear(
-        f"{name} has {named(values)}: which means that the event has happened? add --event VALUE"
-        " (all others count as followed until then without it)"
-    )
+    raise Unclear(Message(f"{heading}: {examples}: classes or amounts?", remedy))
 
 
-def _said_by_words(name: str, column: Column) -> tuple[str, ...]:
-    values = column.classes
-    if column.kind == "yes/no":
-        return () if NO_EVENT.search(name) else ("yes",)
-    if len(values) != 2:
-        return ()
-    # Without digits: some registries write '1:alive' and '2:dead'.
-    first, second = (leaning(re.sub(r"\d", " ", value)) for value in values)
-    is_answer = any(map(yes_or_no, values))
-    if first == second or (is_answer and NO_EVENT.search(name)):
-        return ()
-    return (values[second > first],)
+def _amount_column(heading: str, cells: Cells, counts: Mapping[str, int]) -> Column:
+    """Return the outcome as a scaled number. Raises Unclear if it has texts, or does not vary."""
+    missing_words = meanings.words_among_numbers(counts)
+    filled = meanings.without_texts(counts, missing_words)
+    unit = unit_of_cells(heading, filled)
+    values = cells.converted(partial(number, unit=unit))
+    if not are_mostly_read(values, filled):
+        texts = [text for text in filled if number(text, unit) is None]
+        raise Unclear(f"{heading} has texts that are no numbers ({named(texts)})")
+    values = values[~numpy.isnan(values)]
+    if numpy.ptp(values) == 0:
+        raise Unclear(
+            Message(f"{heading} has only one value ({values[0]:g})", "nothing can be predicted")
+        )
+    column = scaled_column("number", unit, values)
+    return replace(column, predict=True, missing_words=meanings.need_missing_words(missing_words))
 
 
-def with_warnings(
-    table: Table, drafted: Mapping[str, Draft], values: Mapping[str, Numbers]
-) -> dict[str, Draft]:
-    """The same columns; those that seem to give the outcome away, or to have codes for missing
-    values, say so first in their `why`. `values` are those of a `Fit`."""
-    columns = {one.heading: one.column for one in drafted.values()}
-    outcomes = {one.heading: values[name] for name, one in drafted.items() if one.column.predict}
-    found = giveaways(columns, table.columns, outcomes)
-    return {
-        name: replace(one, why=f"{WARNING}{found[one.heading]}{'. ' * bool(one.why)}{one.why}")
-        if one.heading in found
-        else replace(one, why=WARNING * (MAY_BE_MISSING in one.why) + one.why)
-        for name, one in drafted.items()
-    }
+def _sorted_classes(heading: str, counts: Mapping[str, int], *, exact: bool) -> tuple[str, ...]:
+    """Return each class in its usual spelling: by size if they are numbers, else by the
+    alphabet."""
+    classes = sorted(meanings.group_spellings(counts, exact=exact))
+    unit = unit_of_cells(heading, counts)
+    numbers = {}
+    for text in counts:
+        if (value := number(text, unit)) is not None:
+            numbers[text] = value
+    if sum(counts[text] for text in numbers) >= MOSTLY * sum(counts.values()):
+        classes.sort(key=lambda text: numbers.get(text, math.inf))
+    return tuple(classes)
+
+
+def _may_be_classes(class_count: int, rows: int) -> bool:
+    """Return whether so many different values are few enough, or repeat often enough, for
+    classes."""
+    return class_count <= FEW_VALUES or class_count <= min(MAX_CLASSES, rows / MIN_ROWS_PER_CLASS)
+
+
+def _check_classes(heading: str, classes: Sequence[str], *, rows: int, is_chosen: bool) -> None:
+    """Raise Unclear if there are too few or too many classes, or one that cannot be shown."""
+    if len(classes) < 2:
+        also = "also one that looks like a missing value"
+        remedy = Remedy(
+            f"name the other classes with --classes, {also}",
+            page=f"name the others under further classes, {also}",
+            field="classes",
+        )
+        raise Unclear(Message(f"{heading} has only one value ({named(classes)})", remedy))
+    too_many = f"{heading} has {len(classes)} different texts: too many for classes"
+    if len(classes) > MAX_CLASSES:
+        raise Unclear(too_many)
+    if not is_chosen and not _may_be_classes(len(classes), rows):
+        remedy = Remedy(
+            "if they are, add --kind category",
+            page="if they are, say that the outcome has classes",
+            field="kind",
+        )
+        raise Unclear(Message(too_many, remedy))
+    for name in classes:
+        if not name.isprintable():
+            raise Unclear(
+                Message(
+                    f"{heading}: the class {name!r:.60} has a line break or an invisible character",
+                    "remove it from these cells",
+                )
+            )

@@ -14,98 +14,140 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipd.inputs.picture_files import dicom, formats
+from gossipd.messages import Message, Remedy
 from learner.data.account import Account, Lost
 from learner.data.disk import brightness
 from learner.data.disk.listing import ids_of
 from learner.data.disk.picture_groups import telling
+from learner.data.messages import suffixed
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.settings import Data
 
-STEP = 0.05  # to which a brightness is rounded
+BRIGHTNESS_STEP = 0.05  # to which a brightness is rounded
+DARK_BRIGHTNESS = (0.1, 0.1)  # typical and spread that cover all dark pictures
+SHOWN_WINDOWS = 3
+
+# The centre and the width of the CT values that become black to white, in Hounsfield units (HU).
+Window = Sequence[float]
 
 
-def drafted(files: Sequence[Path], least: int, account: Account) -> str:
-    """The lines of [data] for the founder's pictures. Raises LearnerError."""
-    lines, window = [], tuple[float, ...]()
-    if windows := _windows(files):
-        window, having = max(windows.items(), key=lambda pair: len(pair[1]))
-        window = window if _patients(having) >= least else dicom.WIDE_WINDOW
+def draft_settings(files: Sequence[Path], least: int, account: Account) -> str:
+    """Write the lines of [data] for the founder's pictures, and add their losses to `account`.
+
+    A figure needs at least `least` patients. Raises LearnerError."""
+    lines = []
+    window: Window = ()
+    files_by_window = _ct_files_by_window(files)
+    if files_by_window:
+        window = max(files_by_window, key=lambda candidate: len(files_by_window[candidate]))
+        if _count_patients(files_by_window[window]) < least:
+            window = dicom.WIDE_WINDOW
+        centre, width = window
         lines.append(
-            f"image_window = [{window[0]:g}, {window[1]:g}]  # centre and width in HU, for all CT"
+            f"image_window = [{centre:g}, {width:g}]  # centre and width in HU, for all CT"
         )
-    found = brightness.survey(files, 0.0, window)
-    if white := found.better_white:
-        found = brightness.survey(files, white, window)
+
+    survey = brightness.survey(files, white=0.0, window=window)
+    white = survey.better_white  # 0 if the files' own bit depth suits them
+    if white:
+        survey = brightness.survey(files, white, window)
     lines.append(
-        f"image_white = {white:.0f}  # the number of white in images of more than 8 bits,"
-        " such as 4095"
+        f"image_white = {white:.0f}  # the number of white in images of more than 8 bits, such as"
+        f" 4095"
     )
-    if why := brightness.difference(found, ()):
-        raise LearnerError("data", why)
-    if found.means and _patients(brightness.sample(files)) >= least:
-        typical = STEP * round(statistics.median(found.means) / STEP)
-        spread = STEP * max(1, math.ceil(statistics.pstdev(found.means) / STEP))
+
+    usual: tuple[float, ...] = ()
+    if survey.means and _count_patients(brightness.sample(files)) >= least:
+        usual = _rounded_brightness(survey.means)
+    elif survey.has_dark_colour:
+        usual = DARK_BRIGHTNESS  # peers accept such pictures only if the job's are dark too
+    if usual:
+        typical, spread = usual
         lines.append(
             f"image_brightness = [{typical:g}, {spread:g}]  # typical and spread, from 0 to 1; each"
-            " owner's is checked"
+            f" owner's is checked"
         )
-    _add_losses(account, found, [*windows], window)
+    if problem := brightness.difference(survey, usual):  # the founder's own peer would refuse them
+        raise LearnerError("data", problem)
+    _add_losses(account, survey, list(files_by_window), window)
     return "\n".join(lines) + "\n"
 
 
-def compared(
+def compare_with_job(
     files: Sequence[Path], data: Data, own: OwnTable, account: Account
-) -> tuple[bool, list[str]]:
-    """Whether an owner's pictures are like the job's, and what to say."""
-    found = brightness.survey(files, data.image_white, data.image_window)
-    _add_losses(account, found, [*_windows(files)], data.image_window)
-    if not (why := brightness.difference(found, data.image_brightness)):
+) -> tuple[bool, list[Message]]:
+    """Return whether an owner's pictures are enough like the job's for training, and the
+    findings."""
+    survey = brightness.survey(files, data.image_white, data.image_window)
+    _add_losses(account, survey, list(_ct_files_by_window(files)), data.image_window)
+    difference = brightness.difference(survey, data.image_brightness)
+    if not difference:
         return True, []
     if brightness.is_enforced(data, own):
-        return False, [f"  {brightness.with_way_out(why, own)}"]
-    return True, [f"  warning: {why}"]
+        return False, [brightness.with_way_out(difference, own)]
+    return True, [difference.prefixed("warning: ")]
+
+
+def _rounded_brightness(means: Sequence[float]) -> tuple[float, float]:
+    """Return the median and the spread of the pictures' brightness, in whole steps."""
+    typical_steps = round(statistics.median(means) / BRIGHTNESS_STEP)
+    spread_steps = max(1, math.ceil(statistics.pstdev(means) / BRIGHTNESS_STEP))
+    return BRIGHTNESS_STEP * typical_steps, BRIGHTNESS_STEP * spread_steps
 
 
 def _add_losses(
-    account: Account,
-    found: brightness.Survey,
-    windows: Sequence[Sequence[float]],
-    window: Sequence[float],
+    account: Account, survey: brightness.Survey, own_windows: Sequence[Window], job_window: Window
 ) -> None:
-    """`windows` are those of the files, `window` is the job's."""
-    if share := found.clipped_share:
-        said = f"about {100 * share:.2g} % of the pixels are above data.image_white, and all white"
-        account.add(Lost.UNREAD, said, name="pictures")
-    if not windows:
-        return
-    own = ", ".join(map(_range, windows[:3])) + ", …" * (len(windows) > 3)
-    if window:
-        said = f"the model sees {_range(window)} (data.image_window)"
-        said += f"; your files name {own}" * (own != _range(window))
-    else:
-        said = (
-            f"the model sees each file's own window ({own}), and other owners' may differ; the"
-            " job's author can set data.image_window"
+    """Add the shades that the model does not see: too bright, too dark, or outside a CT window."""
+    if survey.clipped_share:
+        pixels = f"about {100 * survey.clipped_share:.2g} % of the pixels"
+        reason = Message(
+            f"{pixels} are above data.image_white, and all white",
+            page=f"{pixels} are brighter than the study's white, and all white",
         )
-    account.add(Lost.UNREAD, said, name="CT")
+        account.add(Lost.UNREAD, reason, name="pictures")
+    if survey.has_dark_colour:
+        account.add(Lost.UNREAD, brightness.DARK_COLOUR, name="pictures")
+    if own_windows:
+        account.add(Lost.UNREAD, _describe_windows(own_windows, job_window), name="CT")
 
 
-def _range(window: Sequence[float]) -> str:
-    return f"{window[0] - window[1] / 2:g} to {window[0] + window[1] / 2:g} HU"
+def _describe_windows(own_windows: Sequence[Window], job_window: Window) -> Message:
+    own_ranges = ", ".join(map(_range_text, own_windows[:SHOWN_WINDOWS]))
+    if len(own_windows) > SHOWN_WINDOWS:
+        own_ranges += ", …"
+    if not job_window:
+        return Message(
+            f"the model sees each file's own window ({own_ranges}), and other owners' may differ",
+            Remedy("the job's author can set data.image_window", page="tell the study's contact"),
+        )
+    job_range = _range_text(job_window)
+    message = Message(
+        f"the model sees {job_range} (data.image_window)", page=f"the model sees {job_range}"
+    )
+    if own_ranges != job_range:
+        message = suffixed(message, f"; your files name {own_ranges}")
+    return message
 
 
-def _windows(files: Sequence[Path]) -> dict[tuple[float, float], list[Path]]:
-    """A sample of the CT files, by their windows."""
-    found = defaultdict(list)
+def _range_text(window: Window) -> str:
+    centre, width = window
+    return f"{centre - width / 2:g} to {centre + width / 2:g} HU"
+
+
+def _ct_files_by_window(files: Sequence[Path]) -> dict[Window, list[Path]]:
+    """Group a sample of the CT files by the window in their headers."""
+    by_window: dict[Window, list[Path]] = defaultdict(list)
     for file in brightness.sample(files):
         with contextlib.suppress(OSError, formats.PictureDamaged):
             if formats.format_of(file) == formats.DICOM and (window := dicom.ct_window(file)):
-                found[window].append(file)
-    return found
+                by_window[window].append(file)
+    return by_window
 
 
-def _patients(files: Sequence[Path]) -> int:
-    """A picture that names no patient counts as one."""
-    ids = telling([one.patient if one else "" for one in map(ids_of, files)])
-    return len(set(ids) - {""}) + ids.count("")
+def _count_patients(files: Sequence[Path]) -> int:
+    """Count the patients in the DICOM headers. A picture that names none counts as one."""
+    headers = [ids_of(file) for file in files]
+    patients = telling([header.patient if header else "" for header in headers])  # '' if anonymised
+    return len(set(patients) - {""}) + patients.count("")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 import os
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from gossipd.inputs.picture_files.formats import has_deep_colour
 from gossipd.inputs.pictures import WHITE, PictureDamaged, opened, pixels
+from gossipd.messages import NO_MESSAGE, Message
 from learner.data.account import Account, Lost
 from learner.data.disk import folders, masks
 from learner.data.disk.brightness import sample
@@ -18,119 +20,162 @@ from learner.data.disk.left_out import FILE, IN_PART
 from learner.data.disk.listing import is_picture
 from learner.data.disk.picture_groups import proposal
 from learner.data.tables.files.notation import named
-from learner.drafts.class_folders import REMEDY, of_patients
+from learner.drafts.class_folders import MOVE_OR_CONFIRM, find_patient_sign
+from learner.drafts.report import Report
 
-SHOWN = 20  # forms, and damaged files
+SHOWN_FORMATS = 20
+SHOWN_DAMAGED_FILES = 20
 DEEP_COLOUR = "16-bit colour"
-DARK = 4095 // 256  # what is left of 12 bits in the upper byte of 16
+MAX_OF_12_BITS = 4095 // 256  # Pillow keeps only the upper byte of 16-bit colour
 
 
-def describe(path: Path) -> tuple[bool, list[str]]:
-    """Whether all images can be read, and their forms, classes and groups, and the files that are
-    not used. Raises LearnerError."""
-    found = folders.contents(path)
-    classes, forms, broken = Counter[str](), Counter[str](), []
-    brightest: dict[str, float] = {}
-    for held_out, name, files in found:
+@dataclass(frozen=True, slots=True)
+class PictureFacts:
+    """What reading one picture has shown."""
+
+    size_and_mode: str
+    depth: str = ""  # DEEP_COLOUR or Pillow's mode, if it has more than 8 bits
+    brightest: float = 0.0  # its highest value, if it has more than 8 bits
+
+
+def describe(path: Path) -> Report:
+    """Read all pictures, and report their formats, classes and groups. Raises LearnerError."""
+    contents = folders.contents(path)
+    if not contents.paths:
+        raise contents.refusal(
+            Message(
+                f"{path}: there are no folders with images",
+                "put the images of each class into a folder with its name",
+            )
+        )
+    classes = Counter[str]()
+    formats = Counter[str]()
+    brightest_by_depth: dict[str, float] = defaultdict(float)
+    damaged = []
+    for is_held_out, name, files in contents:
+        class_text = f"{name} (held out)" if is_held_out else name
         for file in files:
             try:
-                form, depth, top = _form(file)
+                facts = _read_picture(file)
             except PictureDamaged as error:
-                broken.append((file, error))
+                damaged.append((file, error))
                 continue
-            forms[f"{form} (DICOM)" if file in found.ids else form] += 1
-            classes[f"{name} (held out)" if held_out else name] += 1
-            brightest[depth] = max(brightest.get(depth, 0.0), top)
-    if not forms and not broken:
-        raise found.refusal(
-            f"{path}: there are no folders with images; put the images of each class into a folder"
-            " with its name"
-        )
-    shown = "; ".join(f"{count} of {form}" for form, count in forms.most_common(SHOWN))
-    lines = ["classes: " + ", ".join(f"{name} {count}" for name, count in classes.items())]
-    if why := of_patients(found):
-        lines.append(f"the folders seem to be patients, not classes ({why}). {REMEDY}")
-    groups = folders.groups_in(found.files, ())
-    if groups.named_by:
-        count = len(set(groups.ids) - {""})
-        lines.append(f"groups: {count:,} by DICOM's {groups.named_by}, each held out as a whole")
-    lines += map(str, groups.notes)
-    if likely := proposal(found.files[0].by_class()):
-        lines.append(f"{likely}: data.{likely.setting} in the job holds out each as a whole")
-    of_masks = masks.in_folder(path, found.paths)
-    lines += [*_on_white(brightest), *filter(None, [str(of_masks)])]
-    add_skipped(account := Account(), found, path)
-    head = f"{path.name}: images: {shown}"
-    lines = [head, *(f"  {line}" for line in lines), *_named(broken, path)]
-    return not (broken or of_masks), [*lines, *(f"  {line}" for line in account.lines())]
+            format_text = facts.size_and_mode
+            if file in contents.ids:
+                format_text += " (DICOM)"
+            formats[format_text] += 1
+            classes[class_text] += 1
+            brightest_by_depth[facts.depth] = max(brightest_by_depth[facts.depth], facts.brightest)
+
+    shown = "; ".join(f"{count} of {text}" for text, count in formats.most_common(SHOWN_FORMATS))
+    report = Report(f"{path.name}: images: {shown}", fits=not damaged)
+    report.add_fact("classes: " + ", ".join(f"{name} {count}" for name, count in classes.items()))
+    _describe_patients(report, contents)
+    _describe_unused_bits(report, brightest_by_depth)
+    if mask_finding := masks.in_folder(path, contents.paths):
+        report.add_findings([mask_finding])
+    report.add_findings(_damage_messages(damaged, path))
+    report.account = Account()
+    add_skipped(report.account, contents, path)
+    return report
 
 
-def damaged(files: Sequence[Path], folder: Path, look: folders.Look) -> list[str]:
-    """Lines on the images of a job that cannot be read, with their paths from `folder`."""
-    broken = []
+def find_damaged(files: Sequence[Path], folder: Path, look: folders.Look) -> list[Message]:
+    """Read pictures as a job does, and name those that fail by their paths from `folder`."""
+    damaged = []
     for file in files:
         try:
             pixels(file, size=8, white=look.white, preparation=look.preparation)
         except PictureDamaged as error:
-            broken.append((file, error))
-    return _named(broken, folder)
+            damaged.append((file, error))
+    return _damage_messages(damaged, folder)
 
 
-def refusal(files: Sequence[Path]) -> str:
-    """Why one in a sample of the files that a table names cannot be used, or ''."""
+def first_unreadable(files: Sequence[Path]) -> Message:
+    """Open a sample of the files, and say why the first one fails, if any does."""
     for file in sample(files):
         try:
             with opened(file):
-                continue
+                pass
         except PictureDamaged as error:
-            return f"{file.name}: {error}"
-    return ""
+            return Message.of(error).prefixed(f"{file.name}: ")
+    return NO_MESSAGE
 
 
-def add_skipped(account: Account, found: folders.Contents, folder: Path) -> None:
-    """Add the files of a folder that are not used."""
-    for what, fate, reason, count in found.left_out.reasons(folder):
+def add_skipped(account: Account, contents: folders.Contents, folder: Path) -> None:
+    """Add the files, links and sub-folders that are not used, or used only in part."""
+    for entry_type, fate, reason, count in contents.left_out.reasons(folder):
         kind = Lost.UNREAD if fate == IN_PART else Lost.FILES
-        account.add(kind, reason, name=f"{what}s" * (what != FILE), count=count)
+        name = "" if entry_type == FILE else f"{entry_type}s"
+        account.add(kind, reason, name=name, count=count)
 
 
 def add_unnamed(account: Account, files: Sequence[Path]) -> None:
-    """Add the pictures that lie beside those of a table, and are not used."""
-    beside = {one for folder in {file.parent for file in files} for one in folder.glob("[!.]*")}
-    if others := sorted(one.name for one in beside.difference(files) if is_picture(one)):
-        why = f"pictures in the same folders, which no usable row names ({named(others, 3)})"
-        account.add(Lost.FILES, why, count=len(others))
+    """Add the pictures that lie beside the `files` of a table, and that no row names."""
+    neighbours: set[Path] = set()
+    for folder in {file.parent for file in files}:
+        neighbours.update(folder.glob("[!.]*"))
+    unnamed = sorted(file.name for file in neighbours.difference(files) if is_picture(file))
+    if unnamed:
+        reason = f"pictures in the same folders, which no usable row names ({named(unnamed, 3)})"
+        account.add(Lost.FILES, reason, count=len(unnamed))
 
 
-def _named(broken: list[tuple[Path, PictureDamaged]], path: Path) -> list[str]:
-    lines = [f"{os.path.relpath(file, path)}: {error}" for file, error in broken[:SHOWN]]
-    lines += [f"{len(broken) - SHOWN:,} more files"] * (len(broken) > SHOWN)
-    return [f"  NOT READABLE: {line}" for line in lines]
-
-
-def _form(file: Path) -> tuple[str, str, float]:
-    """The size and mode; and with more than 8 bits, of which kind, and the brightest value."""
+def _read_picture(file: Path) -> PictureFacts:
+    """Decode a picture. Raises PictureDamaged."""
     with opened(file) as image:
-        form = f"{image.width} x {image.height}, {image.mode}"
-        depth = DEEP_COLOUR if has_deep_colour(image) else image.mode * (image.mode in WHITE)
-        ends: Any = image.getextrema() if depth else (0, 0)
-        top = max(high for _, high in ends[:3]) if depth == DEEP_COLOUR else ends[1]
-        pixels(image, size=8)
-    return form, depth, float(top)
+        size_and_mode = f"{image.width} x {image.height}, {image.mode}"
+        extrema: Any
+        if has_deep_colour(image):
+            extrema = image.getextrema()  # the lowest and the highest value of each channel
+            facts = PictureFacts(size_and_mode, DEEP_COLOUR, max(high for _, high in extrema[:3]))
+        elif image.mode in WHITE:  # grey with more than 8 bits
+            extrema = image.getextrema()
+            facts = PictureFacts(size_and_mode, image.mode, float(extrema[1]))
+        else:
+            facts = PictureFacts(size_and_mode)
+        pixels(image, size=8)  # a damaged file fails only when its pixels are read
+    return facts
 
 
-def _on_white(brightest: dict[str, float]) -> list[str]:
-    lines = []
-    for depth, value in brightest.items():
-        if depth == DEEP_COLOUR and value <= DARK:
-            lines.append(
+def _damage_messages(damaged: Sequence[tuple[Path, PictureDamaged]], folder: Path) -> list[Message]:
+    messages = []
+    for file, error in damaged[:SHOWN_DAMAGED_FILES]:
+        messages.append(Message.of(error).prefixed(f"{os.path.relpath(file, folder)}: "))
+    if len(damaged) > SHOWN_DAMAGED_FILES:
+        messages.append(Message(f"{len(damaged) - SHOWN_DAMAGED_FILES:,} more files"))
+    return [message.prefixed("NOT READABLE: ") for message in messages]
+
+
+def _describe_patients(report: Report, contents: folders.Contents) -> None:
+    """Report what folders, DICOM headers and file names say about the pictures' patients."""
+    if sign := find_patient_sign(contents):
+        report.add_findings([Message(f"{sign.finding}.", MOVE_OR_CONFIRM)])
+    groups = folders.groups_in(contents.files, patterns=())
+    if groups.named_by:
+        count = len(set(groups.ids) - {""})
+        report.add_fact(f"groups: {count:,} by DICOM's {groups.named_by}, each held out as a whole")
+    report.add_findings(groups.notes)
+    training_files = contents.files[0]
+    if by_names := proposal(training_files.by_class()):
+        report.add_fact(f"{by_names}: data.{by_names.setting} in the job holds out each as a whole")
+
+
+def _describe_unused_bits(report: Report, brightest_by_depth: Mapping[str, float]) -> None:
+    """Report pictures that are dark because they use fewer bits than their format has."""
+    for depth, brightest in brightest_by_depth.items():
+        if depth == DEEP_COLOUR and brightest <= MAX_OF_12_BITS:
+            report.add_fact(
                 f"the pictures in {DEEP_COLOUR} are almost black, because white is 65535; if they"
-                " use only 12 bits, save them with 8"
+                f" use only 12 bits, save them with 8"
             )
-        elif depth in WHITE and WHITE[depth] > 1.5 * value:
-            likely = value if depth == "F" else 2 ** math.ceil(math.log2(max(value, 0) + 1)) - 1
-            lines.append(
-                f"white is {WHITE[depth]:g}, and the brightest pixel {value:g}: if white is"
-                f" {likely:g}, write data.image_white = {likely:g} in the job"
+        elif depth in WHITE and WHITE[depth] > 1.5 * brightest:
+            if depth == "F":  # floating point
+                likely_white = brightest
+            else:
+                used_bits = math.ceil(math.log2(brightest + 1))
+                likely_white = 2**used_bits - 1
+            report.add_fact(
+                f"white is {WHITE[depth]:g}, and the brightest pixel {brightest:g}: if white is"
+                f" {likely_white:g}, write data.image_white = {likely_white:g} in the job"
             )
-    return lines

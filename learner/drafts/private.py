@@ -23,48 +23,51 @@ from dataclasses import dataclass
 from typing import Any
 
 from gossipd.inputs.columns import base_columns, read_columns, text_columns, width
+from gossipd.messages import Message, Remedy
+from learner.data.messages import terminal_only
 from learner.job.columns import group_column
 from learner.job.settings import Data, Privacy
 from learner.privacy.budget import MOST_NOISE, NOT_INSTALLED, noise_of_one_step
 
-ROUNDS, MOMENTUM = 200, 0.5  # more momentum overshoots the bias of a rare outcome
-MOST_BATCH, MOST_RATE = 1_000_000, 1_000.0  # that a job may have
+MAX_ROUNDS = 200
+MOMENTUM = 0.5  # more momentum overshoots the bias of a rare outcome
+# The limits of any job.
+MAX_BATCH_SIZE = 1_000_000
+MAX_RATE = 1_000.0
 ACCOUNTANT_ERROR = 0.01  # what opacus adds to ε
-FEATURES = 25.0  # the squared length of a base's features (`gossipd.bases.bodies.LENGTH`)
-WORDS = 20.0  # different ones in a hashed text: a guess
-PENALTY = 20.0  # without noise, as `Task.drafted_penalty`
+BASE_SQUARED_NORM = 25.0  # of a base's features (`gossipd.bases.bodies.LENGTH`)
+WORDS_PER_TEXT = 20.0  # different ones in a hashed text: a guess
+NOISELESS_PENALTY = 20.0  # without noise, as `Task.drafted_penalty`
 # These two are round numbers from a coarse grid on six tables and one set of photos.
-NOISE_WEIGHT = 100.0
-MEMORIES = 10.0  # so many times in a job, the penalty could shrink the weights to 1/e
+NOISE_WEIGHT = 100.0  # the penalty for each unit of relative noise variance
+WEIGHT_DECAYS = 10.0  # so many times in a job, the penalty could shrink the weights to 1/e
 # For the warning. The bias has no penalty, so its noise alone spoils a small model if it is more
 # than a quarter of the gradient.
-FEWEST_WEIGHTS = 4**2
+MIN_WEIGHTS = 4**2
 
-GROUPS = (
+GROUP_WARNING = (
     "ε holds for one record, not for a patient or another group ({name}): with n records, a group"
     " has up to n times the ε. To protect groups, keep one record of each"
 )
 # The keys of a column that are computed from the author's records.
-FIGURES = ("typical", "spread", "log_around", "levels", "shares", "values", "never_negative")
-OF_PICTURES = ("image_brightness", "image_window", "image_white")  # and these keys of [data]
+COLUMN_FIGURES = ("typical", "spread", "log_around", "levels", "shares", "values", "never_negative")
+PICTURE_FIGURES = ("image_brightness", "image_window", "image_white")  # keys of [data]
 
 
 @dataclass(frozen=True, slots=True)
 class PrivateDraft:
-    """A job at this `epsilon` for `owners` with `rows` records together (0: not known). `data` is
-    its table [data], and `features` the width of its base (0: none). `counts` are the author's
-    records of each class, or one number if no classes are predicted."""
+    """Computes the settings of a private job, and writes their lines."""
 
     epsilon: float
     owners: int
-    rows: int
-    data: Mapping[str, Any]
-    features: int
-    counts: Sequence[int]
+    rows: int  # of all owners together; 0 if that is not known
+    data: Mapping[str, Any]  # the job's section [data]
+    base_width: int  # the features of the pretrained base; 0 without one
+    class_counts: Sequence[int]  # the author's records of each class; one number without classes
 
-    def privacy(self) -> str:
-        """The lines of [privacy]."""
-        notes = [self._uncovered(), *self._groups()]
+    def privacy_lines(self) -> str:
+        """Write the lines of [privacy]."""
+        notes = [str(self._uncovered_note()), *self._group_warnings()]
         comments = "".join(f"# {line}\n" for note in notes for line in textwrap.wrap(note, 98))
         return (
             f'{comments}mechanism = "records"  # differential privacy (gossipd manual privacy)\n'
@@ -73,158 +76,220 @@ class PrivateDraft:
             f"clip = {self._clip:.3g}  # of a record's gradient; it follows from the inputs\n"
         )
 
-    def length(self) -> str:
-        """The lines of [training] that say how long the model is trained."""
-        whose = f"the rest of {self.rows} is held out" if self.rows else "a guess"
+    def length_lines(self) -> str:
+        """Write the lines of [training] that say how long the model is trained."""
+        origin = f"the rest of {self.rows} is held out" if self.rows else "a guess"
         return (
-            f"rows = {self._trained}  # that all owners train on; {whose}\n"
+            f"rows = {self._training_rows}  # that all owners train on; {origin}\n"
             f"rounds = {self._rounds}\n"
             "local_steps = 1\n"
-            f"batch_size = {self._batch}  # a step takes all of an owner's rows\n"
+            f"batch_size = {self._batch_size}  # a step takes all of an owner's rows\n"
         )
 
-    def optimizer(self) -> str:
-        """The section [optimizer]."""
+    def optimizer_section(self) -> str:
+        """Write the section [optimizer]."""
         # In ridge regression, the best penalty grows with the variance of the noise.
-        penalty = PENALTY / self._targets + self._burden
-        # The first term is the limit up to which momentum is stable (Polyak, 1964). The second
-        # shortens the steps under a strong penalty, so that the noise of many steps averages out.
-        stable = self._curvature / (2 * (1 + MOMENTUM))
-        rate = 1 / (stable + penalty / self._trained * self._rounds / MEMORIES / (1 - MOMENTUM))
-        filled = min(1.0, self._trained / self.owners / self._batch)  # by an average owner
+        penalty = NOISELESS_PENALTY / self._outcome_count + self._noise_penalty
+
+        # Two things limit the rate, and their inverses add up. Momentum must be stable (Polyak,
+        # 1964).
+        inverse_stable_rate = self._curvature / (2 * (1 + MOMENTUM))
+        # And a strong penalty needs short steps, so that the noise of many steps averages out.
+        total_decay = penalty / self._training_rows * self._rounds
+        inverse_averaging_rate = total_decay / WEIGHT_DECAYS / (1 - MOMENTUM)
+        rate = 1 / (inverse_stable_rate + inverse_averaging_rate)
+
+        # An average owner fills only this share of a batch, so its gradient is that much smaller.
+        batch_share = min(1.0, self._training_rows / self.owners / self._batch_size)
         return (
-            f"[optimizer]\nlr = {min(MOST_RATE, rate / filled):.3g}\nmomentum = {MOMENTUM}\n"
+            "[optimizer]\n"
+            f"lr = {min(MAX_RATE, rate / batch_share):.3g}\n"
+            f"momentum = {MOMENTUM}\n"
             'schedule = "linear"  # the rate falls to 0 in the last round\n'
-            f"penalty = {penalty * filled:.3g}  # L2; it grows with the noise\n"
+            f"penalty = {penalty * batch_share:.3g}  # L2; it grows with the noise\n"
         )
 
-    def notes(self) -> Iterator[str]:
-        """Lines for the author alone."""
+    def notes(self) -> Iterator[Message]:
+        """Yield the warnings and notes that only the author reads."""
         if importlib.util.find_spec("opacus") is None:
-            yield f"warning: {NOT_INSTALLED}"
+            yield Message(
+                f"warning: {NOT_INSTALLED}",
+                Remedy("", page="ask your IT department to install it"),
+                page="warning: differential privacy needs the package opacus",
+            )
         if not self.rows:
-            yield (
+            yield Message(
                 f"warning: drafted for about {self._all_rows:,} records, as if each owner had as"
-                " many as you. If all together have more than twice or less than half of that,"
-                " draft again with --rows N"
+                f" many as you.",
+                terminal_only(
+                    "If all together have more than twice or less than half of that, draft again"
+                    " with --rows N"
+                ),
             )
-        if (excess := self._excess) > 1:
-            yield (
-                f"warning: {self._all_rows:,} records of {self.owners} owner"
-                f"{'s' * (self.owners != 1)} are too few for ε = {self.epsilon:g}: the noise is"
-                " larger than what they can teach, and the model may be no better than a constant"
-                f" answer. It takes about {_rounded(excess * self._all_rows, 2):,} records in all,"
-                " or a larger --epsilon, or fewer columns or classes"
-            )
-        yield from (f"warning: {note}" for note in self._groups())
-        yield self._uncovered()
+        if self._noise_to_signal > 1:
+            yield self._too_few_records_warning()
+        for warning in self._group_warnings():
+            yield Message(f"warning: {warning}")
+        yield self._uncovered_note()
 
-    def _uncovered(self) -> str:
-        given = [key for key in FIGURES if any(key in one for one in self._columns.values())]
-        told = (
-            f"the columns' keys {', '.join(['kind', *given])}" if self._columns else "the classes"
+    def _too_few_records_warning(self) -> Message:
+        owners = "1 owner" if self.owners == 1 else f"{self.owners} owners"
+        needed = _round_to_digits(self._noise_to_signal * self._all_rows, 2)
+        more_records = f"It takes about {needed:,} records in all"
+        return Message(
+            f"warning: {self._all_rows:,} records of {owners} are too few for ε = {self.epsilon:g}:"
+            f" the noise is larger than what they can teach, and the model may be no better than a"
+            f" constant answer.",
+            Remedy(
+                f"{more_records}, or a larger --epsilon, or fewer columns or classes",
+                page=f"{more_records}, or a larger ε, or fewer columns or classes",
+                field="epsilon",
+            ),
         )
-        told += "".join(f", data.{key}" for key in OF_PICTURES if self.data.get(key))
+
+    def _uncovered_note(self) -> Message:
+        """List what the job itself reveals of the author's records, without any noise."""
+        if self._columns:
+            used_keys = {key for column in self._columns.values() for key in column}
+            keys = ["kind", *(key for key in COLUMN_FIGURES if key in used_keys)]
+            revealed = f"the columns' keys {', '.join(keys)}"
+            on_page = "the columns' kinds, frequent values and rounded figures"
+        else:
+            revealed = "the classes"
+            on_page = "the classes"
+        picture_keys = [f"data.{key}" for key in PICTURE_FIGURES if self.data.get(key)]
+        if picture_keys:
+            revealed += f", {', '.join(picture_keys)}"
+            on_page += ", the pictures' brightness and range"
         rows = "the number of rows" if self.rows else "your rough number of rows"
-        return (
-            f"ε does not cover what the job says of your records: {told}, and {rows}. All"
-            " members read these; you may replace them with public knowledge. Nor does it cover"
-            " the counts in the file's comments"
+        return Message(
+            f"ε does not cover what the job says of your records: {revealed}, and {rows}. All"
+            f" members read these; you may replace them with public knowledge. Nor does it cover"
+            f" the counts in the file's comments",
+            page=f"ε does not cover what the study says of your records: {on_page}, and {rows}. All"
+            f" sites read these",
         )
 
-    def _groups(self) -> list[str]:
+    def _group_warnings(self) -> list[str]:
         name = group_column(self._columns) or ", ".join(self.data.get("groups", ()))
-        return [GROUPS.format(name=name)] if name else []
+        return [GROUP_WARNING.format(name=name)] if name else []
 
     # The size of the study.
 
     @property
     def _all_rows(self) -> int:
-        return self.rows or _rounded(sum(self.counts) * self.owners, 1)
+        """The rows of all owners; if unknown, as if each had about as many as the author."""
+        return self.rows or _round_to_digits(sum(self.class_counts) * self.owners, 1)
 
     @property
-    def _trained(self) -> int:
+    def _training_rows(self) -> int:
         return max(1, round(self._all_rows * (1 - Data().holdout)))
 
     @property
-    def _batch(self) -> int:
-        return min(self._trained, MOST_BATCH)
+    def _batch_size(self) -> int:
+        return min(self._training_rows, MAX_BATCH_SIZE)
 
     # The model.
 
     @property
     def _columns(self) -> Mapping[str, Any]:
-        found: Mapping[str, Any] = self.data.get("columns", {})
-        return found
+        columns: Mapping[str, Any] = self.data.get("columns", {})
+        return columns
 
     @property
-    def _predicted(self) -> list[Mapping[str, Any]]:
-        return [one for one in self._columns.values() if one.get("predict")]
+    def _outcomes(self) -> list[Mapping[str, Any]]:
+        return [column for column in self._columns.values() if column.get("predict")]
 
     @property
-    def _targets(self) -> int:
-        return max(1, len(self._predicted))
+    def _outcome_count(self) -> int:
+        return max(1, len(self._outcomes))
 
     @property
-    def _squared_length(self) -> float:
-        """About that of a record's inputs, with 1 for the bias. A scaled number adds 1, and a
-        category at most so much."""
+    def _input_squared_norm(self) -> float:
+        """The rough squared norm of one record's inputs, with 1 for the bias."""
         if not self._columns:
-            return 1 + FEATURES
-        lengths = dict.fromkeys(text_columns(self._columns), WORDS)
-        lengths |= dict.fromkeys(base_columns(self._columns) if self.features else (), FEATURES)
-        return 1 + sum(lengths.get(name, 1.0) for name in read_columns(self._columns))
+            return 1 + BASE_SQUARED_NORM
+        read_by_base = base_columns(self._columns) if self.base_width else []
+        hashed_texts = text_columns(self._columns)
+        total = 1.0
+        for name in read_columns(self._columns):
+            if name in read_by_base:
+                total += BASE_SQUARED_NORM
+            elif name in hashed_texts:
+                total += WORDS_PER_TEXT
+            else:
+                total += 1  # a scaled number adds about 1, and a category at most 1
+        return total
 
     @property
     def _curvature(self) -> float:
-        """The loss's largest second derivative by the weights, for inputs of that length."""
-        if any(one["kind"] == "number" for one in self._predicted):
-            by_outputs = 2.0  # squared error
+        """The loss's largest second derivative by the weights, for inputs of that norm."""
+        if any(column["kind"] == "number" for column in self._outcomes):
+            loss_curvature = 2.0  # squared error
+        elif self._outcome_count == 1:
+            loss_curvature = 0.5  # softmax
         else:
-            by_outputs = 0.5 if self._targets == 1 else 0.25  # softmax, or a sigmoid for each
-        return by_outputs / self._targets * self._squared_length
+            loss_curvature = 0.25  # a sigmoid for each outcome
+        return loss_curvature / self._outcome_count * self._input_squared_norm
 
     # The noise.
 
     @property
     def _delta(self) -> float:
-        return min(Privacy().delta, max(1e-9, 10.0 ** -len(str(self._trained))))
+        """The δ of the job: a power of ten below 1 / rows, and at most the default."""
+        digits = len(str(self._training_rows))
+        return min(Privacy().delta, max(1e-9, 10.0**-digits))
 
     @property
-    def _noise(self) -> float:
-        """Relative to the clip, if the job had one step. n steps need √n times as much."""
+    def _noise_multiplier(self) -> float:
+        """The noise relative to the clip, if the job had one step. n steps need √n times as
+        much."""
         return noise_of_one_step(self.epsilon - ACCOUNTANT_ERROR, self._delta)
 
     @property
     def _rounds(self) -> int:
-        """Fewer for a small ε: a learner takes no step that needs more than MOST_NOISE."""
-        return max(1, min(ROUNDS, int((0.9 * MOST_NOISE / self._noise) ** 2)))
+        """The rounds of the job. A small ε gets fewer, so that a step's noise stays below the
+        learner's limit."""
+        affordable = int((0.9 * MOST_NOISE / self._noise_multiplier) ** 2)
+        return max(1, min(MAX_ROUNDS, affordable))
 
     @property
-    def _burden(self) -> float:
-        """Proportional to the variance of all owners' noise, divided by that of the records' own
+    def _noise_penalty(self) -> float:
+        """The L2 penalty that the noise calls for.
+
+        It is proportional to the variance of all owners' noise, divided by that of the records' own
         gradients. Below 1, the noise hardly matters."""
-        variance = self._noise**2 * self._squared_length * self.owners
-        return NOISE_WEIGHT * variance / self._trained
+        variance = self._noise_multiplier**2 * self._input_squared_norm * self.owners
+        return NOISE_WEIGHT * variance / self._training_rows
 
     @property
     def _clip(self) -> float:
-        """The gradient of a record that the model gets clearly wrong. Clipping lowers the risk of
+        """The norm to which a record's gradient is clipped.
+
+        It is that of a record that the model gets clearly wrong. Clipping lowers the risk of
         a rare outcome, so the clip grows to twice that if the noise hardly matters."""
-        return math.sqrt(2 * self._curvature) * (1 + 1 / (1 + self._burden))
+        return math.sqrt(2 * self._curvature) * (1 + 1 / (1 + self._noise_penalty))
 
     @property
-    def _excess(self) -> float:
-        """The length of the noise in the mean gradient of the whole job, divided by about the
-        length that the gradient can have: the share of records that the constant answer gets
-        wrong. A rule of thumb."""
-        inputs = width(self._columns) if self._columns else self.features
-        classes = self._predicted[0].get("values", ()) if self._columns else self.data["classes"]
-        weights = max(FEWEST_WEIGHTS, (inputs + 1) * max(self._targets, len(classes) - 1))
-        noise = self._noise * math.sqrt(self._squared_length * self.owners * weights)
-        wrong = 1 - max(self.counts) / sum(self.counts) if len(self.counts) > 1 else 0.5
-        return noise / self._trained / wrong
+    def _noise_to_signal(self) -> float:
+        """The norm of the noise in the job's mean gradient, divided by that of the gradient.
+
+        As a rule of thumb, the gradient's norm is the share of records that a constant answer gets
+        wrong. Above 1, the model may learn nothing."""
+        if self._columns:
+            inputs = width(self._columns)
+            classes = self._outcomes[0].get("values", ())
+        else:
+            inputs = self.base_width
+            classes = self.data["classes"]
+        outputs = max(self._outcome_count, len(classes) - 1)
+        weights = max(MIN_WEIGHTS, (inputs + 1) * outputs)
+        noise = self._noise_multiplier * math.sqrt(self._input_squared_norm * self.owners * weights)
+        error_rate = 0.5
+        if len(self.class_counts) > 1:
+            error_rate = 1 - max(self.class_counts) / sum(self.class_counts)
+        return noise / self._training_rows / error_rate
 
 
-def _rounded(number: float, digits: int) -> int:
+def _round_to_digits(number: float, digits: int) -> int:
     return round(float(f"{number:.{digits}g}"))

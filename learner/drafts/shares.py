@@ -1,51 +1,102 @@
-"""How frequent a job says that each value is, and where an owner's table is far from that."""
+"""Compare how frequent each value is in an owner's table and in the job, to notice swapped
+codes."""
 
 from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import numpy
 
 from gossipd.inputs.value_labels import with_label
+from gossipd.messages import Message, Remedy
+from learner.data.tables.converting import Note
+from learner.data.tables.files.cells import Numbers
 from learner.data.tables.matching import Fit
 from learner.drafts.codebook import listed_values
 from learner.job.columns import Column
 
-# A job's shares are rounded to tenths, and sites differ. Swapped codes are far from 65 : 35 on.
-NEAR_SHARE, FAR_SHARE = 0.15, 0.3
-STANDARD_ERRORS = 3.0
+# Differences of shares. A job's shares are rounded to tenths, and sites differ, so up to NEAR_SHARE
+# they count as equal.
+NEAR_SHARE = 0.15
+FAR_SHARE = 0.3  # swapping two codes gives this if their shares are 65 % and 35 %
+MIN_STANDARD_ERRORS = 3.0  # of a difference that is reported
 
 
 def job_shares(column: Column) -> dict[str, float]:
-    """The share of each listed value; {} if the job does not tell."""
+    """Return the share of each value that the job lists; {} if the job does not tell."""
     values = listed_values(column)
     if column.kind == "category":
-        return {value: column.shares.get(value, 0.0) for value in values if column.shares}
-    second = column.shares.get("yes", math.nan)
-    if len(column.levels) == len({*column.levels}) == 2 and not column.log_around:
-        second = (column.typical - column.levels[0]) / (column.levels[1] - column.levels[0])
-    return {values[0]: 1 - second, values[1]: second} if 0 <= second <= 1 else {}
+        if not column.shares:
+            return {}
+        return {value: column.shares.get(value, 0.0) for value in values}
+
+    has_two_levels = len(column.levels) == 2 and column.levels[0] != column.levels[1]
+    if has_two_levels and not column.log_around:
+        # The typical number is the mean, so its place between the two tells their shares.
+        first, second = column.levels
+        second_share = (column.typical - first) / (second - first)
+    elif "yes" in column.shares:
+        second_share = column.shares["yes"]
+    else:
+        return {}
+    if not 0 <= second_share <= 1:
+        return {}
+    return {values[0]: 1 - second_share, values[1]: second_share}
 
 
-def far_shares(found: Fit) -> Iterator[str]:
-    """A line for each column in which a value is far more or less frequent than in the job."""
-    refused = {problem.column for problem in found.problems}
-    for name, values in found.values.items():
-        column = found.columns[name]
-        if name in refused or not (jobs := job_shares(column)):
+def far_shares(fitted: Fit) -> Iterator[Note]:
+    """Yield a note for each column in which a value is far more or less frequent than in the
+    job."""
+    refused = {problem.column for problem in fitted.problems}
+    for name, numbers in fitted.values.items():
+        column = fitted.columns[name]
+        expected = job_shares(column)
+        if name in refused or not expected:
             continue
-        if not len(known := values[~numpy.isnan(values)]):
+        known = numbers[~numpy.isnan(numbers)]
+        if not len(known):
             continue
-        codes = (-1, 1) if column.kind == "yes/no" else column.levels or range(len(jobs))
-        own = {one: float((known == code).mean()) for one, code in zip(jobs, codes, strict=True)}
-        gaps = {one: round(abs(own[one] - jobs[one]), 6) for one in reversed(jobs)}
-        value = max(gaps, key=gaps.__getitem__)
-        if gaps[value] >= max(FAR_SHARE, STANDARD_ERRORS * 0.5 / math.sqrt(len(known))):
-            flag = shlex.quote(f"{name}:{value}=YOURS")
-            yield (
-                f"{name}: {with_label(value, column.labels)} in {100 * own[value]:.0f} % of your"
-                f" rows, about {100 * jobs[value]:.0f} % in the job. If your codes mean something"
-                f" else, give --match {flag} for each value"
+        observed = _own_shares(column, known)
+        # Reversed, so that of no and yes, which differ equally, the note names yes.
+        gaps = {
+            value: round(abs(observed[value] - expected[value]), 6) for value in reversed(expected)
+        }
+        value, gap = max(gaps.items(), key=lambda item: item[1])
+        max_standard_error = 0.5 / math.sqrt(len(known))
+        if gap >= max(FAR_SHARE, MIN_STANDARD_ERRORS * max_standard_error):
+            finding = (
+                f"{with_label(value, column.labels)} in {100 * observed[value]:.0f} % of your rows,"
+                f" about {100 * expected[value]:.0f} %"
             )
+            yield Note(
+                name,
+                Message(
+                    f"{finding} in the job.",
+                    _match_values(name, value),
+                    page=f"{finding} in the study.",
+                ),
+            )
+
+
+def _own_shares(column: Column, known: Numbers) -> dict[str, float]:
+    """Return the share of each listed value among the numbers that `fit` has made of the cells."""
+    values = listed_values(column)
+    codes: Sequence[float]
+    if column.kind == "yes/no":
+        codes = (-1, 1)
+    elif column.levels:
+        codes = column.levels
+    else:
+        codes = range(len(values))
+    return {value: float((known == code).mean()) for value, code in zip(values, codes, strict=True)}
+
+
+def _match_values(name: str, value: str) -> Remedy:
+    condition = "If your codes mean something else"
+    argument = shlex.quote(f"{name}:{value}=YOURS")
+    return Remedy(
+        f"{condition}, give --match {argument} for each value",
+        page=f"{condition}, match your values",
+    )

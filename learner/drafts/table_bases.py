@@ -1,79 +1,117 @@
-"""Choose the base for a drafted table: for its pictures, or else for its texts.
-
-A table that names files is not drafted without them, unless the owner says `--base none`.
-"""
+"""Give a drafted table its base: the pretrained model that reads its pictures or its texts."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from gossipd.bases.pin import PICTURES, TEXTS, Base
-from gossipd.bases.storage import Say
-from gossipd.inputs.columns import UNSEEN
-from learner.data.account import Account, Lost
-from learner.data.disk.left_out import FOR_SCRIPTS
+from gossipd.messages import Message
+from learner.data.account import Account
+from learner.data.messages import terminal_only
 from learner.data.tables import picture_paths
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import Table
 from learner.drafts import bases, picture_settings, pictures_report, unread
-from learner.drafts.drafting import HASHED, Draft
-from learner.job.columns import Column
+from learner.drafts.column_draft import Draft
+from learner.drafts.drafting import UNUSABLE_FILES
+from learner.drafts.options import DEFAULT_BASE, DraftOptions, Notify
 
-WITHOUT = "to train on the other columns alone, add --base none"
+FEATURES_FOR_WORDS = Message(
+    "the base's features take the place of the buckets",
+    page="free text, which the pretrained model reads",
+)
+NOTHING_FOR_A_BASE = Message(
+    "no column has free text for a base to read, or paths of pictures",
+    terminal_only(
+        'leave out --base. For texts of one or two words, then write kind = "text" and model.base'
+        " into the job"
+    ),
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
-    """The `base`, whether it `reads_all` inputs, and its `settings` as lines of [data]."""
+class TableInputs:
+    """The drafted columns of a table, what they lose of it, and their base if they have one."""
 
+    drafts: dict[str, Draft]
+    account: Account
     base: Base | None = None
-    reads_all: bool = False
-    settings: str = ""
+    base_reads_all: bool = False  # there is no input beside the base's features
+    picture_settings: str = ""  # lines of [data]
+
+    def names_of_kind(self, kind: str) -> list[str]:
+        """Return the names of the inputs of one kind."""
+        return [
+            name
+            for name, drafted in self.drafts.items()
+            if drafted.is_input and drafted.column.kind == kind
+        ]
 
 
-def choose(
-    table: Table, drafted: dict[str, Draft], wish: str, *, least: int, say: Say, account: Account
-) -> Choice:
-    """`wish` is that of --base. Changes the columns of `drafted` that the base reads. Raises
-    Unclear, LearnerError."""
-    inputs = [
-        n for n, one in drafted.items() if not (one.column.predict or one.column.kind in UNSEEN)
-    ]
-    pictures = [name for name in inputs if drafted[name].column.kind == "picture"]
-    if wish == bases.NO_BASE:
-        if pictures == inputs:
-            raise Unclear(f"the pictures in {pictures[0]} need a base; leave out --base none")
-        for name in pictures:
-            why = "pictures, which need a base; leave out --base none"
-            drafted[name] = replace(drafted[name], column=Column("left out"), why=why)
-            account.add(Lost.COLUMNS, why, name=name)
-        return Choice()
-    for name, one in drafted.items():
-        if not pictures and one.why in map(str, (*FOR_SCRIPTS, picture_paths.NOT_FOUND)):
-            raise Unclear(f"{name}: {one.why}; {WITHOUT}")
-    read = pictures or [name for name in inputs if drafted[name].column.kind == "text"]
-    cells, settings = {name: table.columns[drafted[name].heading] for name in read}, ""
-    if pictures:
-        paths = [picture_paths.located(table, one)[0] for one in cells.values()]
-        files = sorted({file for one in paths for file in picture_paths.files_in(one)})
-        if refusal := pictures_report.refusal(files):
-            raise Unclear(f"{pictures[0]}: {refusal}; {WITHOUT}")
-        groups = [table.columns[d.heading] for d in drafted.values() if d.column.kind == "group"]
-        are_few = any(len(ids.counts) < least for ids in groups)
-        settings = picture_settings.drafted(files, len(files) + 1 if are_few else least, account)
-        pictures_report.add_unnamed(account, files)
-        base = bases.chosen(wish or bases.FOR_PICTURES.name, PICTURES, None, say)
-    elif not read and wish != bases.DEFAULT:
-        raise Unclear(
-            "no column has free text for a base to read, or paths of pictures; leave out --base."
-            ' For texts of one or two words, then write kind = "text" and model.base into the job'
-        )
-    elif base := bases.chosen(wish, TEXTS, bases.default_for_texts(cells), say):
-        unread.of_texts(account, cells, base)
+def with_picture_base(
+    table: Table, inputs: TableInputs, options: DraftOptions, notify: Notify
+) -> TableInputs:
+    """Add a base for the columns of pictures.
+
+    Raises Unclear or LearnerError if the pictures cannot be read, or no base for them is
+    available."""
+    names = inputs.names_of_kind("picture")
+    named_files: set[Path] = set()
+    for name in names:
+        paths, _, _ = picture_paths.located(table, table.columns[inputs.drafts[name].heading])
+        named_files.update(picture_paths.files_in(paths))
+    files = sorted(named_files)
+    if problem := pictures_report.first_unreadable(files):
+        raise Unclear(problem.prefixed(f"{names[0]}: "))
+
+    min_pictures = options.least
+    if _has_few_patients(table, inputs.drafts, options.least):
+        min_pictures = len(files) + 1  # so that no figure of the pictures gets into the job
+    settings = picture_settings.draft_settings(files, min_pictures, inputs.account)
+    pictures_report.add_unnamed(inputs.account, files)
+    base = bases.pin_named_base(options.base or bases.FOR_PICTURES.name, PICTURES, notify)
+    return replace(_read_by_base(inputs, names, base), picture_settings=settings)
+
+
+def with_text_base(
+    table: Table, inputs: TableInputs, options: DraftOptions, notify: Notify
+) -> TableInputs:
+    """Add a base for the columns of free text, if there are any and a base suits them.
+
+    Raises Unclear or LearnerError if the founder has named a base that cannot be used."""
+    names = inputs.names_of_kind("text")
+    if not names and options.base != DEFAULT_BASE:
+        for name, drafted in inputs.drafts.items():
+            if drafted.why in UNUSABLE_FILES:  # the base was probably meant for these
+                raise Unclear(drafted.why.prefixed(f"{name}: "))
+        raise Unclear(NOTHING_FOR_A_BASE)
+    texts = {name: table.columns[inputs.drafts[name].heading] for name in names}
+    base = bases.choose_base(options.base, TEXTS, bases.default_for_texts(texts), notify)
     if base is None:
-        return Choice()
-    for name in read:
-        one = drafted[name]
-        why = one.why.replace(HASHED, "the base's features take the place of the buckets")
-        drafted[name] = replace(one, column=replace(one.column, buckets=base.width), why=why)
-    return Choice(base, read == inputs, settings)
+        return inputs
+    unread.add_cut_texts(inputs.account, texts, base)
+    return _read_by_base(inputs, names, base)
+
+
+def _has_few_patients(table: Table, drafts: Mapping[str, Draft], least: int) -> bool:
+    """Return whether the table has a column of patient ids with fewer than `least` different
+    ones."""
+    id_columns = [
+        table.columns[drafted.heading]
+        for drafted in drafts.values()
+        if drafted.column.kind == "group"
+    ]
+    return any(len(ids.counts) < least for ids in id_columns)
+
+
+def _read_by_base(inputs: TableInputs, names: Sequence[str], base: Base) -> TableInputs:
+    """Give each of the named columns as many inputs as the base has features."""
+    drafts = dict(inputs.drafts)
+    for name in names:
+        column = replace(drafts[name].column, buckets=base.width)
+        why = FEATURES_FOR_WORDS if column.kind == "text" else drafts[name].why
+        drafts[name] = replace(drafts[name], column=column, why=why)
+    reads_all = all(name in names for name, drafted in drafts.items() if drafted.is_input)
+    return replace(inputs, drafts=drafts, base=base, base_reads_all=reads_all)

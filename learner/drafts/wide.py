@@ -14,26 +14,29 @@ from dataclasses import dataclass
 from gossipd.inputs.columns import Columns, continuous
 from gossipd.tasks import Task
 
-FEWEST = 200  # measurements; yes/no columns and categories vary far less, and do not count
-ROWS_A_MEASUREMENT = 2  # at most, in the founder's table
-AT_FULL_RATE = 50  # measurements
-PENALTY = 20.0  # times the task's
-OPTIONS = "options = {hidden = 0, bends = false}  # linear: few rows for so many columns\n"
+MIN_MEASUREMENTS = 200  # yes/no columns and categories vary far less, and do not count
+MAX_ROWS_PER_MEASUREMENT = 2  # in the founder's table
+MEASUREMENTS_AT_FULL_RATE = 50
+PENALTY_FACTOR = 20.0
+LINEAR_OPTIONS = "options = {hidden = 0, bends = false}  # linear: few rows for so many columns\n"
 
 
 @dataclass(frozen=True, slots=True)
 class Adjustment:
-    """Factors for the task's rate and penalty, and a line of [model]."""
+    """Factors for the task's learning rate and penalty, and a further line of [model]."""
 
-    rate: float = 1.0
-    penalty: float = 1.0
-    options: str = ""
+    rate_factor: float = 1.0
+    penalty_factor: float = 1.0
+    options_line: str = ""
 
 
-def adjustment(columns: Columns, rows: int, task: Task) -> Adjustment:
-    """For the network `table`; it changes nothing unless the table is wide."""
+def adjust_for_width(columns: Columns, rows: int, task: Task) -> Adjustment:
+    """Return how the network `table` changes for these columns: not at all, unless they are
+    many."""
     measurements = len(continuous(columns))
+    is_wide = measurements >= MIN_MEASUREMENTS and rows <= MAX_ROWS_PER_MEASUREMENT * measurements
     has_logits = task.gives_probabilities or task.has_events
-    if not has_logits or measurements < max(FEWEST, rows / ROWS_A_MEASUREMENT):
+    if not is_wide or not has_logits:
         return Adjustment()
-    return Adjustment(float(f"{AT_FULL_RATE / measurements:.2g}"), PENALTY, OPTIONS)
+    rate_factor = float(f"{MEASUREMENTS_AT_FULL_RATE / measurements:.2g}")
+    return Adjustment(rate_factor, PENALTY_FACTOR, LINEAR_OPTIONS)

@@ -13,7 +13,7 @@ from cli.local.run import Line
 from cli.peer.data import look, show_check
 from gossipd.printable import escape_output, escaping
 from learner import programs
-from learner.drafts.bases import NO_BASE
+from learner.drafts.options import NO_BASE
 from learner.questions import CheckData, DraftJob
 
 HOSTILE = "\x1b[31m\x9b2J\u202e"

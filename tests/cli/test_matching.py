@@ -152,3 +152,17 @@ def test_predict_reads_the_file_of_the_last_start_for_new_models(monkeypatch, ve
     remember(start(file))
     flags = argparse.Namespace(file=file, config=None, data_dir="", missing=[], date_numbers=[])
     assert prediction._own_table(flags)["missing"] == missing
+
+
+def test_a_table_that_fits_without_the_proposal_passes(check):
+    Path("job.toml").write_text(
+        JOB + 'ward = {kind = "category", values = ["surgery", "cardiology"]}\n'
+    )
+    Path("a.csv").write_text(
+        "weight,ill,ward\n" + "60,1,surgery\n80,0,surgery\n" * 5 + "70,0,Kardiologie\n"
+    )
+    status, output = check()
+    assert status == 0
+    assert "proposed:" in output
+    assert "Kardiologie (1 row) is not in the job, and taken as other" in output
+    assert not start().config.data.matchings

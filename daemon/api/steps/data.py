@@ -27,8 +27,9 @@ from daemon.job.local_job import LocalJob
 from daemon.node import Node
 from daemon.page.steps import doubts
 from daemon.page.steps.state import Chosen, Form, Invited, State, View
-from daemon.page.steps.wording import as_loss, field_of, for_page
+from daemon.page.steps.uploads import page_text, without_paths
 from daemon.previews import ATTACHMENTS_S
+from gossipd.messages import Message
 from learner.job.data_sources import TABLES, path_of, upload_with
 from learner.job.proposal import PARTS, merged
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
@@ -93,7 +94,7 @@ async def read_invitation(node: Node, /, text: str) -> dict[str, Any]:
             advice = "if the inviting site has a newer gossipd, install that"
             raise wrong("ticket", f"{error.problems[0]}; {advice}") from None
         if job.trains_script:
-            raise wrong("ticket", "This job trains a script of yours, so join it in a terminal.")
+            raise wrong("ticket", "This study trains a script of yours, so join it in a terminal.")
         invited = Invited(
             write_ticket(ticket), job_text, study_of(job), site_in(text, job.study.sites)
         )
@@ -122,7 +123,7 @@ async def _study(node: Node) -> Job | None:
 async def choose(node: Node, job: LocalJob, /, upload: str) -> dict[str, Any]:
     """Read an uploaded table or folder of pictures, and propose how it matches the study."""
     if not takes_data(job):
-        raise wrong("upload", "This job's data cannot be chosen on the page.")
+        raise wrong("upload", "This study's data cannot be chosen on the page.")
     async with working(node, READING, "upload"):
         path, study, data = node.steps.uploads.path(upload), await _study(node), node.config.data
         given, sheet = {}, ""
@@ -175,8 +176,9 @@ async def _read(node: Node, chosen: Chosen, study: Job | None) -> Chosen:
     try:
         shown = await look(ShowData(source, study.to_json() if study else "", chosen.given))
     except ProgramFailed as error:
-        field = field_of(str(error), "sheet" if chosen.sheet else "upload")
-        shown = Shown({"problem": for_page(str(error)), "field": field}, given=chosen.given)
+        message = Message.of(error)
+        field = message.field or ("sheet" if chosen.sheet else "upload")
+        shown = Shown({"problem": page_text(message), "field": field}, given=chosen.given)
     file = {
         "name": Path(path_of(source)).name,
         "kind": "table" if source.startswith("csv:") else "pictures",
@@ -184,19 +186,20 @@ async def _read(node: Node, chosen: Chosen, study: Job | None) -> Chosen:
         **{"notes": [], "headings": [], "rows": [], "doubts": []},
         **shown.file,
     }
-    if match := shown.match:
-        match = reworded(match) | {"field": field_of("; ".join(match["problems"]), "")}
+    match = without_upload_paths(shown.match) if shown.match else None
     return replace(chosen, given=shown.given, matching=shown.matching, file=file, match=match)
 
 
-def reworded(view: View) -> View:
-    """A match, a draft or one of their columns with its messages in the page's words."""
-    found = dict(view)
+def without_upload_paths(view: View) -> View:
+    """Shorten the paths of uploads in the messages of a match, a draft or one of their columns."""
+    shortened = dict(view)
     for key in view.keys() & {"summary", "why"}:
-        found[key] = for_page(view[key])
+        shortened[key] = without_paths(view[key])
     for key in view.keys() & {"problems", "notes", "account"}:
-        found[key] = [*map(as_loss if key == "account" else for_page, view[key])]
-    return found | ({"columns": [*map(reworded, view["columns"])]} if "columns" in view else {})
+        shortened[key] = [without_paths(text) for text in view[key]]
+    if "columns" in view:
+        shortened["columns"] = [without_upload_paths(column) for column in view["columns"]]
+    return shortened
 
 
 @method("steps.match", on_page=True)
@@ -223,23 +226,23 @@ async def correct(
         if how.pop("brightness"):
             how["factors"] = chosen.given.get("factors", {}) | {"brightness": 1}
         given = chosen.given | how
-        for name, said in (columns or {}).items():
-            given = _corrected(given, chosen, name, said)
+        for name, correction in (columns or {}).items():
+            given = _corrected(given, chosen, name, correction)
         chosen = replace(chosen, sheet=sheet, given=given)
         node.steps.change(chosen=await _read(node, chosen, await _study(node)))
     return await state_of(node)
 
 
-def _corrected(given: View, chosen: Chosen, name: str, said: object) -> View:
+def _corrected(given: View, chosen: Chosen, name: str, correction: object) -> View:
     """The owner's settings with a correction. Raises RpcError."""
     field = f"columns.{name}"
     shown = {one["name"]: one["heading"] for one in (chosen.match or {}).get("columns", ())}
-    if name not in shown or not isinstance(said, dict):
+    if name not in shown or not isinstance(correction, dict):
         raise wrong(field, f"{name!r:.80} must be a column of the study, with its corrections.")
     before = Correction(shown[name], *(given.get(part, {}).get(name) for part in PARTS[1:]))
     # What was said of one of the owner's columns does not hold for another.
-    is_same = said.get("heading", shown[name]) == shown[name]
-    now = changed(before if is_same else Correction(), said, field)
+    is_same = correction.get("heading", shown[name]) == shown[name]
+    now = changed(before if is_same else Correction(), correction, field)
     if now.heading and now.heading not in chosen.file["headings"]:
         raise wrong(field, f"Your table has no column {now.heading!r:.80}. Choose another.")
     if now.factor is not None and not (now.factor and math.isfinite(now.factor)):
@@ -247,13 +250,16 @@ def _corrected(given: View, chosen: Chosen, name: str, said: object) -> View:
     values = now.values and {value: word for value, word in now.values.items() if word}
     if values and len({*values.values()}) < len(values):
         raise wrong(field, "One of your values is chosen twice. Give each one meaning.")
-    others = [one for one in given.get("unmeasured", ()) if one != name]
-    found: View = given | {"unmeasured": others + [name] * now.unmeasured}
+    unmeasured = [other for other in given.get("unmeasured", ()) if other != name]
+    if now.unmeasured:
+        unmeasured.append(name)
+    settings: View = given | {"unmeasured": unmeasured}
     for part, value in zip(PARTS, (now.heading or None, values, now.factor), strict=True):
-        found[part] = {key: one for key, one in given.get(part, {}).items() if key != name}
+        settings[part] = dict(given.get(part, {}))
+        settings[part].pop(name, None)
         if value is not None and not now.unmeasured:
-            found[part][name] = value
-    return found
+            settings[part][name] = value
+    return settings
 
 
 @method("steps.use", on_page=True)

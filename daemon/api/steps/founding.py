@@ -19,10 +19,10 @@ from daemon.api.steps.data import (
     check_answered,
     chosen_data,
     configure,
-    reworded,
     settings_of,
     settle,
     source_for,
+    without_upload_paths,
 )
 from daemon.api.steps.status import state_of
 from daemon.api.steps.working import changed, errors_at, look, renewed, working, wrong
@@ -66,7 +66,7 @@ async def draft(node: Node, /, form: dict[str, Any] | None = None) -> dict[str, 
     await save(node, form)
     async with working(node, "Drafting the study from your data", "outcome"):
         _, view = await look(ShowDraft(_question(node, node.steps.state.form)))
-        node.steps.change(draft=reworded(view), step="columns")
+        node.steps.change(draft=without_upload_paths(view), step="columns")
     return await state_of(node)
 
 
@@ -85,7 +85,7 @@ def _question(node: Node, form: Form) -> DraftJob:
     joined = {word: value for value, word in words.items()}
     return DraftJob(
         source_for(node, chosen),
-        predict=[form.outcome] * bool(form.outcome),
+        predict=[form.outcome] if form.outcome else [],
         kind="" if form.time else form.kind,
         owners=2,
         base="" if form.pretrained else "none",
@@ -112,9 +112,9 @@ async def review(node: Node, /) -> dict[str, Any]:
             "sums": sums if job.privacy.secure_aggregation else None,
             "totals": revealed(job),
         }
-    found = view_of(answer, len(node.overlay.links))
-    found["summary"].insert(1, CODEBOOK)
-    return found
+    result = view_of(answer, len(node.overlay.links))
+    result["summary"].insert(1, CODEBOOK)
+    return result
 
 
 @method("steps.submit", on_page=True)
@@ -126,7 +126,7 @@ async def submit(node: Node, /, form: dict[str, Any] | None = None) -> dict[str,
         configure(node, settings_of(node, chosen_data(node), job.name))
         node = await renewed(node)
         await post(node.catalogue.first, job)
-        await settle(node, chosen=None, draft=reworded(view))
+        await settle(node, chosen=None, draft=without_upload_paths(view))
         if job.privacy.secure_aggregation:
             _require_secure_aggregation(node)
     return await state_of(node)
@@ -169,7 +169,8 @@ def _study(form: Form) -> Study:
         raise wrong("title", "Give the study a title. The other sites read it first.")
     for problem in check_study(study, "the study"):
         field = problem.key.removeprefix("study.")
-        raise wrong(field, f"The {field} " * (field != "sites") + f"{problem.message}.")
+        subject = "" if field == "sites" else f"The {field} "
+        raise wrong(field, f"{subject}{problem.message}.")
     if len(sites) < 2 or not site_name(form.sites[0]):
         raise wrong("sites", "Name your site and at least one other.")
     return study
@@ -191,17 +192,18 @@ def _check_options(form: Form, sites: int, *, is_table: bool) -> None:
 
 def _described(column: View, form: Form) -> View:
     """The keys of a drafted column that the founder has written."""
-    heading, found = column["heading"], View()
+    heading = column["heading"]
+    result = View()
     if heading in form.descriptions:
-        found["description"] = one_line(form.descriptions[heading])
+        result["description"] = one_line(form.descriptions[heading])
     if heading in form.units and column["kind"] == "number" and not column["unit"]:
-        found["unit"] = one_line(form.units[heading])
+        result["unit"] = one_line(form.units[heading])
     if heading in form.labels:  # of listed values only: a rare one must not get into the job
         labels = column["labels"] | form.labels[heading]
-        found["labels"] = {
+        result["labels"] = {
             v: text for v in column["values"] if (text := one_line(labels.get(v, "")))
         }
-    return found
+    return result
 
 
 def _require_secure_aggregation(node: Node) -> None:

@@ -17,23 +17,25 @@ def unanswered(state: State) -> list[View]:
     """The open doubts about those columns of the chosen data that the study uses."""
     if (chosen := state.chosen) is None:
         return []
-    found = [one for one in chosen.file.get("doubts", ()) if one["id"] not in chosen.dismissed]
+    doubts = [
+        doubt for doubt in chosen.file.get("doubts", ()) if doubt["id"] not in chosen.dismissed
+    ]
     if chosen.match:
-        return found
-    kinds = {one["heading"]: one["kind"] for one in (state.draft or {}).get("columns", ())}
+        return doubts
+    kinds = {column["heading"]: column["kind"] for column in (state.draft or {}).get("columns", ())}
     if kinds and state.form.time:
         kinds[state.form.censored_at] = "number"
-    return [one for one in found if kinds.get(one["heading"]) in one["kinds"]]
+    return [doubt for doubt in doubts if kinds.get(doubt["heading"]) in doubt["kinds"]]
 
 
 def answered(chosen: Chosen, answers: Mapping[str, object]) -> Chosen:
     """The data with these answers, by the doubts' ids. Raises ValueError with a message."""
-    known = {one["id"]: one for one in chosen.file.get("doubts", ())}
+    known = {doubt["id"]: doubt for doubt in chosen.file.get("doubts", ())}
     missing, values = (dict(chosen.given.get(key, {})) for key in ("missing", "values"))
     dismissed = [*chosen.dismissed]
     for key, is_so in answers.items():
         if (doubt := known.get(key)) is None or not isinstance(is_so, bool):
-            raise ValueError("Answer one of the open questions with yes or no.")
+            raise ValueError("Answer doubt of the open questions with yes or no.")
         heading, name, value = doubt["heading"], doubt["name"], doubt["value"]
         if not is_so:
             dismissed.append(key)

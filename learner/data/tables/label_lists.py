@@ -20,7 +20,7 @@ from learner.data.account import Account, Lost
 from learner.data.messages import OwnSetting
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.cells import Cells
-from learner.data.tables.files.notation import Unclear, named
+from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table
 from learner.job import reasons
 from learner.job.columns import Column, OwnTable
@@ -34,7 +34,7 @@ ROWS_A_LABEL = 3  # on average; what is rarer is free text, which must not get i
 
 def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
     """The labels in a column of lists, and the `others` of other owners; [] for another column.
-    Raises Unclear."""
+    A label of a single row may be a remark about a person, so it is left out."""
     cells = table.columns[name]
     if not any(map(SEPARATOR.search, cells.texts)):
         return []
@@ -46,17 +46,32 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         return []
     found = sorted((labels | {one.casefold(): one for one in others}).values())
     if taken := matched(found, table.columns.keys() - {name}):
-        raise Unclear(
-            Message(f"{named([*taken])} is a label in {name}, and a column", "rename the column")
+        clash = Message(
+            f"each cell is one class, because {named([*taken])} is a label in it, and a column",
+            "to predict each label, rename that column",
         )
+        account.add(Lost.RETYPED, clash, name=name)
+        return []
     rows = Counter(map(str.casefold, counts.elements()))
-    if single := [one for one in found if rows[one.casefold()] == 1 and one not in others]:
-        finding = f"{name}: only one row has {named(single)}, and all members would read it"
-        advice = "remove it from its cell, or confirm it as a label"
+    if single := [label for label in found if rows[label.casefold()] == 1 and label not in others]:
+        if len(found) - len(single) < 2:
+            no_list = Message(
+                f"each cell is one class, so all members read {named(single)}, which only one row"
+                f" has",
+                "if that is a remark, remove it from its cell",
+            )
+            account.add(Lost.RETYPED, no_list, name=name)
+            return []
+        advice = "if all members may read it, confirm it as a label"
         remedy = Remedy(
             f"{advice} with --classes", page=f"{advice} under further classes", field="classes"
         )
-        raise Unclear(Message(f"{finding} in the job", remedy, page=f"{finding} in the study"))
+        account.add(
+            Lost.UNREAD,
+            Message(f"only one row has {named(single)}, so it is not predicted", remedy),
+            name=name,
+        )
+        found = [label for label in found if label not in single]
     how = Message(
         f"a list, split into {len(found)} labels",
         Remedy(
@@ -81,7 +96,9 @@ def split_for_job(
         words = {label: str(own.values.get(name, {}).get(label, label)) for label in labels}
         known, counts = {word.casefold() for word in words.values()}, _counts(table.columns[here])
         others = [label for label in counts if label.casefold() not in known]
-        if others and name not in own.values:
+        # A draft leaves out the labels of single rows. They are no problem beside known ones.
+        are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)
+        if others and not are_remarks and name not in own.values:
             remedy = OwnSetting(
                 f"ask its author to add them, or write under [data.values]: {toml_value(name)} ="
                 f" {{}} to ignore them,"

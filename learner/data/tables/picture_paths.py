@@ -27,6 +27,7 @@ from learner.job.columns import Column
 from learner.job.data_sources import upload_with
 
 DEPTH = 2
+MIN_ROWS_PER_CLASS = 3  # on average; then an outcome such as "alarm.wav" is a class
 SAMPLED = 50  # cells that tell what a column is
 # Cells without an ending are looked up only under such headings; numbers only under the first.
 OF_FILES = re.compile(r"image|img|picture|photo|foto|bild|scan|file|datei|path|dicom", re.I)
@@ -106,7 +107,8 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
         return None
     texts = cells.texts or cells.written.texts
     some = [text.strip() for text in texts[:: len(texts) // SAMPLED + 1] if _has_value(text)]
-    if not some:
+    are_classes = is_predicted and len(texts) <= len(cells) / MIN_ROWS_PER_CLASS
+    if not some or are_classes:
         return None
     why, count = Counter(by_suffix(Path(text)) for text in some).most_common(1)[0]
     if why in FOR_SCRIPTS and 2 * count > len(some) and not any("@" in text for text in some):

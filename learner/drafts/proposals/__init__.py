@@ -11,21 +11,22 @@ Rules kept here:
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from gossipd.inputs.columns import matched, usual
+from gossipd.inputs.columns import matched, usual_numbers
 from gossipd.inputs.proposal import Match, Proposal
 from gossipd.inputs.value_labels import with_label
+from gossipd.messages import Message, Remedy
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.codebook import Codebook, Entry
-from learner.data.tables.files.reading import NO_NAME, Table
+from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import opened
-from learner.drafts.codebook import codebook_of, listed_values
-from learner.drafts.proposals.candidates import MOST_VALUES, Candidate
-from learner.drafts.proposals.names import is_described_otherwise, moved_names, proposed_names
-from learner.drafts.proposals.units import doubted_unit, proposed_factor
-from learner.drafts.proposals.values import proposed_values
+from learner.drafts.codebook import codebook_of, listed_values, read_as_listed_value
+from learner.drafts.proposals.candidates import MAX_MATCHED_VALUES, Candidate
+from learner.drafts.proposals.names import Renaming, is_described_otherwise, propose_renamings
+from learner.drafts.proposals.units import propose_factor, unit_doubt
+from learner.drafts.proposals.values import propose_values
 from learner.job.columns import Column, OwnTable, read
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.questions import ProposeMatching
@@ -34,125 +35,185 @@ SHOWN_VALUES = 10
 
 
 def answer(question: ProposeMatching) -> Proposal:
-    """Raises LearnerError if the table or its codebook cannot be read."""
+    """Read a table and propose its matching. Raises LearnerError if it cannot be read."""
     job = job_from_json(question.job, source="the job", limit=MAX_WHOLE_JOB_BYTES)
     own = OwnTable(**question.own)
-    table = opened(question.source.partition(":")[2], own, preparation=job.data.preparation)
+    path = question.source.partition(":")[2]
+    table = opened(path, own, preparation=job.data.preparation)
     return propose(table, read(job.data.columns), own, codebook_of(table, own))
 
 
 def propose(
     table: Table, columns: Mapping[str, Column], own: OwnTable, codebook: Codebook
 ) -> Proposal:
-    """What to add to the owner's settings. It changes none of its arguments."""
-    earlier, own = own.matching.get("names", {}), own.for_table(table.columns)
+    """Propose what to add to the owner's settings, so that the table fits the job's `columns`."""
+    stored_names = own.matching.get("names", {})
+    own = own.for_table(table.columns)  # applies the stored matching if it is for this table
+    keeps_matching = stored_names.items() <= own.names.items()
     candidates = {
         heading: Candidate(heading, cells, codebook.get(heading, Entry()))
-        for heading, cells in as_meant(table.columns, own).items()
-        if table.unclear.get(heading) != NO_NAME
+        for heading, cells in as_meant(table.named_columns(), own).items()
     }
-    pairs = {name: own.names[name] for name in columns if name in own.names}
-    free = [heading for heading in candidates if heading not in pairs.values()]
-    pairs |= matched([name for name in columns if name not in pairs], free)
-    sources = {n for one in columns.values() for n in (one.censored_at, one.since, one.listed_in)}
-    used = {
-        name: column
-        for name, column in columns.items()
-        if (column.kind != "left out" or name in sources)
-        and not column.listed_in
-        and (name in pairs or not column.uncensored)
-        and name not in own.unmeasured
+
+    # Without a proposal, a column is found by the owner's setting, or else by its own name.
+    headings = {name: own.names[name] for name in columns if name in own.names}
+    free = [heading for heading in candidates if heading not in headings.values()]
+    found_by_name = matched([name for name in columns if name not in headings], free)
+    headings |= found_by_name
+
+    needed = _needed_columns(columns, headings, own)
+    taken = {*headings.values(), *_outcome_sources(columns)}
+    spare = {
+        heading: candidate for heading, candidate in candidates.items() if heading not in taken
     }
-    taken = {*pairs.values(), *sources}
-    spare = {heading: one for heading, one in candidates.items() if heading not in taken}
-    namesakes = {name: candidates[pairs[name]] for name in pairs if name not in own.names}
-    renamed = _renamed(used, pairs, namesakes, spare)
-    moved = {pairs[name] for name in renamed if name in namesakes}
-    spare |= {heading: one for heading, one in candidates.items() if heading in moved}
+    namesakes = {name: candidates[heading] for name, heading in found_by_name.items()}
+    absent = {name: column for name, column in needed.items() if name not in headings}
+    renamings = propose_renamings(needed, absent, namesakes, spare)
+    released = {found_by_name[name] for name in renamings if name in namesakes}
+    spare |= {
+        heading: candidate for heading, candidate in candidates.items() if heading in released
+    }
 
     matches = []
-    for name, column in used.items():
-        heading, by_name = renamed.get(name, (pairs.get(name, ""), ""))
-        if (here := candidates.get(heading)) is None:
+    for name, column in needed.items():
+        renaming = renamings.get(name)
+        heading = renaming.heading if renaming else headings.get(name, "")
+        if heading in candidates:
+            spare.pop(heading, None)
+            matches.append(
+                _match_column(
+                    name, column, candidates[heading], own, renaming, has_namesake=name in namesakes
+                )
+            )
+        else:
             matches.append(Match(name, meaning_of(column)))
-            continue
-        spare.pop(heading, None)
-        is_set = name in own.values or name in own.factors
-        values, by_value = ({}, "") if is_set else proposed_values(column, here)
-        factor, by_unit = (None, "") if is_set or values else proposed_factor(name, column, here)
-        guesses = tuple(filter(None, (by_name, by_value, by_unit)))
-        both = name, meaning_of(column), heading, _own_meaning(here)
-        doubts = _on_description(name, column, here) * (here is namesakes.get(name))
-        doubts += _on_unit(name, column, here) * (not (is_set or values or factor))
-        matches.append(Match(*both, name in renamed, values, factor, guesses, doubts))
-    matches += _label_lists(columns, own, candidates)
-    return Proposal(tuple(matches), tuple(spare), earlier.items() <= own.names.items())
+    matches += _match_label_lists(columns, own, candidates)
+    return Proposal(tuple(matches), tuple(spare), keeps_matching)
 
 
-def _renamed(
-    used: Mapping[str, Column],
-    pairs: Mapping[str, str],
-    namesakes: Mapping[str, Candidate],
-    spare: Mapping[str, Candidate],
-) -> dict[str, tuple[str, str]]:
-    """As `proposed_names`, also for the columns whose namesakes mean something else."""
-    doubted = {
-        name: column
-        for name, column in used.items()
-        if name in namesakes and is_described_otherwise(column, namesakes[name])
-    }
-    moved = moved_names(doubted, {**spare, **{pairs[name]: namesakes[name] for name in doubted}})
-    moved = {name: one for name, one in moved.items() if one[0] != pairs[name]}
-    taken = {heading for heading, _ in moved.values()}
-    free = {**spare, **{pairs[name]: namesakes[name] for name in moved}}
-    absent = {name: column for name, column in used.items() if name not in pairs}
-    return moved | proposed_names(absent, {h: one for h, one in free.items() if h not in taken})
+def _outcome_sources(columns: Mapping[str, Column]) -> set[str]:
+    """Return the names of the columns from which a time or the labels of a list are computed."""
+    sources = set()
+    for column in columns.values():
+        sources |= {column.censored_at, column.since, column.listed_in}
+    return sources
 
 
-def _on_description(name: str, column: Column, here: Candidate) -> tuple[str, ...]:
-    said = (
-        f"{here.entry.description!r} here, {column.description!r} in the job; confirm or correct"
-        f" it with --match {shlex.quote(f'{name}=YOURS')}"
+def _needed_columns(
+    columns: Mapping[str, Column], present: Collection[str], own: OwnTable
+) -> dict[str, Column]:
+    """Return the job's columns for which the owner's table should have one."""
+    sources = _outcome_sources(columns)
+    needed = {}
+    for name, column in columns.items():
+        is_unused = column.kind == "left out" and name not in sources
+        is_optional = column.uncensored and name not in present  # then every row has the event
+        if not (is_unused or is_optional or column.listed_in or name in own.unmeasured):
+            needed[name] = column
+    return needed
+
+
+def _match_column(
+    name: str,
+    column: Column,
+    candidate: Candidate,
+    own: OwnTable,
+    renaming: Renaming | None,
+    *,
+    has_namesake: bool,
+) -> Match:
+    """Propose values or a factor for the owner's column, and collect guesses and doubts.
+
+    `has_namesake`: the table has a column with the job's name, which is read unless it is
+    renamed."""
+    guesses = []
+    doubts = []
+    is_misread = False
+    if renaming is not None:
+        guesses.append(renaming.guess)
+        is_misread = has_namesake
+    elif has_namesake and is_described_otherwise(column, candidate):
+        doubts.append(_description_doubt(name, column, candidate))
+
+    values: dict[str, str] = {}
+    factor = None
+    if name not in own.values and name not in own.factors:
+        values, guess = propose_values(column, candidate)
+        if not values:
+            factor, guess = propose_factor(name, column, candidate)
+        guesses.append(guess)
+        if not values and factor is None:
+            doubts.append(unit_doubt(name, column, candidate))
+        changes_numbers = factor not in (None, 1)
+        swaps_values = any(
+            read_as_listed_value(word, column) not in ("", value) for value, word in values.items()
+        )
+        if (changes_numbers or swaps_values) and not guess and renaming is None:
+            is_misread = True
+    return Match(
+        column=name,
+        meaning=meaning_of(column),
+        heading=candidate.heading,
+        own_meaning=_own_meaning(candidate),
+        is_renamed=renaming is not None,
+        values=values,
+        factor=factor,
+        guesses=tuple(filter(None, guesses)),
+        doubts=tuple(filter(None, doubts)),
+        is_misread=is_misread,
     )
-    return (said,) * is_described_otherwise(column, here)
 
 
-def _on_unit(name: str, column: Column, here: Candidate) -> tuple[str, ...]:
-    why, flag = doubted_unit(column, here), shlex.quote(f"{name}=NUMBER")
-    return (f"{why}; for another unit give --factor {flag}, with 1 if yours is right",) * bool(why)
+def _description_doubt(name: str, column: Column, candidate: Candidate) -> Message:
+    both = f"{candidate.entry.description!r} here, {column.description!r}"
+    argument = shlex.quote(f"{name}=YOURS")
+    remedy = Remedy(f"confirm or correct it with --match {argument}", page="confirm or correct it")
+    return Message(f"{both} in the job", remedy, page=f"{both} in the study")
 
 
-def _label_lists(
+def _match_label_lists(
     columns: Mapping[str, Column], own: OwnTable, candidates: Mapping[str, Candidate]
 ) -> Iterator[Match]:
-    for name in sorted({column.listed_in for column in columns.values()} - {""}):
+    """Match the columns with lists such as 'Edema|Mass', of which the job predicts each label."""
+    for name in sorted({column.listed_in for column in columns.values() if column.listed_in}):
         labels = [label for label, column in columns.items() if column.listed_in == name]
-        meaning = f"a list of {_listed(labels, {})}"
+        meaning = f"a list of {_values_text(labels, {})}"
         heading = own.names.get(name) or matched([name], candidates).get(name, "")
         if heading in candidates:
             yield Match(name, meaning, heading, _own_meaning(candidates[heading]))
-        elif not matched(labels, candidates):
+        elif not matched(labels, candidates):  # a column for each label would do too
             yield Match(name, meaning)
 
 
 def meaning_of(column: Column) -> str:
-    """What a job says of a column, in a line."""
-    values = _listed(listed_values(column) or [*column.labels], column.labels)
+    """Describe a column of the job in a line, such as 'Body weight: 70 ± 10 kg'."""
+    values = _values_text(listed_values(column) or list(column.labels), column.labels)
     if not values and column.kind == "number" and column.spread:
-        values = usual(as_rule(column)).removeprefix("the job's ")
-    return ": ".join(filter(None, [column.description, values or column.kind]))
+        values = usual_numbers(as_rule(column))
+    return _with_description(column.description, values or column.kind)
 
 
-def _own_meaning(here: Candidate) -> str:
-    if len(here.numbers) and not 0 < len(here.shares) <= SHOWN_VALUES:
-        values = f"{here.numbers.mean():.3g} ± {float(f'{here.numbers.std():.2g}'):g}"
-    elif here.is_empty:
+def _own_meaning(candidate: Candidate) -> str:
+    """Describe a column of the owner in the same way."""
+    has_few_values = 0 < len(candidate.shares) <= SHOWN_VALUES
+    if len(candidate.numbers) and not has_few_values:
+        spread = float(f"{candidate.numbers.std():.2g}")
+        values = f"{candidate.numbers.mean():.3g} ± {spread:g}"
+    elif candidate.is_empty:
         values = "empty"
+    elif candidate.shares:
+        values = _values_text(sorted(candidate.shares), candidate.entry.labels)
     else:
-        values = _listed(sorted(here.shares), here.entry.labels) or f"over {MOST_VALUES} texts"
-    return ": ".join(filter(None, [here.entry.description, values]))
+        values = f"over {MAX_MATCHED_VALUES} texts"
+    return _with_description(candidate.entry.description, values)
 
 
-def _listed(values: Sequence[str], labels: Mapping[str, str]) -> str:
+def _with_description(description: str, values: str) -> str:
+    return f"{description}: {values}" if description else values
+
+
+def _values_text(values: Sequence[str], labels: Mapping[str, str]) -> str:
     shown = [with_label(value, labels) for value in values[:SHOWN_VALUES]]
-    return ", ".join(shown + ["…"] * (len(values) > SHOWN_VALUES))
+    if len(values) > SHOWN_VALUES:
+        shown.append("…")
+    return ", ".join(shown)

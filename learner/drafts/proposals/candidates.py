@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
 import numpy
 
-from gossipd.inputs.columns import is_missing, number
+from gossipd.inputs.columns import is_missing
 from gossipd.inputs.units import unit_in
+from learner.data.tables import suspicions
 from learner.data.tables.encoding import logarithms
 from learner.data.tables.files.cells import Cells, Numbers
 from learner.data.tables.files.codebook import Entry
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import missing
-from learner.data.tables.suspicions import FEWEST, known_sample, missing_codes
+from learner.data.tables.suspicions import known_sample, missing_codes
+from learner.drafts.measurements import read_numbers
 from learner.job.columns import Column
 
-MOST_VALUES = 50  # that are matched one by one
-SAMPLE = 2000  # rows, which give a mean to a fiftieth of the spread
+MAX_MATCHED_VALUES = 50  # a column with more is not matched value by value
+SAMPLED_ROWS = 2000  # they give a mean to a fiftieth of the spread
 
 
 @dataclass(frozen=True)
@@ -33,7 +36,7 @@ class Candidate:
 
     @cached_property
     def unit(self) -> str:
-        """That in its heading or codebook, or ''."""
+        """The unit in its heading or codebook, or ''."""
         return unit_in(self.heading) or unit_in(self.entry.description) or self.entry.unit
 
     @cached_property
@@ -43,58 +46,75 @@ class Candidate:
 
     @cached_property
     def numbers(self) -> Numbers:
-        """Some of its numbers, without codes for missing values; none if it has mostly texts."""
-        values = self.cells.numbers
-        if values is None:
-            values = self.cells.converted(lambda text: number(text, self.unit))
-        if numpy.isfinite(values).sum() < MOSTLY * (~missing(self.cells)).sum():
-            return values[:0]
+        """A sample of its numbers, without codes such as 999. Empty if many cells are texts."""
+        values = read_numbers(self.cells, Column("number", self.unit))
+        filled_count = (~missing(self.cells)).sum()
+        if numpy.isfinite(values).sum() < MOSTLY * filled_count:
+            return numpy.empty(0)
         known = known_sample(values)
-        known = known[~numpy.isin(known, [*missing_codes(known)])]
-        return known[:: len(known) // SAMPLE + 1]
+        known = known[~numpy.isin(known, list(missing_codes(known)))]
+        step = len(known) // SAMPLED_ROWS + 1
+        return known[::step]
 
     @cached_property
     def shares(self) -> dict[str, float]:
-        """Of its values; {} if it has more than MOST_VALUES."""
-        return {} if len(numpy.unique(self.numbers)) > MOST_VALUES else shares_in(self.cells)
+        """The share of each of its values; {} if it has more than MAX_MATCHED_VALUES."""
+        if len(numpy.unique(self.numbers)) > MAX_MATCHED_VALUES:
+            return {}  # without making texts of all its numbers
+        return shares_in(self.cells)
 
     def distance(self, column: Column, factor: float) -> float:
-        """How unlike the job's its numbers are with this factor. A mean that is one spread away
-        adds 1, and so does a spread that is twice or half the job's."""
-        seen = logarithms(self.numbers * factor, column.log_around)
-        if len(seen) < FEWEST or not column.spread or not (spread := float(seen.std())):
+        """Measure how unlike a column of the job its numbers are, if multiplied by `factor`.
+
+        A mean that is one spread away gives 1, and so does twice or half the job's spread."""
+        values = logarithms(self.numbers * factor, column.log_around)  # only of a skewed column
+        if len(values) < suspicions.FEWEST or not column.spread:
             return math.inf
-        shift = (float(seen.mean()) - column.typical) / column.spread
-        return math.hypot(shift, math.log2(spread) - math.log2(column.spread))
+        spread = float(values.std())
+        if spread == 0:
+            return math.inf
+        shift = (float(values.mean()) - column.typical) / column.spread
+        doublings = math.log2(spread) - math.log2(column.spread)
+        return math.hypot(shift, doublings)
 
 
 def shares_in(cells: Cells) -> dict[str, float]:
-    """Of the rows that have a value; {} if there are more than MOST_VALUES."""
+    """Return each text's share of the filled cells; {} for more than MAX_MATCHED_VALUES texts."""
     counts = {text: rows for text, rows in cells.counts.items() if not is_missing(text)}
+    if len(counts) > MAX_MATCHED_VALUES:
+        return {}
     total = sum(counts.values())
-    return {text: rows / total for text, rows in counts.items() if len(counts) <= MOST_VALUES}
+    return {text: rows / total for text, rows in counts.items()}
 
 
 def best_pairs(scores: Mapping[tuple[str, str], float], margin: float) -> dict[str, str]:
-    """The pairs with a positive score that is `margin` above that of each rival: a pair with one of
-    the same two, whose other part is still free."""
-    rights: dict[str, dict[str, float]] = {}
-    lefts: dict[str, dict[str, float]] = {}
-    positive = sorted((pair for pair in scores if scores[pair] > 0), key=lambda p: -scores[p])
-    for left, right in positive:
-        rights.setdefault(left, {})[right] = lefts.setdefault(right, {})[left] = scores[left, right]
-    found: dict[str, str] = {}
+    """Pair left with right items one to one, the highest positive scores first.
+
+    A pair is skipped if either item has another free partner whose score is less than `margin`
+    lower. Returns the right item of each paired left one."""
+    ranked = sorted((pair for pair in scores if scores[pair] > 0), key=lambda pair: -scores[pair])
+    partners_of_left = defaultdict(list)
+    partners_of_right = defaultdict(list)
+    for left, right in ranked:
+        partners_of_left[left].append(right)
+        partners_of_right[right].append(left)
+
+    pairs: dict[str, str] = {}
     taken: set[str] = set()
-    for left, right in positive:
-        least = scores[left, right] - margin
-        if not (
-            left in found
-            or right in taken
-            or any(
-                s > least for one, s in rights[left].items() if one != right and one not in taken
-            )
-            or any(s > least for one, s in lefts[right].items() if one != left and one not in found)
-        ):
-            found[left] = right
-            taken.add(right)
-    return found
+    for left, right in ranked:
+        if left in pairs or right in taken:
+            continue
+        close_score = scores[left, right] - margin
+        other_rights = (
+            other for other in partners_of_left[left] if other != right and other not in taken
+        )
+        if any(scores[left, other] > close_score for other in other_rights):
+            continue
+        other_lefts = (
+            other for other in partners_of_right[right] if other != left and other not in pairs
+        )
+        if any(scores[other, right] > close_score for other in other_lefts):
+            continue
+        pairs[left] = right
+        taken.add(right)
+    return pairs

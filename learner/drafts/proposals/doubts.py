@@ -5,11 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from gossipd.inputs.columns import folded, number
 from learner.data.tables.files.cells import Cells, number_text
 from learner.data.tables.suspicions import known_sample, missing_codes
-from learner.drafts.kinds import unit_of_cells
+from learner.drafts.measurements import unit_of_cells
 from learner.drafts.proposals.candidates import shares_in
 from learner.drafts.proposals.words import meaning
 from learner.job.columns import Column
@@ -17,54 +18,81 @@ from learner.job.columns import Column
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """Whether a `cell` means this `value`, '' for a missing one. It matters in columns of these
-    `kinds`."""
+    """A question to the owner, to be answered with yes or no."""
 
     question: str
-    cell: str
-    value: str
-    kinds: tuple[str, ...]
+    cell: str  # the text in doubt
+    value: str  # what it may mean; '' for a missing value
+    kinds: tuple[str, ...]  # of the columns in which the answer matters
 
 
 def doubts_about(
-    heading: str, cells: Cells, column: Column | None, words: Mapping[str, str | float]
+    heading: str, cells: Cells, column: Column | None, own_words: Mapping[str, str | float]
 ) -> list[Doubt]:
-    """`column` is the job's, None before there is one; `words` are the owner's for its values."""
-    meant = {folded(value): value for value in (column.values if column else words)}
-    meant |= {folded(str(word)): value for value, word in words.items()}
-    found = [*_codes(heading, cells, column), *_spellings(cells, meant, has_job=bool(column))]
-    # A column that the job leaves out is matched only as a part of its time.
-    kind = column and column.kind.replace("left out", "number")
-    return [one for one in found if folded(one.cell) not in meant and kind in (None, *one.kinds)]
+    """Return the open questions about a column of the owner.
+
+    `column` is the job's, or None before there is a job. `own_words` has the owner's word for each
+    value that is matched already."""
+    # The value of each text whose meaning is settled, by the text without capitals.
+    values = column.values if column else own_words.keys()
+    settled = {folded(value): value for value in values}
+    for value, word in own_words.items():
+        settled[folded(str(word))] = value
+
+    doubts = list(_missing_code_doubts(heading, cells, column))
+    doubts += _spelling_doubts(cells, settled, has_job=column is not None)
+    doubts = [doubt for doubt in doubts if folded(doubt.cell) not in settled]
+    if column is None:
+        return doubts
+    # A column that the job leaves out is matched only as a part of its time, which is a number.
+    kind = "number" if column.kind == "left out" else column.kind
+    return [doubt for doubt in doubts if kind in doubt.kinds]
 
 
-def _codes(heading: str, cells: Cells, column: Column | None) -> Iterator[Doubt]:
-    if (values := cells.numbers) is None:
-        unit = unit_of_cells(heading, cells.counts)
-        values = cells.converted(lambda text: number(text, unit))
-    scale = column if column and column.kind == "number" else Column(spread=0.0)
-    for code in missing_codes(known_sample(values), scale):
-        text, rows = number_text(code), int((values == code).sum())
-        question = f"Does {text} ({rows:,} row{'s' * (rows > 1)}) stand for a missing value?"
-        yield Doubt(question, text, "", ("number", "category"))
+def _missing_code_doubts(heading: str, cells: Cells, column: Column | None) -> Iterator[Doubt]:
+    """Ask about numbers, such as 999, that lie apart from the others."""
+    values = cells.numbers
+    if values is None:
+        values = cells.converted(partial(number, unit=unit_of_cells(heading, cells.counts)))
+    if column is None or column.kind != "number":
+        column = Column(spread=0.0)  # there is no scale to compare with
+    for code in missing_codes(known_sample(values), column):
+        text = number_text(code)
+        count = int((values == code).sum())
+        rows = "1 row" if count == 1 else f"{count:,} rows"
+        yield Doubt(
+            f"Does {text} ({rows}) stand for a missing value?",
+            cell=text,
+            value="",
+            kinds=("number", "category"),
+        )
 
 
-def _spellings(cells: Cells, meant: Mapping[str, str], *, has_job: bool) -> Iterator[Doubt]:
-    """The job's spelling stays, or else the longer one."""
+def _spelling_doubts(cells: Cells, settled: Mapping[str, str], *, has_job: bool) -> Iterator[Doubt]:
+    """Ask whether a text, such as F, is another spelling of a value, such as female."""
     texts = {folded(text): text for text in shares_in(cells) if number(text) is None}
+    # The first spelling in this order stays: a settled one, or else the longest.
+    preferred_first = sorted(texts, key=lambda key: (key not in settled, -len(key), key))
     kept: list[str] = []
-    for key in sorted(texts, key=lambda key: (key not in meant, -len(key), key)):
+    for key in preferred_first:
         text = texts[key]
-        if same := next((other for other in kept if _are_alike(text, other)), ""):
-            question = f"Does “{text}” mean the same as “{same}”?"
-            yield Doubt(question, text, meant.get(folded(same), same), ("category",))
-        elif key in meant or not has_job:
+        alike = [other for other in kept if _may_mean_the_same(text, other)]
+        if alike:
+            value = settled.get(folded(alike[0]), alike[0])
+            yield Doubt(
+                f"Does “{text}” mean the same as “{alike[0]}”?",
+                cell=text,
+                value=value,
+                kinds=("category",),
+            )
+        elif key in settled or not has_job:
             kept.append(text)
 
 
-def _are_alike(one: str, other: str) -> bool:
-    """A word and its translation or initial; not the blood groups A and AB, or stages I and III."""
-    short, long = sorted((one, other), key=len)
+def _may_mean_the_same(first: str, second: str) -> bool:
+    """Detect a word and its translation or initial; but not the blood groups A and AB."""
+    short, long = sorted((first, second), key=len)
     is_word = len(long) > 3 and long.isalpha() and long[1:].islower()
     is_initial = is_word and short.casefold() == long[0].casefold()
-    return is_initial or (len(long) > 1 and meaning(short) == meaning(long))
+    is_translation = len(long) > 1 and meaning(short) == meaning(long)
+    return is_initial or is_translation

@@ -1,9 +1,14 @@
-"""Which of an owner's spare columns may be which of the job's."""
+"""Propose which of an owner's columns is which of the job's, where their names do not tell.
+
+Equal meanings of names or descriptions count first, then similar names, then similar cells.
+"""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 
 from gossipd.inputs.columns import folded, yes_or_no
 from learner.data.tables.files.notation import MOSTLY
@@ -14,86 +19,165 @@ from learner.drafts.proposals.units import conversion
 from learner.drafts.shares import NEAR_SHARE, job_shares
 from learner.job.columns import Column
 
-MOST_PAIRS = 50_000  # that are compared for a guess; among thousands of genes, none would be unique
-CELLS_MARGIN = 0.25  # of a spread
+MAX_COMPARED_PAIRS = 50_000  # for a guess; among thousands of genes, none would be unique
+CELLS_MARGIN = 0.25  # by which the best column's cells must be more alike than the next one's
 
 
-def proposed_names(
+@dataclass(frozen=True, slots=True)
+class Renaming:
+    """The owner's heading for a column of the job. `guess` is the evidence if that is not
+    certain."""
+
+    heading: str
+    guess: str = ""
+
+
+def propose_renamings(
+    columns: Mapping[str, Column],
+    absent: Mapping[str, Column],
+    namesakes: Mapping[str, Candidate],
+    spare: Mapping[str, Candidate],
+) -> dict[str, Renaming]:
+    """Propose headings for the job's columns that are `absent`, or whose namesake means something
+    else.
+
+    `namesakes` are the owner's columns that have a name of the job, by that name. `spare` are those
+    that the job does not read, by heading."""
+    # Two forms may number their boxes differently. Then only the descriptions tell which is which.
+    doubted = {
+        name: column
+        for name, column in columns.items()
+        if name in namesakes and is_described_otherwise(column, namesakes[name])
+    }
+    candidates = [*spare.values(), *(namesakes[name] for name in doubted)]
+    moved = {
+        name: renaming
+        for name, renaming in _match_descriptions(doubted, candidates).items()
+        if renaming.heading != namesakes[name].heading
+    }
+
+    free = dict(spare)
+    for name in moved:
+        free[namesakes[name].heading] = namesakes[name]
+    for renaming in moved.values():
+        free.pop(renaming.heading, None)
+    return moved | _match_absent(absent, free)
+
+
+def is_described_otherwise(column: Column, candidate: Candidate) -> bool:
+    """Return whether both columns have a description, and these differ."""
+    if not column.description or not candidate.entry.description:
+        return False
+    return words.meaning(column.description) != words.meaning(candidate.entry.description)
+
+
+def _match_descriptions(
+    columns: Mapping[str, Column], candidates: Iterable[Candidate]
+) -> dict[str, Renaming]:
+    """Pair columns whose descriptions have the same topic."""
+    by_topic = defaultdict(list)
+    for candidate in candidates:
+        by_topic[words.topic(candidate.entry.description)].append(candidate)
+    scores = {}
+    for name, column in columns.items():
+        for candidate in by_topic[words.topic(column.description)]:
+            is_equal = not is_described_otherwise(column, candidate)
+            scores[name, candidate.heading] = 1.0 if is_equal else words.MIN_SIMILARITY
+    renamings = {}
+    for name, heading in best_pairs(scores, words.MARGIN).items():
+        guess = "" if scores[name, heading] == 1 else "a similar description"
+        renamings[name] = Renaming(heading, guess)
+    return renamings
+
+
+def _match_absent(
     absent: Mapping[str, Column], spare: Mapping[str, Candidate]
-) -> dict[str, tuple[str, str]]:
-    """For some of the `absent` columns a heading, and the evidence if that is a guess."""
-    by_meaning: dict[str, list[str]] = {}
-    for heading, here in spare.items():
-        for text in filter(None, (heading, here.entry.description)):
-            by_meaning.setdefault(words.meaning(text), []).append(heading)
-    equal = {
-        (name, heading): 1.0
-        for name, column in absent.items()
-        for text in filter(None, (name, column.description))
-        for heading in by_meaning.get(words.meaning(text), ())
-    }
-    found = {name: (heading, "") for name, heading in best_pairs(equal, words.MARGIN).items()}
-    for score, margin, evidence in (
-        (_by_name, words.MARGIN, "a similar name"),
-        (_by_cells, CELLS_MARGIN, "only the cells are alike"),
-    ):
-        taken = {heading for heading, _ in found.values()}
-        names, free = [n for n in absent if n not in found], [h for h in spare if h not in taken]
-        if len(names) * len(free) <= MOST_PAIRS:
-            scores = {(n, h): score(n, absent[n], spare[h]) for n in names for h in free}
-            found |= {name: (one, evidence) for name, one in best_pairs(scores, margin).items()}
-    return found
+) -> dict[str, Renaming]:
+    """Pair columns by equal meanings, and guess for the rest."""
+    renamings = _match_equal_meanings(absent, spare)
+    ways_to_guess = (
+        (_name_similarity, words.MARGIN, "a similar name"),
+        (_cell_similarity, CELLS_MARGIN, "only the cells are alike"),
+    )
+    for similarity, margin, guess in ways_to_guess:
+        taken = {renaming.heading for renaming in renamings.values()}
+        names = [name for name in absent if name not in renamings]
+        headings = [heading for heading in spare if heading not in taken]
+        if len(names) * len(headings) > MAX_COMPARED_PAIRS:
+            break
+        scores = {
+            (name, heading): similarity(name, absent[name], spare[heading])
+            for name, heading in itertools.product(names, headings)
+        }
+        for name, heading in best_pairs(scores, margin).items():
+            renamings[name] = Renaming(heading, guess)
+    return renamings
 
 
-def is_described_otherwise(column: Column, here: Candidate) -> bool:
-    """Whether both have a description, and these differ."""
-    both = column.description, here.entry.description
-    return all(both) and words.meaning(both[0]) != words.meaning(both[1])
+def _match_equal_meanings(
+    absent: Mapping[str, Column], spare: Mapping[str, Candidate]
+) -> dict[str, Renaming]:
+    """Pair columns whose names or descriptions mean the same, as 'age' and 'Alter' do."""
+    headings_by_meaning = defaultdict(list)
+    for heading, candidate in spare.items():
+        for text in filter(None, (heading, candidate.entry.description)):
+            headings_by_meaning[words.meaning(text)].append(heading)
+    scores = {}
+    for name, column in absent.items():
+        for text in filter(None, (name, column.description)):
+            for heading in headings_by_meaning[words.meaning(text)]:
+                scores[name, heading] = 1.0
+    return {name: Renaming(heading) for name, heading in best_pairs(scores, words.MARGIN).items()}
 
 
-def moved_names(
-    doubted: Mapping[str, Column], free: Mapping[str, Candidate]
-) -> dict[str, tuple[str, str]]:
-    """As `proposed_names`, by descriptions alone: two forms may number their boxes differently."""
-    by_topic: dict[str, list[Candidate]] = {}
-    for here in free.values():
-        by_topic.setdefault(words.topic(here.entry.description), []).append(here)
-    scores = {
-        (name, here.heading): words.SIMILAR if is_described_otherwise(column, here) else 1.0
-        for name, column in doubted.items()
-        for here in by_topic.get(words.topic(column.description), ())
-    }
-    return {
-        name: (heading, "a similar description" * (scores[name, heading] < 1))
-        for name, heading in best_pairs(scores, words.MARGIN).items()
-    }
-
-
-def _by_name(name: str, column: Column, here: Candidate) -> float:
-    if column.kind == "number" and not column.levels and not len(here.numbers):
+def _name_similarity(name: str, column: Column, candidate: Candidate) -> float:
+    """Score how alike the names and descriptions of two columns are, from 0 to 1."""
+    is_measurement = column.kind == "number" and not column.levels
+    if is_measurement and not len(candidate.numbers):
         return 0.0
-    if words.topic(column.description or name) == words.topic(
-        here.entry.description or here.heading
-    ):
+    job_topic = words.topic(column.description or name)
+    own_topic = words.topic(candidate.entry.description or candidate.heading)
+    if job_topic == own_topic:
         return 1.0
-    pairs = itertools.product((name, column.description), (here.heading, here.entry.description))
-    return max(itertools.starmap(words.similarity, pairs))
+    return max(
+        words.similarity(job_text, own_text)
+        for job_text in (name, column.description)
+        for own_text in (candidate.heading, candidate.entry.description)
+    )
 
 
-def _by_cells(name: str, column: Column, here: Candidate) -> float:
-    """At most 1, and positive if the cells could be those of the job's column."""
-    if column.predict or words.are_different(name, here.heading):
+def _cell_similarity(name: str, column: Column, candidate: Candidate) -> float:
+    """Score the owner's cells: at most 1, and positive if they could be those of the job's
+    column."""
+    if column.predict or words.are_different(name, candidate.heading):
         return 0.0
     if column.kind == "yes/no":
-        if {*map(yes_or_no, here.shares)} != {1, -1} or not column.shares:
-            return 0.0
-        yes = sum(share for text, share in here.shares.items() if yes_or_no(text) == 1)
-        return 1 - abs(yes - job_shares(column)["yes"]) / NEAR_SHARE
-    if values := {*map(folded, listed_values(column))}:
-        own = {*map(folded, here.shares)}
-        known = sum(share for text, share in here.shares.items() if folded(text) in values)
-        return len(own & values) / len(own | values) if known >= MOSTLY and len(own) > 2 else 0.0
-    if column.kind != "number" or 0 < len(here.shares) <= 2:
+        return _answer_similarity(column, candidate.shares)
+    if listed_values(column):
+        return _value_overlap(column, candidate.shares)
+    if column.kind != "number" or len(candidate.shares) in (1, 2):
         return 0.0
-    factor = conversion(here.unit, column.unit) if here.unit and column.unit else 1.0
-    return 1 - here.distance(column, factor) if factor else 0.0
+    factor = conversion(candidate.unit, column.unit) if candidate.unit and column.unit else 1.0
+    if not factor:  # they measure different things
+        return 0.0
+    return 1 - candidate.distance(column, factor)
+
+
+def _answer_similarity(column: Column, shares: Mapping[str, float]) -> float:
+    """Score a yes/no by how near its share of yes is to the job's."""
+    has_yes_and_no = {yes_or_no(text) for text in shares} == {1, -1}
+    if not has_yes_and_no or not column.shares:
+        return 0.0
+    yes_share = sum(share for text, share in shares.items() if yes_or_no(text) == 1)
+    return 1 - abs(yes_share - job_shares(column)["yes"]) / NEAR_SHARE
+
+
+def _value_overlap(column: Column, shares: Mapping[str, float]) -> float:
+    """Return the Jaccard index of both sets of values; 0 if there are only two, or many rows have
+    others."""
+    job_values = {folded(value) for value in listed_values(column)}
+    own_values = {folded(text) for text in shares}
+    known_share = sum(share for text, share in shares.items() if folded(text) in job_values)
+    if known_share < MOSTLY or len(own_values) <= 2:
+        return 0.0
+    return len(own_values & job_values) / len(own_values | job_values)

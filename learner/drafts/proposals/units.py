@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import itertools
 import re
+import shlex
 import unicodedata
 from collections import Counter
+from collections.abc import Sequence
 
-from learner.data.tables.suspicions import FEWEST, middle, other_unit
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+from learner.data.tables import suspicions
+from learner.data.tables.suspicions import middle, other_unit
 from learner.drafts.proposals.candidates import Candidate
 from learner.job.columns import Column
 
+# Metric prefixes, as powers of ten.
 PREFIXES = {"f": -15, "p": -12, "n": -9, "μ": -6, "u": -6, "mc": -6, "m": -3, "c": -2, "d": -1}
 PREFIXES |= {"": 0, "h": 2, "k": 3}
-NOTABLE_SPREADS = 2.0  # half of the owner's rows lie where a fortieth of the job's do
+# A median so many spreads from the job's typical number raises a doubt about the unit.
+NOTABLE_SPREADS = 2.0
 DAY_S = 86_400
-OTHERS = {
+# The spellings of each further unit, with its base unit and how many of that it is.
+NAMED_UNITS = {
     "lb lbs pound pounds": ("g", 453.59237),
     "oz": ("g", 28.349523),
     "gram grams": ("g", 1),
@@ -39,7 +47,8 @@ UNITS: dict[str, tuple[str, float]] = {
     prefix + base: (base, 10.0**power)
     for prefix, power in PREFIXES.items()
     for base in ("g", "l", "m", "mol", "s", "pa", "u", "gy")
-} | {word: unit for words, unit in OTHERS.items() for word in words.split()}
+}
+UNITS |= {word: unit for spellings, unit in NAMED_UNITS.items() for word in spellings.split()}
 # In g/mol, by what a column is called. Urea and haemoglobin have two conventions each.
 MOLAR_MASSES = {
     r"\bchol\b|ch?olest|\b[hl]dl\b": 386.65,
@@ -53,60 +62,119 @@ MOLAR_MASSES = {
 }
 # Tried in place of a unit that one side does not name.
 CONCENTRATIONS = ("mg/dl", "mmol/l", "μmol/l")
-USUAL = (*CONCENTRATIONS, "g/l", "g/dl", "mg/l", "kg", "g", "lb", "m", "cm", "mm", "mmhg", "kpa")
+USUAL_UNITS = (
+    *CONCENTRATIONS,
+    "g/l",
+    "g/dl",
+    "mg/l",
+    "kg",
+    "g",
+    "lb",
+    "m",
+    "cm",
+    "mm",
+    "mmhg",
+    "kpa",
+)
 
 
-def proposed_factor(name: str, column: Column, here: Candidate) -> tuple[float | None, str]:
-    """The factor for the owner's numbers, None if they need none or none is known; and the evidence
-    if it is a guess."""
-    if column.kind != "number" or not len(here.numbers):
+def propose_factor(name: str, column: Column, candidate: Candidate) -> tuple[float | None, str]:
+    """Return the factor for the owner's numbers, and the evidence if it is a guess.
+
+    The factor is None if they need none, or if none is known."""
+    if column.kind != "number" or not len(candidate.numbers):
         return None, ""
-    about = f"{name} {column.description} {here.heading} {here.entry.description}"
-    about = about.casefold().replace("_", " ")
-    masses = [mass for pattern, mass in MOLAR_MASSES.items() if re.search(pattern, about)]
-    mass = masses[0] if len(masses) == 1 else 0.0
-    if here.unit and column.unit:
-        is_same = here.unit.casefold() == column.unit.casefold()
-        factor = None if is_same else conversion(here.unit, column.unit, mass)
-        # A factor ends the check's question, so the numbers must agree with it.
-        return (factor if factor and not other_unit(here.numbers * factor, column) else None), ""
-    if not other_unit(here.numbers, column):
+    molar_mass = _molar_mass(
+        f"{name} {column.description} {candidate.heading} {candidate.entry.description}"
+    )
+    if not candidate.unit or not column.unit:
+        return _guess_factor(column, candidate, molar_mass)
+    if candidate.unit.casefold() == column.unit.casefold():
         return None, ""
-    tried = USUAL if here.unit or column.unit else CONCENTRATIONS if mass else ()
-    fitting = {
-        factor: f"the numbers fit from {own} to {jobs}"
-        for own in ([here.unit] if here.unit else tried)
-        for jobs in ([column.unit] if column.unit else tried)
-        if (factor := conversion(own, jobs, mass)) and here.distance(column, factor) < 1
-    }
-    return next(iter(fitting.items())) if len(fitting) == 1 else (None, "")
+    factor = conversion(candidate.unit, column.unit, molar_mass)
+    # With a factor, the check no longer asks about the unit. So the numbers must agree with it.
+    if not factor or other_unit(candidate.numbers * factor, column):
+        return None, ""
+    return factor, ""
 
 
-def doubted_unit(column: Column, here: Candidate) -> str:
-    """Why numbers for which no factor is known may need one, or ''."""
-    if column.kind != "number" or not len(here.numbers):
-        return ""
-    if here.unit and column.unit:
-        is_same = conversion(here.unit, column.unit) == 1
-        return "" if is_same else f"in {here.unit} here, in {column.unit} in the job"
-    if len(here.numbers) < FEWEST or column.log_around or column.levels or column.predict:
-        return ""
-    median, typical = middle(here.numbers, column)
-    if not 0 < NOTABLE_SPREADS * column.spread < abs(median - typical):
-        return ""
-    own = f"{median:.3g} {here.unit}".strip()
-    return f"about {own} here, {typical:g} ± {column.spread:g} in the job"
+def _molar_mass(names: str) -> float:
+    """Return the molar mass of the one substance that a column's names mention, or 0."""
+    text = names.casefold().replace("_", " ")
+    masses = [mass for pattern, mass in MOLAR_MASSES.items() if re.search(pattern, text)]
+    return masses[0] if len(masses) == 1 else 0.0
 
 
-def conversion(own: str, jobs: str, molar_mass: float = 0.0) -> float | None:
-    """The factor from one unit to another; None if they measure different things."""
-    powers, factor = Counter[str](), 1.0
-    for unit, side in ((own, 1), (jobs, -1)):
-        for place, part in enumerate(unicodedata.normalize("NFKC", unit).casefold().split("/")):
-            base, size = UNITS.get(part.strip(), (part.strip(), 1.0))
-            if base == "mol" and molar_mass:
-                base, size = "g", size * molar_mass
-            power = -side if place else side
-            powers[base] += power
-            factor *= size**power
-    return None if any(powers.values()) else float(f"{factor:.6g}")
+def _guess_factor(
+    column: Column, candidate: Candidate, molar_mass: float
+) -> tuple[float | None, str]:
+    """Try usual units where none is named. Returns the factor and its evidence if just one fits."""
+    if not other_unit(candidate.numbers, column):  # the numbers are like the job's already
+        return None, ""
+    possible_units: Sequence[str] = ()
+    if candidate.unit or column.unit:
+        possible_units = USUAL_UNITS
+    elif molar_mass:
+        possible_units = CONCENTRATIONS
+    own_units = [candidate.unit] if candidate.unit else possible_units
+    job_units = [column.unit] if column.unit else possible_units
+    evidence_by_factor = {}
+    for own_unit, job_unit in itertools.product(own_units, job_units):
+        factor = conversion(own_unit, job_unit, molar_mass)
+        if factor and candidate.distance(column, factor) < 1:
+            evidence_by_factor[factor] = f"the numbers fit from {own_unit} to {job_unit}"
+    if len(evidence_by_factor) != 1:
+        return None, ""
+    return evidence_by_factor.popitem()
+
+
+def unit_doubt(name: str, column: Column, candidate: Candidate) -> Message:
+    """Say why numbers for which no factor is known may need one, if there is a reason."""
+    if column.kind != "number" or not len(candidate.numbers):
+        return NO_MESSAGE
+    if candidate.unit and column.unit:
+        if conversion(candidate.unit, column.unit) == 1:
+            return NO_MESSAGE
+        both = f"in {candidate.unit} here, in {column.unit}"
+    else:
+        is_plain_input = column.spread > 0 and not (
+            column.log_around or column.levels or column.predict
+        )
+        if not is_plain_input or len(candidate.numbers) < suspicions.FEWEST:
+            return NO_MESSAGE
+        median, typical = middle(candidate.numbers, column)
+        if abs(median - typical) <= NOTABLE_SPREADS * column.spread:
+            return NO_MESSAGE
+        own_median = f"{median:.3g} {candidate.unit}".strip()
+        both = f"about {own_median} here, {typical:g} ± {column.spread:g}"
+    argument = shlex.quote(f"{name}=NUMBER")
+    remedy = Remedy(
+        f"for another unit give --factor {argument}, with 1 if yours is right",
+        page="for another unit enter a factor, with 1 if yours is right",
+    )
+    return Message(f"{both} in the job", remedy, page=f"{both} in the study")
+
+
+def conversion(own_unit: str, job_unit: str, molar_mass: float = 0.0) -> float | None:
+    """Return the factor from one unit to another; None if they measure different things."""
+    own_size, own_dimensions = _in_base_units(own_unit, molar_mass)
+    job_size, job_dimensions = _in_base_units(job_unit, molar_mass)
+    if own_dimensions != job_dimensions:
+        return None
+    return float(f"{own_size / job_size:.6g}")
+
+
+def _in_base_units(unit: str, molar_mass: float) -> tuple[float, Counter[str]]:
+    """Split a unit into a size and powers of base units: mg/dl is 0.01 and {g: 1, l: -1}."""
+    total_size = 1.0
+    dimensions = Counter[str]()
+    parts = [part.strip() for part in unicodedata.normalize("NFKC", unit).casefold().split("/")]
+    for place, part in enumerate(parts):
+        base, size = UNITS.get(part, (part, 1.0))
+        if base == "mol" and molar_mass:
+            base = "g"
+            size *= molar_mass
+        power = 1 if place == 0 else -1
+        dimensions[base] += power
+        total_size *= size**power
+    return total_size, dimensions

@@ -1,89 +1,134 @@
-"""Which of an owner's values may be which of the job's."""
+"""Propose which of an owner's values is which of the job's.
+
+Words and labels count first, then equal codes. What is left may be guessed from the order of the
+codes or from the shares. Throughout, `pairs` has the owner's text for each value of the job.
+"""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
-from gossipd.inputs.columns import folded, number, yes_or_no
+from gossipd.inputs.columns import number
+from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.forms import for_column
 from learner.data.tables.suspicions import is_other_coding
 from learner.data.tables.value_labels import by_labels
-from learner.drafts.codebook import listed_values
+from learner.drafts.codebook import listed_values, read_as_listed_value
 from learner.drafts.proposals import words
 from learner.drafts.proposals.candidates import Candidate, best_pairs, shares_in
 from learner.drafts.shares import FAR_SHARE, NEAR_SHARE, job_shares
-from learner.job.columns import YES_OR_NO, Column
+from learner.job.columns import Column
 
 
-def proposed_values(column: Column, here: Candidate) -> tuple[dict[str, str], str]:
-    """The owner's words by the job's values, {} if none needs another; and the evidence if that is
-    a guess."""
+def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str], str]:
+    """Return the pairs, and the evidence if they are a guess. They are {} if nothing would
+    change."""
     values = listed_values(column)
-    if not values or not here.shares or column.exact:
+    if not values or not candidate.shares or column.exact:
         return {}, ""
-    cells = for_column(here.cells, column)[0]
-    if by_labels(here.cells, column, ()) is not None:
-        if here.cells.legend or all(_read_as(text, column) for text in shares_in(cells)):
-            return {}, ""
-        cells = here.cells
+    cells = _cells_to_match(column, candidate)
+    if cells is None:
+        return {}, ""
     shares = shares_in(cells)
-    labels = here.entry.labels if cells.coded is None else {}
-    jobs = {value: column.labels.get(value, value) for value in values}
-    owns = {text: labels.get(text, text) for text in shares}
-    read = {text: _read_as(text, column) for text in shares}
-    codes = [sorted(n for one in texts if (n := number(one)) is not None) for texts in (owns, jobs)]
-    are_shifted = is_other_coding(*codes) and len(codes[0]) == len(owns) == len(jobs)
-    # The 1 beside a 2 need not be yes, nor the f beside an m be no.
-    is_doubted = are_shifted or (column.kind == "yes/no" and len(owns) == 2 and "" in read.values())
+    codebook_labels = (
+        candidate.entry.labels if cells.coded is None else {}
+    )  # else the cells are labels
+    job_labels = {value: column.labels.get(value, value) for value in values}
+    own_labels = {text: codebook_labels.get(text, text) for text in shares}
+    pairs, guess = _pair_by_words(job_labels, own_labels)
 
-    found, evidence = _by_words(jobs, owns)
-    if not is_doubted:
-        found = {v: text for text, v in read.items() if v and text not in found.values()} | found
-    rest = {text: share for text, share in shares.items() if text not in found.values()}
-    lacking = [value for value in values if value not in found]
-    are_counts = column.kind == "number" and len(codes[0]) == len(owns) and not are_shifted
-    if sum(rest.values()) > 1 - MOSTLY and not column.predict and not are_counts:
-        if are_shifted and len(values) > 2 and not found:
-            in_order = (sorted(texts, key=lambda one: number(one) or 0.0) for texts in (jobs, owns))
-            found, evidence = dict(zip(*in_order, strict=True)), "the order of the codes"
-        elif alike := _by_shares(column, lacking, rest):
-            found, evidence = found | alike, "the shares of the values"
-    if all(read[text] == value for value, text in found.items()):
+    # A text keeps the value as which it is read anyway, unless the whole coding seems to differ:
+    # the 1 beside a 2 need not be yes, nor the f beside an m be no.
+    read_as = {text: read_as_listed_value(text, column) for text in shares}
+    are_shifted = _are_shifted_codes(list(shares), values)
+    is_half_an_answer = column.kind == "yes/no" and len(shares) == 2 and "" in read_as.values()
+    if not are_shifted and not is_half_an_answer:
+        unchanged = {
+            value: text for text, value in read_as.items() if value and text not in pairs.values()
+        }
+        pairs = unchanged | pairs
+
+    unpaired_shares = {text: share for text, share in shares.items() if text not in pairs.values()}
+    unpaired_values = [value for value in values if value not in pairs]
+    are_many_unpaired = sum(unpaired_shares.values()) > 1 - MOSTLY
+    are_numbers = all(number(text) is not None for text in shares)
+    are_counts = column.kind == "number" and are_numbers and not are_shifted
+    if are_many_unpaired and not column.predict and not are_counts:
+        if are_shifted and len(values) > 2 and not pairs:
+            pairs = dict(zip(_in_numeric_order(values), _in_numeric_order(shares), strict=True))
+            guess = "the order of the codes"
+        elif by_shares := _pair_by_shares(column, unpaired_values, unpaired_shares):
+            pairs |= by_shares
+            guess = "the shares of the values"
+
+    if all(read_as[text] == value for value, text in pairs.items()):
         return {}, ""
-    return {value: found[value] for value in values if value in found}, evidence
+    return {value: pairs[value] for value in values if value in pairs}, guess
 
 
-def _read_as(text: str, column: Column) -> str:
-    """The job's value that a cell is without any setting, or ''."""
-    if column.kind == "yes/no":
-        return YES_OR_NO[said > 0] if (said := yes_or_no(text)) else ""
-    return {folded(value): value for value in listed_values(column)}.get(folded(text), "")
+def _cells_to_match(column: Column, candidate: Candidate) -> Cells | None:
+    """Return the cells as training reads them; None if the job's labels match them already."""
+    cells, _ = for_column(candidate.cells, column)
+    has_job_labels = by_labels(candidate.cells, column, ()) is not None
+    if not has_job_labels:
+        return cells
+    file_has_labels = bool(candidate.cells.legend)
+    if file_has_labels or all(read_as_listed_value(text, column) for text in shares_in(cells)):
+        return None
+    return candidate.cells  # only some texts are labels, so all are matched as they are written
 
 
-def _by_words(jobs: Mapping[str, str], owns: Mapping[str, str]) -> tuple[dict[str, str], str]:
-    """Pairs of values whose words say the same. A bare number says nothing."""
-    pairs = [(value, text) for value in jobs for text in owns if number(owns[text]) is None]
-    equal = {(v, t): 1.0 for v, t in pairs if words.meaning(jobs[v]) == words.meaning(owns[t])}
-    found = best_pairs(equal, words.MARGIN)
-    free = [
-        (value, text) for value, text in pairs if value not in found and text not in found.values()
-    ]
-    similar = best_pairs(
-        {(v, t): words.similarity(jobs[v], owns[t]) for v, t in free}, words.MARGIN
-    )
-    return found | similar, "similar words" * bool(similar)
+def _are_shifted_codes(own_texts: Sequence[str], job_values: Sequence[str]) -> bool:
+    """Return whether both sides number the same answers differently, as 1 to 4 beside 0 to 3."""
+    own_codes = sorted(code for code in map(number, own_texts) if code is not None)
+    job_codes = sorted(code for code in map(number, job_values) if code is not None)
+    are_all_codes = len(own_codes) == len(own_texts) == len(job_values)
+    return are_all_codes and is_other_coding(own_codes, job_codes)
 
 
-def _by_shares(column: Column, values: list[str], own: Mapping[str, float]) -> dict[str, str]:
-    """Pairs by their shares, if these are near each other and tell the values apart."""
-    if not (shares := job_shares(column)) or len(values) != len(own):
+def _in_numeric_order(codes: Iterable[str]) -> list[str]:
+    return sorted(codes, key=lambda code: number(code) or 0.0)
+
+
+def _pair_by_words(
+    job_labels: Mapping[str, str], own_labels: Mapping[str, str]
+) -> tuple[dict[str, str], str]:
+    """Pair values whose labels mean the same or, as a guess, are spelled alike."""
+    # A bare number says nothing.
+    worded = [text for text, label in own_labels.items() if number(label) is None]
+    equal_scores = {}
+    for value, text in itertools.product(job_labels, worded):
+        if words.meaning(job_labels[value]) == words.meaning(own_labels[text]):
+            equal_scores[value, text] = 1.0
+    pairs = best_pairs(equal_scores, words.MARGIN)
+
+    similar_scores = {}
+    for value, text in itertools.product(job_labels, worded):
+        if value not in pairs and text not in pairs.values():
+            similar_scores[value, text] = words.similarity(job_labels[value], own_labels[text])
+    if similar := best_pairs(similar_scores, words.MARGIN):
+        return pairs | similar, "similar words"
+    return pairs, ""
+
+
+def _pair_by_shares(
+    column: Column, values: Sequence[str], own_shares: Mapping[str, float]
+) -> dict[str, str]:
+    """Pair values from the rarest to the most frequent; {} unless the shares leave no doubt."""
+    expected = job_shares(column)
+    if not expected or len(values) != len(own_shares):
         return {}
-    values, texts = sorted(values, key=shares.__getitem__), sorted(own, key=own.__getitem__)
-    found = dict(zip(values, texts, strict=True))
-    are_apart = all(shares[b] - shares[a] > FAR_SHARE for a, b in itertools.pairwise(values))
-    are_near = all(abs(shares[value] - own[text]) <= NEAR_SHARE for value, text in found.items())
-    named = column.labels or {value: value for value in column.values}
-    do_differ = any(words.are_different(named.get(v, ""), text) for v, text in found.items())
-    return found if are_apart and are_near and not do_differ else {}
+    values = sorted(values, key=lambda value: expected[value])
+    for rarer, commoner in itertools.pairwise(values):
+        if expected[commoner] - expected[rarer] <= FAR_SHARE:
+            return {}  # their order may be chance
+    texts = sorted(own_shares, key=lambda text: own_shares[text])
+    pairs = dict(zip(values, texts, strict=True))
+    labels = column.labels or {value: value for value in column.values}
+    for value, text in pairs.items():
+        is_near = abs(expected[value] - own_shares[text]) <= NEAR_SHARE
+        if not is_near or words.are_different(labels.get(value, ""), text):
+            return {}
+    return pairs

@@ -31,43 +31,55 @@ SYNONYMS = (
     "left links gauche izquierda sinistra",
     "right rechts droite derecha destra",
 )
+# Each known word, with the first word of its line.
 MEANINGS = {
     **dict.fromkeys(YES, "yes"),
     **dict.fromkeys(NO, "no"),
     **{word: line.split()[0] for line in SYNONYMS for word in line.split()},
 }
-SIMILAR, MARGIN = 0.75, 0.05  # of difflib's ratio: three letters of four are the same
-SHORTEST = 4  # letters of an abbreviation
-SPELLING = str.maketrans("kzy", "cci")
-SIGNS = re.compile(r"[\d<>≤≥+]+|^-|-$")
+MIN_SIMILARITY = 0.75  # of difflib's ratio: three letters of four are the same
+MARGIN = 0.05  # by which the best word must be more similar than the next
+MIN_ABBREVIATION_LETTERS = 4
+UNIFIED_SPELLING = str.maketrans("kzy", "cci")  # Kalzium becomes calcium
+NUMBERS_AND_SIGNS = re.compile(r"[\d<>≤≥+]+|^-|-$")
+SEPARATORS_AND_ACCENTS = re.compile(r"[\s_?:()\u0300-\u036f]")
 
 
 @functools.lru_cache(maxsize=4096)
 def meaning(text: str) -> str:
-    """Equal for 'Größe (cm)' and 'height', but not for '<5' and '>5', or for 1.5 and 15."""
-    text = BRACKETS.sub("", text) if unit_in(text) else text
-    letters = re.sub(r"[\s_?:()\u0300-\u036f]", "", unicodedata.normalize("NFKD", text.casefold()))
+    """Reduce a text to a key that is equal for texts which say the same.
+
+    It is equal for 'Größe (cm)' and 'height', but not for '<5' and '>5', or for 1.5 and 15."""
+    if unit_in(text):
+        text = BRACKETS.sub("", text)
+    letters = SEPARATORS_AND_ACCENTS.sub("", unicodedata.normalize("NFKD", text.casefold()))
     return MEANINGS.get(letters, letters)
 
 
 def topic(description: str) -> str:
-    """The `meaning` of a description; of a checkbox, 'Comorbidity: COPD', that of its choice."""
+    """Return the `meaning` of a description. Of a checkbox's 'Comorbidity: COPD', only COPD
+    counts."""
     return meaning(description.rpartition(": ")[2])
 
 
-def are_different(one: str, other: str) -> bool:
-    """Whether both words are known, and do not mean the same."""
-    first, second = meaning(one), meaning(other)
-    return first != second and first in MEANINGS and second in MEANINGS
+def are_different(first: str, second: str) -> bool:
+    """Return whether both words are known, and do not mean the same."""
+    are_known = meaning(first) in MEANINGS and meaning(second) in MEANINGS
+    return are_known and meaning(first) != meaning(second)
 
 
-def similarity(one: str, other: str) -> float:
-    """From SIMILAR to 1 for other spellings and abbreviations, else 0. Numbers must be equal: day 1
-    is not day 2. Nor is a word that with a prefix: atypical is not typical."""
-    short, long = sorted((meaning(text).translate(SPELLING) for text in (one, other)), key=len)
-    if len(short) < SHORTEST or SIGNS.findall(short) != SIGNS.findall(long):
+def similarity(first: str, second: str) -> float:
+    """Score other spellings and abbreviations from MIN_SIMILARITY to 1, and all else as 0."""
+    spellings = [meaning(text).translate(UNIFIED_SPELLING) for text in (first, second)]
+    short, long = sorted(spellings, key=len)
+    if len(short) < MIN_ABBREVIATION_LETTERS or are_different(first, second):
         return 0.0
-    if are_different(one, other) or short[0] != long[0]:
-        return 0.0
+    if NUMBERS_AND_SIGNS.findall(short) != NUMBERS_AND_SIGNS.findall(long):
+        return 0.0  # day 1 is not day 2
+    if short[0] != long[0]:
+        return 0.0  # atypical is not typical
     ratio = difflib.SequenceMatcher(None, short, long).ratio()
-    return ratio if ratio >= SIMILAR else SIMILAR * long.startswith(short)
+    if ratio >= MIN_SIMILARITY:
+        return ratio
+    is_abbreviation = long.startswith(short)
+    return MIN_SIMILARITY if is_abbreviation else 0.0

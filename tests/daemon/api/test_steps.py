@@ -19,12 +19,12 @@ from daemon.config.remembered import recall, remember, remember_also
 from daemon.control.errors import RpcError
 from daemon.page.steps.answer import beside_answer
 from daemon.page.steps.state import Steps
-from daemon.page.steps.wording import COMMAND, field_of, for_page
 from daemon.previews import preview
 from daemon.study.extension import study_run
 from learner import programs
 from learner.data.tables.picture_paths import Finder
 
+COMMAND = r"gossipctl\b|gossipd (?:init|start|data|manual)\b|(?<![\w-])--[a-z]{3}"
 STUDY = {"outcome": "disease", "title": "Hearts", "sites": ["North", "South", "West"]}
 ILL = {"disease": {"heading": "Spalte 4", "values": {"yes": "K", "no": "G"}}}
 
@@ -416,15 +416,13 @@ def test_an_uploaded_table_names_only_files_of_its_upload(tmp_path, monkeypatch)
     assert Finder(folder.parents[1]).path(str(outside)) == str(outside)
 
 
-@pytest.mark.parametrize(
-    ("text", "shown", "at"),
-    [
-        (f"/home/a b/uploads/{'a' * 32}/w.csv: is empty", "w.csv: is empty", ""),
-        ("It is away; see: gossipctl status. Ask it.", "It is away. Ask it.", ""),
-        ("a date; give --column 'a b=left out'", "a date; set its kind to “left out”", "kinds"),
-        ("F = f; init --column sex=codes keeps them apart", "F = f (read as one value)", "kinds"),
-        ("only --unknown helps", "only --unknown helps", ""),
-    ],
-)
-def test_a_message_keeps_its_finding_and_gets_the_remedy_of_the_page(text, shown, at):
-    assert (for_page(text), field_of(text, "")) == (shown, at)
+async def test_a_file_that_cannot_be_read_names_the_input_that_helps(peers):
+    async with peers(certified=True) as start:
+        a = await start("a")
+        file = (await choose(a, "dose\till\n1,234\tyes\n2,345\tno\n"))["file"]
+        assert file["field"] == "decimal"
+        assert (
+            file["problem"]
+            == "ward.csv: your file has numbers such as 1,234, which may mean 1234 or"
+            " have decimal places; choose the decimal mark"
+        )

@@ -35,7 +35,7 @@ def test_the_edge_of_a_picture_is_read_or_counted(tmp_path, make):
     assert not torch.equal(*encoder.prepared_by(4).prepare([plain, marked]))
     assert torch.equal(*encoder.prepared_by(3).prepare([plain, marked]))
     plain.save(file := tmp_path / "wide.png")
-    unread.of_pictures(account := Account(), [file], base, 3)
+    unread.add_cropped_edges(account := Account(), [file], base, 3)
     assert 48 <= int(re.search(r"about (\d+) %", account.lines()[1])[1]) <= 63
 
 
@@ -52,5 +52,7 @@ def test_a_long_text_is_the_mean_of_its_windows(tmp_path):
 def test_what_is_beyond_the_limit_is_counted(tmp_path):
     storage.find(base := tiny_bases.of_bert(tmp_path), [tmp_path])
     assert Encoder.of(tmp_path).cut(["a " * 62, "a"]) == Cut(32, 1, 0.5)
-    unread.of_texts(account := Account(), {"letter": of_texts(["a " * 16382, "b " * 99])}, base)
+    unread.add_cut_texts(
+        account := Account(), {"letter": of_texts(["a " * 16382, "b " * 99])}, base
+    )
     assert "letter: 1 text is cut after 8,192 tokens, and the last 50 %" in account.lines()[1]

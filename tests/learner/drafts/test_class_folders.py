@@ -3,7 +3,7 @@
 import pytest
 from PIL import Image
 
-from learner.drafts.class_folders import NAMES_A_PERSON
+from learner.drafts.class_folders import LOOKS_LIKE_AN_ID, NAMES_A_PATIENT
 from learner.drafts.drafted_job import draft_job
 from learner.drafts.pictures_report import describe
 from learner.errors import LearnerError
@@ -24,13 +24,13 @@ def drafted(folder, **wishes):
 
 
 @pytest.mark.parametrize(
-    ("names", "count"), [(PEOPLE, 10), ([*"abcde"], 2), (["ill", "well", "Doe_19500412"], 10)]
+    ("names", "count"), [(["sub-01", "sub-02"], 2), (["ill", "well", "Doe_19500412"], 10)]
 )
 def test_they_are_refused_unless_the_owner_names_them_as_classes(tmp_path, names, count):
     write(tmp_path, names, count)
     with pytest.raises(LearnerError, match=r"seem to be patients.*--classes"):
         drafted(tmp_path)
-    assert "seem to be patients" in str(describe(tmp_path))
+    assert "seem to be patients" in str(describe(tmp_path).lines())
     assert names[-1] in drafted(tmp_path, classes=names)
 
 
@@ -56,6 +56,18 @@ def test_dicom_shows_that_a_folder_is_one_patient(tmp_path):
 
 
 def test_which_names_look_like_a_person():
-    people = ["DOE^JANE", "Doe 12.4.1950", "1950-04-12 Doe", "4711081", "P017", "sub-01", "Case 7"]
-    classes = ["0", "grade_3", "COVID-19", "p53", "2019", "patchy", "subtype2", "T1-2"]
-    assert [name for name in people + classes if NAMES_A_PERSON.search(name)] == people
+    people = ["DOE^JANE", "Doe 12.4.1950", "1950-04-12 Doe", "sub-01", "Patient 3"]
+    ids = ["4711081", "P017", "Case 7", "n01440764", "pT1", "2024-03-01"]
+    classes = ["0", "grade_3", "COVID-19", "p53", "2019", "patchy", "subtype2", "T1-2", "10^3"]
+    assert [name for name in people + ids + classes if NAMES_A_PATIENT.search(name)] == people
+    assert [name for name in ids + classes if LOOKS_LIKE_AN_ID.search(name)] == ids
+
+
+@pytest.mark.parametrize(
+    ("names", "count"), [(PEOPLE, 10), ([*"abcde"], 2), (["n01440764", "n02102040"], 10)]
+)
+def test_signs_that_classes_have_too_are_a_warning(tmp_path, names, count):
+    write(tmp_path, names, count)
+    notes = []
+    assert names[-1] in drafted(tmp_path, say=notes.append)
+    assert notes[0].startswith("warning: the folders may be patients")

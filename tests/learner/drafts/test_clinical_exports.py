@@ -15,9 +15,9 @@ from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, inputs, samples
 from learner.data.tables.source import by_columns
+from learner.drafts.column_draft import as_toml
 from learner.drafts.columns import drafted_columns
-from learner.drafts.drafting import as_toml
-from learner.drafts.kinds import _number
+from learner.drafts.measurements import draft_number
 from learner.job import columns
 from learner.job.choices import Choices
 from learner.job.columns import Column, OwnTable
@@ -215,13 +215,12 @@ def test_a_founder_without_censoring_can_have_a_partner_with_it(site):
 @pytest.mark.parametrize("copy", [cycle("died", "seen"), cycle(*range(20))])
 def test_a_copy_of_the_event_is_noticed_among_many_status_codes(site, copy):
     site.write(y=cycle(0, 1, 0, 2, 0, 3), days=DAYS, x=copy).draft(time="days", events=["0"])
-    assert "nearly tells y" in site.drafts["x"].why
+    assert "nearly tells y" in str(site.drafts["x"].remarks)
 
 
-def test_an_input_with_values_only_in_dropped_rows_stops_the_draft(site):
-    with pytest.raises(Unclear, match=r"empty in every usable row.*--column 'x=left out'"):
-        site.write(y=cycle(0, 1, ""), x=cycle("", "", 7.5)).draft()
-    assert site.draft(kinds={"x": "left out"})["x"].kind == "left out"
+def test_an_input_with_values_only_in_dropped_rows_is_left_out(site):
+    assert site.write(y=cycle(0, 1, ""), x=cycle("", "", 7.5)).draft()["x"].kind == "left out"
+    assert site.drafts["x"].is_warning
 
 
 def test_a_job_without_the_new_keys_reads_as_before(site):
@@ -332,8 +331,8 @@ def test_nil_is_a_value_whatever_the_other_rows_have(site):
 
 def test_a_list_has_no_label_for_a_remark_or_a_missing_value(site):
     site.write(y=every(ROWS, "Mass; call Mrs Smith", cycle("Edema|Mass", "Mass", "not done")))
-    with pytest.raises(Unclear, match="only one row has call Mrs Smith"):
-        site.draft()
+    assert "call Mrs Smith" not in site.draft()
+    assert not site.fit().problems
     assert "not done" not in site.draft(classes=["call Mrs Smith"])
     assert samples(site.fit()).rows_without_target == ROWS // 3
 
@@ -349,7 +348,7 @@ def test_a_code_for_no_death_is_no_follow_up(site):
     site.draft(time="death", censored_at="last")
     assert samples(site.fit()).y[:, 0].tolist() == DAYS[1:]
     site.write(death=DAYS, last=every(8, 9999, DAYS)).draft(time="death", censored_at="last")
-    assert "--missing last=9999" in site.drafts["last"].why
+    assert "--missing last=9999" in str(site.drafts["last"].remarks)
 
 
 @pytest.mark.parametrize("never", ["9999-12-31", "1900-01-01"])
@@ -373,7 +372,7 @@ def test_a_missing_date_is_named_as_it_is_written(site, code):
 
 def test_a_likely_code_for_missing_is_a_warning(site):
     site.write(weight=every(9, 999, AMOUNTS)).draft()
-    assert site.drafts["weight"].why.startswith("WARNING: 999 (14 rows)")
+    assert "# WARNING: 999 (14 rows)" in as_toml(site.drafts)
 
 
 def test_redcaps_own_columns_are_no_inputs(site):
@@ -386,8 +385,8 @@ def test_redcaps_own_columns_are_no_inputs(site):
 def test_a_patients_rows_are_to_be_joined(site):
     ids = [n // 2 for n in range(ROWS)]
     site.write(record_id=ids, y=cycle(0, "", 1, ""), bmi=every(2, "", AMOUNTS))
-    with pytest.raises(Unclear, match="several rows, join them"):
-        site.draft()
+    assert site.draft()["bmi"].kind == "left out"
+    assert "several rows, join them" in str(site.drafts["bmi"].why)
     assert site.draft(kinds={"bmi": "left out"})["record_id"].kind == "group"
 
 
@@ -413,5 +412,5 @@ def test_an_ambiguous_date_is_quoted_to_the_owner_and_not_in_the_job(site):
 
 @pytest.mark.parametrize("name", ["MRN", "Fallnummer", "Patient", "costs"])
 def test_the_numbers_of_patients_are_no_input(name):
-    drafted = _number(name, 1e6 + numpy.arange(200.0) ** 2, "")
+    drafted = draft_number(name, 1e6 + numpy.arange(200.0) ** 2, "")
     assert drafted.column.kind == ("number" if name == "costs" else "left out")

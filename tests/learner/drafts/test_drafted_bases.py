@@ -18,6 +18,7 @@ from learner.drafts.check import check
 from learner.drafts.drafted_job import draft_job
 from learner.drafts.exchange import masked_exchange
 from learner.drafts.languages import is_english, is_prose
+from learner.drafts.options import DEFAULT_BASE
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_toml
@@ -66,7 +67,7 @@ def stripes(folder, count=3, classes=("across", "down")):
     return f"folder:{folder / 'scans'}"
 
 
-def drafted(source, base=bases.DEFAULT, **wishes):
+def drafted(source, base=DEFAULT_BASE, **wishes):
     said = []
     predict = ["team"] * source.startswith("csv")
     text = draft_job(source, predict, "", OwnTable(), 2, base=base, say=said.append, **wishes)
@@ -246,7 +247,7 @@ def test_a_real_base_understands_words_that_training_has_not_seen(tmp_path, hub)
 
 @pytest.mark.parametrize(
     ("data", "base"),
-    [(stripes, bases.DEFAULT), (stripes, "none"), (tickets, bases.DEFAULT), (tickets, "none")],
+    [(stripes, DEFAULT_BASE), (stripes, "none"), (tickets, DEFAULT_BASE), (tickets, "none")],
 )
 def test_a_draft_with_secure_aggregation_needs_all_its_owners(tmp_path, asked, data, base):
     source = data(tmp_path)

@@ -5,7 +5,9 @@ import pytest
 from learner.data.tables.files.notation import Unclear
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
-from learner.drafts.drafting import as_toml, draft, figures
+from learner.drafts.column_draft import as_toml
+from learner.drafts.drafting import draft
+from learner.drafts.rare_values import figures
 from learner.job import columns
 
 
@@ -69,8 +71,8 @@ def test_what_few_patients_have_stays_with_their_owner(table):
     found = draft(table(**makers), ["y"])
     assert found["ward"].column.values == ("open",)
     assert (found["dose"].column.typical, found["dose"].column.spread) == (0, 0)
-    assert "fewer than 10 groups have a value" in found["dose"].why
-    allowed = draft(table(**makers), ["y"], fewest=9)
+    assert "fewer than 10 groups have a value" in str(found["dose"].remarks)
+    allowed = draft(table(**makers), ["y"], least=9)
     assert allowed["ward"].column.values == ("open", "secret")
     assert allowed["dose"].column.typical == 720
 

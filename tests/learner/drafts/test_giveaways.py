@@ -7,7 +7,6 @@ import pytest
 
 from learner.data.tables.source import opened
 from learner.drafts.columns import drafted_columns
-from learner.drafts.outcomes import WARNING
 from learner.job.choices import Choices
 from learner.job.columns import OwnTable
 
@@ -30,8 +29,7 @@ def warnings(tmp_path):
         found = drafted_columns(
             table, [predict], "", OwnTable(), least=10, time=time, choices=Choices(dates)
         )
-        whys = {name: one.why for name, one in found.items()}
-        return {name: why for name, why in whys.items() if why.startswith(WARNING)}
+        return {name: str(drafted.remarks) for name, drafted in found.items() if drafted.is_warning}
 
     return of
 

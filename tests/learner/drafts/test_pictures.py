@@ -1,6 +1,7 @@
 """Pictures from the draft to the answers: in tables, at other sites, and what is refused."""
 
 import json
+import re
 from dataclasses import replace
 
 import numpy
@@ -153,12 +154,15 @@ def test_pictures_that_are_not_found_are_counted():
         ("jpg", "not found"),
     ],
 )
-def test_a_table_is_not_drafted_without_its_files(ending, why):
+def test_files_that_cannot_be_read_are_left_out_unless_a_base_is_named(ending, why):
     ages = [40 + n % 13 for n in ROWS]
     source = table(file=[f"a{n}.{ending}" for n in ROWS], age=ages, label=CLASSES)
     with pytest.raises(LearnerError, match=why):
-        drafted(source, "label", base="")
-    assert drafted(source, "label", base="none").data.columns["file"]["kind"] == "left out"
+        drafted(source, "label")
+    notes = []
+    job = drafted(source, "label", base="", say=notes.append)
+    assert re.search(why, " ".join(notes))
+    assert job.data.columns["file"]["kind"] == "left out"
 
 
 @pytest.mark.parametrize(
@@ -179,7 +183,9 @@ def test_masks_are_refused(tmp_path, name):
     source = noise(tmp_path / "scans", 0, 3, name=name)
     with pytest.raises(LearnerError, match=r"segmentation.*training script"):
         drafted(source)
-    assert not checked(source, None)[0]
+    fits, text = checked(source, None)
+    assert fits
+    assert "masks of a segmentation" in text
 
 
 def test_photos_of_masks_are_a_class(tmp_path):
@@ -235,3 +241,28 @@ def test_features_are_kept_apart_by_preparation_and_window(encoder):
 def test_a_private_draft_says_that_epsilon_does_not_cover_the_brightness():
     text = draft_job("folder:scans", (), "", OwnTable(), 3, base="lab/net", epsilon=8.0)
     assert "data.image_brightness" in text.partition("ε does not cover")[2]
+
+
+def test_a_table_does_without_its_pictures_if_the_default_base_is_not_available(monkeypatch):
+    def offline(name, say):
+        raise OSError("no network")
+
+    monkeypatch.setattr(pinning, "pin", offline)
+    notes = []
+    source = table(file=PATHS, age=[40 + n % 13 for n in ROWS], label=CLASSES)
+    job = drafted(source, "label", base="", say=notes.append)
+    assert notes[0] == "warning: drafted without the pictures: no network"
+    assert load_job(job, source).input_shape == (2,)
+    with pytest.raises(LearnerError, match="no network"):
+        drafted(table(file=PATHS, label=CLASSES), "label", base="")
+
+
+@pytest.mark.parametrize("least", [10, 100])
+def test_a_founder_trains_on_dark_colour_pictures_with_a_note(tmp_path, monkeypatch, least):
+    monkeypatch.setattr("learner.data.disk.brightness.has_deep_colour", lambda image: True)
+    source = noise(tmp_path / "dark", 0, 16)
+    notes = []
+    job = drafted(source, base="none", least=least, say=notes.append)
+    assert "too dark" in " ".join(notes)
+    assert load_job(job, source).classes == 2
+    assert not checked(source, drafted(noise(tmp_path / "bright", 0, 255), base="none"))[0]

@@ -114,7 +114,7 @@ def test_the_author_reads_what_epsilon_does_not_cover(tmp_path):
 @pytest.mark.usefixtures("asked")
 def test_a_frozen_base_gets_a_clip_for_its_features(tmp_path):
     stripes(tmp_path)
-    assert private.FEATURES == LENGTH**2
+    assert private.BASE_SQUARED_NORM == LENGTH**2
     for source, predict in ((f"folder:{tmp_path / 'scans'}", []), (tickets(tmp_path), ["team"])):
         job, _ = drafted(source, predict, base="")
         assert (job.model.name, job.model.trained) == ("linear", "head")

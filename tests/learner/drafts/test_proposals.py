@@ -95,7 +95,9 @@ def test_conversions(own, jobs, mass, factor):
 )
 def test_a_far_share_is_named_unless_chance_explains_it(table, column):
     def said(cells, rows):
-        return "".join(far_shares(fit(table({"x": cells}, rows), columns.read({"x": column}))))
+        return "".join(
+            map(str, far_shares(fit(table({"x": cells}, rows), columns.read({"x": column}))))
+        )
 
     assert "in 20 % of your rows, about 80 % in the job" in said("0 0 0 0 1", 60)
     assert not said("0 0 0 0 1", 5)

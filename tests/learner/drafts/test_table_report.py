@@ -3,7 +3,7 @@
 import pytest
 
 from learner.data.tables.files.reading import read
-from learner.drafts.table_report import compare
+from learner.drafts.table_report import compare, describe
 from learner.job import columns
 from learner.job.columns import OwnTable
 
@@ -19,7 +19,8 @@ def says(tmp_path):
         path = tmp_path / "ward.csv"
         path.write_text(text)
         own = OwnTable(file="/etc/gossipd.toml")
-        return compare(read(str(path), own), "ward.csv", JOB, own)
+        report = compare(read(str(path), own), "ward.csv", JOB, own)
+        return report.fits, report.lines()
 
     return look
 
@@ -36,3 +37,9 @@ def test_what_the_owner_can_write_and_where(says):
     assert 'write under [data.names]: "age" = ' in lines[1]
     assert lines[2] == "  these settings are in /etc/gossipd.toml"
     assert "--match COLUMN=YOURS" in lines[3]
+
+
+def test_dates_without_separators_are_described_as_dates(tmp_path):
+    path = tmp_path / "a.csv"
+    path.write_text("seen,ill\n20240321,yes\n20240502,no\n")
+    assert "2024-03-21 … 2024-05-02" in describe(read(str(path)), "a.csv").lines()[1]

@@ -95,6 +95,16 @@ class Table:
         """The line of the file in which each row begins."""
         return self._lines(self.rows.tolist())
 
+    def copy(self) -> Table:
+        """Return a table with the same cells, for `matching.fit`, which takes its columns out."""
+        return replace(self, columns=dict(self.columns))
+
+    def named_columns(self) -> dict[str, Cells]:
+        """Return the columns that have a heading in the file."""
+        return {
+            name: cells for name, cells in self.columns.items() if self.unclear.get(name) != NO_NAME
+        }
+
     def places(self, chosen: Mask) -> str:
         """Where some rows are in the file: 'lines 2, 52, 102'."""
         found = self.rows[chosen]

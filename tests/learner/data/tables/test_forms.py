@@ -28,7 +28,7 @@ def test_ids_are_not_drafted_as_amounts(tmp_path, form):
 def test_long_ids_stay_different_patients(tmp_path):
     rows = [(910000000000000000 + n // 2, n + 0.5) for n in range(60)]
     drafted = draft(table(tmp_path, [("patient", "y"), *rows]), ["y"])
-    assert drafted["patient"].why.startswith("30 ids in 60 rows")
+    assert str(drafted["patient"].remarks).startswith("30 ids in 60 rows")
 
 
 def test_long_codes_stay_different_values(tmp_path):

@@ -69,7 +69,7 @@ def patients(x):
 def test_a_repeating_identifier_is_proposed(table, name, form, alike, is_group):
     found = read(table(alike=alike, **{name: [form.format(n) for n in PATIENT]}))
     assert (draft(found, ["died"])[name].column.kind == "group") == is_group
-    assert ("60 ids in 240 rows" in "".join(table_report.describe(found, "t"))) == is_group
+    assert ("60 ids in 240 rows" in "".join(table_report.describe(found, "t").lines())) == is_group
 
 
 def test_of_two_identifiers_the_wider_one_is_the_group(table):

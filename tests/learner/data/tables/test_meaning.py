@@ -10,8 +10,10 @@ import pytest
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit, samples
 from learner.data.tables.suspicions import missing_codes
+from learner.drafts.column_draft import as_toml
 from learner.drafts.columns import drafted_columns
-from learner.drafts.drafting import as_toml, draft, figures
+from learner.drafts.drafting import draft
+from learner.drafts.rare_values import figures
 from learner.drafts.table_report import describe
 from learner.job import columns
 from learner.job.columns import OwnTable, check_own
@@ -243,10 +245,10 @@ def test_an_agreed_scale_keeps_the_other_keys(table, job):
 def test_codes_for_missing_values_are_noted_at_founder_and_partner(table, job):
     coded = {"x": lambda n: chol(n) if n % 4 else 0}
     said = "0 (30 rows) may stand for a missing value; if so, "
-    assert said in "".join(describe(table(coded), "a.csv"))
-    assert draft(table(coded), ["y"])["x"].why == said + "give --missing x=0"
+    assert said in "".join(describe(table(coded), "a.csv").lines())
+    assert str(draft(table(coded), ["y"])["x"].remarks) == said + "give --missing x=0"
     drafted = drafted_columns(table(coded), ["y"], "", OwnTable(missing={"x": [0]}), least=10)["x"]
-    assert (drafted.column.typical, drafted.why) == (230, "")
+    assert (drafted.column.typical, str(drafted.remarks)) == (230, "")
     (note,) = fit(table(coded), job({"x": chol})).notes
     assert str(note) == f'x: {said}write under [data.missing]: "x" = [0]'
     (problem,) = fit(table({"x": cycle(0)}), job({"x": chol})).problems

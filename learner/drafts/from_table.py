@@ -1,0 +1,135 @@
+"""Draft the columns and the model of a job from the founder's table."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict
+
+import numpy
+
+from gossipd.messages import NO_MESSAGE, Message, Remedy
+from learner.data.account import Account
+from learner.data.tables.files.notation import Unclear
+from learner.data.tables.files.reading import Table
+from learner.data.tables.matching import fit
+from learner.data.tables.source import opened
+from learner.drafts import study
+from learner.drafts.codebook import event_setting
+from learner.drafts.column_draft import as_toml, job_columns
+from learner.drafts.columns import drafted_columns
+from learner.drafts.design_effect import design_effect
+from learner.drafts.exchange import weights_for_table
+from learner.drafts.model_draft import HEAD_ON_BASE, PREPARATION_LINE, TABLE_NETWORK, ModelDraft
+from learner.drafts.options import NO_BASE, DraftOptions, Notify
+from learner.drafts.table_bases import TableInputs, with_picture_base, with_text_base
+from learner.drafts.wide import Adjustment, adjust_for_width
+from learner.errors import LearnerError
+from learner.job.columns import Column, OwnTable, tasks_for
+
+COLUMNS_COMMENT = """\
+# What the columns mean, for all owners. Each owner's columns and values are found by their names.
+# The model sees (number - typical) / spread. Correct what is wrong; all members read this file.
+"""
+PICTURES_WITHOUT_BASE = Message(
+    "pictures, which need a base",
+    Remedy("leave out --base none", page="use a pretrained model", field="pretrained"),
+)
+# The reason itself may name a file, and so must not become a comment in the job.
+PICTURES_NOT_USED = Message("pictures that could not be used when this was drafted")
+
+
+def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
+    """Read the table, and choose columns, base and network. Raises LearnerError."""
+    table = opened(options.path, options.own)
+    try:
+        inputs = _choose_inputs(table, options, notify)
+    except ValueError as error:  # also Unclear
+        raise LearnerError("data", Message.of(error).prefixed(f"{options.path}: ")) from error
+
+    columns = job_columns(inputs.drafts)
+    task = tasks_for(columns)[0]
+    outcomes = [column for column in columns.values() if column.predict]
+    network = HEAD_ON_BASE if inputs.base_reads_all else TABLE_NETWORK
+    column_tables = {name: asdict(column) for name, column in columns.items()}
+    output_count = max(len(outcomes), len(outcomes[0].classes))
+
+    adjustment = adjust_for_width(column_tables, len(table), task)
+    if adjustment.options_line:  # a wide table has a linear model and a strong penalty already
+        weight_count = weights_for_table("linear", column_tables, output_count)
+    else:
+        weight_count = weights_for_table(network.name, column_tables, output_count)
+        adjustment = Adjustment(penalty_factor=_design_effect(table, columns, options))
+
+    statistics = ""
+    if options.statistics and not options.epsilon:
+        statistics = study.statistics_section(table, inputs.drafts, trains=options.trains)
+    settings = PREPARATION_LINE + event_setting(outcomes) + inputs.picture_settings
+    return ModelDraft(
+        network=network,
+        base=inputs.base,
+        task=task,
+        weight_count=weight_count,
+        data_settings=f"{settings}\n{COLUMNS_COMMENT}{as_toml(inputs.drafts)}",
+        class_counts=_class_counts(table, columns, options.own)
+        if task.has_classes
+        else [len(table)],
+        account=inputs.account,
+        columns=inputs.drafts,
+        outcome_count=1 if task.has_events else len(outcomes),
+        adjustment=adjustment,
+        statistics_section=statistics,
+    )
+
+
+def _choose_inputs(table: Table, options: DraftOptions, notify: Notify) -> TableInputs:
+    """Draft the columns with their base. Unusable pictures are left out, if other inputs remain."""
+    if options.base == NO_BASE:
+        return _draft_columns(table, options, why_no_pictures=PICTURES_WITHOUT_BASE)
+    inputs = _draft_columns(table, options)
+    if not inputs.names_of_kind("picture"):
+        return with_text_base(table, inputs, options, notify)
+    try:
+        return with_picture_base(table, inputs, options, notify)
+    except (Unclear, LearnerError) as picture_error:
+        try:
+            inputs = _draft_columns(table, options, why_no_pictures=PICTURES_NOT_USED)
+            inputs = with_text_base(table, inputs, options, notify)
+        except (Unclear, LearnerError):
+            raise picture_error from None
+        notify(Message.of(picture_error).prefixed("warning: drafted without the pictures: "))
+        return inputs
+
+
+def _draft_columns(
+    table: Table, options: DraftOptions, *, why_no_pictures: Message = NO_MESSAGE
+) -> TableInputs:
+    account = Account()
+    drafts = drafted_columns(
+        table,
+        options.predict,
+        options.kind,
+        options.own,
+        least=options.least,
+        time=options.time,
+        events=options.events,
+        classes=options.classes,
+        choices=options.choices,
+        account=account,
+        why_no_pictures=why_no_pictures,
+    )
+    return TableInputs(drafts, account)
+
+
+def _class_counts(table: Table, columns: Mapping[str, Column], own: OwnTable) -> list[int]:
+    """Count the rows of each class that occurs in the one predicted column."""
+    (outcome,) = [name for name, column in columns.items() if column.predict]
+    classes = fit(table.copy(), {outcome: columns[outcome]}, own, is_split=False).values[outcome]
+    _, counts = numpy.unique(classes[~numpy.isnan(classes)], return_counts=True)
+    return [int(count) for count in counts]
+
+
+def _design_effect(table: Table, columns: Mapping[str, Column], options: DraftOptions) -> int:
+    """Return how many rows are worth one independent row; more than 1 if patients have several."""
+    if all(column.kind != "group" for column in columns.values()):
+        return 1
+    return design_effect(fit(table.copy(), columns, options.own), least=options.least)

@@ -1,0 +1,228 @@
+"""How an owner's data fit a job, for the page: `match` in the result of steps.status.
+
+These are the findings of `gossipd data check`, by column and in the page's wording.
+"""
+
+from __future__ import annotations
+
+import datetime
+import math
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy
+
+from gossipd.inputs.columns import ORIGIN
+from gossipd.inputs.proposal import Match, Proposal
+from gossipd.inputs.units import unit_in
+from gossipd.inputs.value_labels import with_label
+from gossipd.messages import Message
+from learner.data.account import Account
+from learner.data.tables.converting import Note
+from learner.data.tables.files.cells import number_text
+from learner.data.tables.files.reading import Table
+from learner.data.tables.matching import Fit, fit
+from learner.drafts.check import refuses_biased_tables, report_on
+from learner.drafts.codebook import listed_values
+from learner.drafts.proposals import meaning_of
+from learner.drafts.proposals.candidates import MAX_MATCHED_VALUES, shares_in
+from learner.drafts.report import Report
+from learner.drafts.shares import far_shares
+from learner.errors import LearnerError
+from learner.job.analysis import Analysis, without_complete_rows
+from learner.job.columns import Column, OwnTable, read
+from learner.job.settings import Job
+
+SHOWN_ROWS = 5
+MAX_CELL_LENGTH = 200  # characters
+
+View = dict[str, Any]  # goes to the page as JSON
+
+
+def page_texts(messages: Iterable[Message]) -> list[str]:
+    """Return each message with its remedies, in the page's wording."""
+    return [str(message.for_page()) for message in messages]
+
+
+def check_view(source: str, job: Job, own: OwnTable, summary: str) -> View:
+    """Check data as a whole, without a view of their columns. `summary` is shown if they fit."""
+    try:
+        report = report_on(source, job, own)
+    except LearnerError as error:
+        report = Report(source, fits=False)
+        report.add_findings([error.message])
+    if report.fits:
+        return _overview(summary, report.account, fits=True, notes=report.findings())
+    return _overview(
+        "These data do not fit the study yet.",
+        report.account,
+        fits=False,
+        problems=report.findings(),
+    )
+
+
+def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: Proposal) -> View:
+    """Show each column of the job beside the owner's. `own` has the proposal applied."""
+    columns = read(job.data.columns)
+    fitted = fit(table.copy(), columns, own, is_strict=refuses_biased_tables(job))
+    fitted.notes += far_shares(fitted)
+    fitted.notes += _regression_notes(fitted, job)
+    matches = list(proposal.matches)
+    matches += [
+        Match(name, meaning_of(columns[name])) for name in own.unmeasured if name in columns
+    ]
+    matches.sort(key=lambda match: match.column)
+
+    if fitted.problems:
+        usable_rows = 0
+        misfits = dict.fromkeys(problem.column for problem in fitted.problems)
+        summary = f"These columns do not fit yet: {', '.join(misfits)}."
+    else:
+        outcomes = [values for name, values in fitted.values.items() if columns[name].predict]
+        usable_rows = len(table) - int(numpy.isnan(outcomes).any(axis=0).sum())
+        summary = f"{usable_rows:,} of {len(table):,} rows can be used."
+
+    if usable_rows and job.base is not None:  # its pictures or texts have checks of their own
+        view = check_view(source, job, own, summary)
+    else:
+        # A finding stands beside its column if that is shown, and else above all columns.
+        shown = {match.column for match in matches}
+        problems = [
+            problem.with_column() for problem in fitted.problems if problem.column not in shown
+        ]
+        notes = [note.with_column() for note in fitted.notes if note.column not in shown]
+        view = _overview(
+            summary, fitted.account, fits=usable_rows > 0, problems=problems, notes=notes
+        )
+    view["headings"] = list(fitted.values)
+    view["rows"] = [_converted_row(fitted, row) for row in range(min(SHOWN_ROWS, len(table)))]
+    view["columns"] = [_column_view(match, fitted, table, own) for match in matches]
+    return view
+
+
+def _overview(
+    summary: str,
+    account: Account | None,
+    *,
+    fits: bool,
+    problems: Sequence[Message] = (),
+    notes: Sequence[Message] = (),
+) -> View:
+    return {
+        "fits": fits,
+        "summary": summary,
+        "problems": page_texts(problems),
+        "field": next((problem.field for problem in problems if problem.field), ""),
+        "notes": page_texts(notes),
+        "account": page_texts(account.messages()) if account else [],
+        "headings": [],
+        "rows": [],
+        "columns": [],
+    }
+
+
+def _regression_notes(fitted: Fit, job: Job) -> list[Note]:
+    """Note the rows that the study's regression leaves out, because they lack one of its
+    columns."""
+    if job.statistics.regression == "none":
+        return []
+    gaps = {
+        name: numpy.isnan(fitted.values[name])
+        for name in Analysis.of(job).terms
+        if name in fitted.values
+    }
+    consequence = without_complete_rows(is_secure=job.privacy.secure_aggregation)
+    empty_columns = [name for name, is_gap in gaps.items() if is_gap.all()]
+    if empty_columns:
+        finding = f"without this column, {consequence}."
+        if job.trains:
+            finding += " The model still learns from your other columns."
+        message = Message(finding, "Tell the study's contact before you go on")
+        return [Note(name, message) for name in empty_columns]
+
+    is_incomplete = numpy.any(list(gaps.values()), axis=0)
+    if not is_incomplete.any():
+        return []
+    if is_incomplete.all():
+        finding = f"every row lacks a value, so {consequence}"
+    else:
+        finding = f"rows that lack a value ({is_incomplete.sum():,}) are left out of the regression"
+    return [Note(column="", message=Message(finding))]
+
+
+def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View:
+    name = match.column
+    # A list of labels is no column of the job, which has one for each label instead.
+    column = fitted.columns.get(name, Column("text", predict=True))
+    own_words = {**_words_as_read(match, fitted, table), **own.values.get(name, {})}
+    values = listed_values(column)
+    if len(values) > MAX_MATCHED_VALUES:
+        values = []
+    problems = [problem.message for problem in fitted.problems if problem.column == name]
+    notes = [note.message for note in fitted.notes if note.column == name]
+    return {
+        "name": name,
+        "kind": column.kind,
+        "unit": column.unit,
+        "meaning": match.meaning,
+        "is_outcome": column.predict,
+        "heading": match.heading,
+        "own_meaning": match.own_meaning,
+        "unmeasured": name in own.unmeasured,
+        "is_empty": fitted.missing.get(name) == len(table),
+        "own_unit": unit_in(match.heading),
+        "factor": own.factors.get(name),
+        "values": [
+            {
+                "value": value,
+                "label": column.labels.get(value, ""),
+                "yours": str(own_words.get(value, "")),
+            }
+            for value in values
+        ],
+        "is_changed": name in own.names or name in own.values or name in own.factors,
+        "guesses": list(match.guesses),
+        "problems": page_texts(problems),
+        "notes": page_texts([*match.doubts, *notes]),
+    }
+
+
+def _words_as_read(match: Match, fitted: Fit, table: Table) -> dict[str, str]:
+    """Return, for each of the job's values, the owner's most frequent text that is read as it."""
+    cells = table.columns.get(match.heading)
+    if cells is None or match.column not in fitted.values:
+        return {}
+    shares = shares_in(cells)
+    own_words = {}
+    for text in sorted(shares, key=lambda text: shares[text]):  # frequent texts replace rare ones
+        first_row = int(cells.rows_with([text]).argmax())
+        own_words[_converted_cell(fitted, match.column, first_row)] = text
+    return own_words
+
+
+def _converted_row(fitted: Fit, row: int) -> list[str]:
+    cells = []
+    for name in fitted.values:
+        text = with_label(_converted_cell(fitted, name, row), fitted.columns[name].labels)
+        cells.append(text[:MAX_CELL_LENGTH])
+    return cells
+
+
+def _converted_cell(fitted: Fit, name: str, row: int) -> str:
+    """Write a cell in the job's values and units; '' if it is missing."""
+    column = fitted.columns[name]
+    value = float(fitted.values[name][row])
+    if not math.isfinite(value):
+        return ""
+    if name in fitted.texts:
+        (text,) = fitted.texts[name].only([row])
+        return Path(text).name if column.kind == "picture" else text
+    if column.kind == "yes/no":
+        return "yes" if value > 0 else "no"
+    if column.kind == "category":
+        is_listed = 0 <= value < len(column.values)
+        return column.values[int(value)] if is_listed else "(another value)"
+    if column.kind == "date":
+        return str(ORIGIN + datetime.timedelta(days=value))
+    return number_text(value if value.is_integer() else float(f"{value:.5g}"))

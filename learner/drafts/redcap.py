@@ -1,0 +1,107 @@
+"""Read REDCap's data dictionary, and recognise the columns that REDCap adds to an export."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from gossipd.inputs.columns import matched, one_line
+from gossipd.inputs.units import is_unit
+from gossipd.messages import Message
+from learner.data.messages import terminal_only
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.codebook import Codebook, Entry
+from learner.data.tables.files.reading import Table
+from learner.data.tables.source import opened
+from learner.errors import LearnerError
+from learner.job.columns import OwnTable
+
+# The columns of a data dictionary, as REDCap's page and its API call them.
+FIELD_NAME = ("Variable / Field Name", "field_name")
+FIELD_TYPE = ("Field Type", "field_type")
+FIELD_LABEL = ("Field Label", "field_label")
+FIELD_CHOICES = ("Choices, Calculations, OR Slider Labels", "select_choices_or_calculations")
+FIELD_NOTE = ("Field Note", "field_note")
+HTML_TAG = re.compile(r"</?[a-zA-Z][^<>]*>")
+
+BOOKKEEPING = re.compile(
+    r"redcap_(event_name|repeat_instrument|repeat_instance|data_access_group|survey_identifier)"
+)
+FORM_STATES = {"", "0", "1", "2"}  # the cells of a column FORM_complete
+
+
+def read_dictionary(path: str) -> Codebook:
+    """Read a data dictionary into an entry for each exported column. Raises LearnerError."""
+    columns = opened(path, OwnTable(decimal=".")).columns
+
+    def required(spellings: Sequence[str]) -> list[str]:
+        cells = _find_column(columns, spellings)
+        if cells is None:
+            advice = "--codebook needs the file from REDCap's page Data Dictionary"
+            raise LearnerError(
+                "data", Message(f"{path} has no column {spellings[0]!r}", terminal_only(advice))
+            )
+        return [html.unescape(HTML_TAG.sub(" ", text)) for text in cells]
+
+    names = required(FIELD_NAME)
+    notes = _find_column(columns, FIELD_NOTE) or [""] * len(names)
+    fields = zip(
+        names,
+        required(FIELD_TYPE),
+        required(FIELD_LABEL),
+        required(FIELD_CHOICES),
+        notes,
+        strict=True,
+    )
+    entries = {}
+    for name, field_type, description, choices, note in fields:
+        labels = _parse_choices(choices)
+        if field_type == "checkbox":  # an export has a column for each box
+            for code, label in labels.items():
+                ending = re.sub(r"\W", "_", code.lower())
+                entries[f"{name}___{ending}"] = Entry.of(f"{description}: {label}", {})
+        elif field_type in ("radio", "dropdown"):
+            entries[name] = Entry.of(description, labels, is_choice=True)
+        else:
+            entries[name] = replace(Entry.of(description, {}), unit=_unit_in_note(note))
+    return entries
+
+
+def _find_column(columns: Mapping[str, Cells], spellings: Sequence[str]) -> list[str] | None:
+    """Return the cells of the column whose heading has one of these spellings."""
+    headings = list(matched(spellings, columns).values())
+    return list(columns[headings[0]].written) if headings else None
+
+
+def _parse_choices(choices: str) -> dict[str, str]:
+    """Return the labels by their codes, from a text such as '1, male | 2, female'."""
+    labels = {}
+    for choice in choices.split("|"):
+        code, _, label = choice.partition(",")
+        labels[code.strip()] = label
+    return labels
+
+
+def _unit_in_note(note: str) -> str:
+    """Return the one unit in a note such as 'g/dL' or 'in kg; 999 = not measured', or ''."""
+    text = one_line(html.unescape(HTML_TAG.sub("", note)))
+    parts = [part.strip().removeprefix("in ") for part in re.split(r"[;()\[\]]|, ", text)]
+    units = {part for part in parts if is_unit(part)}
+    return units.pop() if len(units) == 1 else ""
+
+
+def bookkeeping_columns(table: Table, codebook: Codebook) -> set[str]:
+    """Return the headings of the columns that REDCap has added, which say nothing of a patient."""
+    added = {heading for heading in table.columns if BOOKKEEPING.fullmatch(heading)}
+    may_be_export = added or codebook or "record_id" in table.columns
+    if not may_be_export:
+        return added
+    for heading, cells in table.columns.items():
+        if not heading.endswith("_complete") or heading in codebook:
+            continue
+        may_be_yes_or_no = not codebook and "2" not in cells.counts
+        if cells.counts.keys() <= FORM_STATES and not may_be_yes_or_no:
+            added.add(heading)
+    return added
