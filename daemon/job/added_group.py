@@ -60,7 +60,7 @@ class AddedGroup:
         self._overlay, self.job, self._participation = overlay, job, participation
         self._choice = Choice()
         self._wanted: tuple[Choice, frozenset[str]] = Choice(), frozenset()
-        self.members = JobMembers(overlay.members, lambda: participation.told(job))
+        self.members = JobMembers(overlay.members, lambda: participation.announced(job))
         self.my_id, self.signer = overlay.my_id, overlay.signer
         self.version_of, self.version_conflicts = overlay.version_of, overlay.version_conflicts
         self.traffic, self.fetch = overlay.traffic, overlay.fetch
@@ -108,7 +108,7 @@ class AddedGroup:
         """Tell all members this peer's part of the data, or that it begins anew."""
         mine = self._parts().get(self._overlay.my_id)
         if mine is not None:
-            changed = replace(mine, anew=mine.anew + 1)
+            changed = replace(mine, restarts=mine.restarts + 1)
             self._participation.tell(
                 self.job, changed if part is None else replace(changed, number=part)
             )

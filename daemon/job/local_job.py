@@ -22,7 +22,7 @@ from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
-from daemon.job.posting.orders import FOR_GOOD, Orders
+from daemon.job.posting.orders import Orders
 from daemon.job.posting.readiness import Readiness
 from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
@@ -152,7 +152,7 @@ class LocalJob:
     @property
     def is_removed(self) -> bool:
         """Whether it was taken out of the catalogue for good."""
-        return self.local.stopped_for_all.startswith(FOR_GOOD)
+        return self.orders.is_removed
 
     @property
     def obstacle(self) -> str:

@@ -1,16 +1,27 @@
-"""Keeps the approved members of a job with secure aggregation as its owner wants.
+"""Decides which members this peer's owner has approved as partners in secure sums.
 
-They are stored by `daemon.job.state.approved_members`.
+With secure aggregation, peers reveal only the sum of their updates. A sum hides an update only
+among members that really are other parties. So the owner approves a list of members together with
+the job, and each sum must contain a minimum number of them: the job's "smallest group". This module
+keeps that list up to date in `LocalPeer.approvals` (`daemon.job.state.approved_members`).
+
+Terms:
+- an approval is *open* (its members are None) while members that arrive are still added to it;
+- an approved member is set *aside* while it cannot take part. It then does not count;
+- an update *repeats* if training again gives the same values. Two sums whose groups differ by one
+  member would then reveal that member's update, so the group of the last sum is remembered.
 
 Rules kept here:
-- an approval names the members that were shown to the owner. So does a submission: those that are
-  present. If they are too few and this owner is not asked about such jobs, the approval stays open;
-- a later version of the job that needs no new approval gets the members of the last one;
-- a member that changes its key stays approved under its new id, and a revoked one does not.
-  A member that is away stays, because it may return. One that does not train the job is left aside;
-- a member of an earlier release is never approved;
-- in a study, only the members of the expected sites count. An approval also names those that are
-  away, but no member that joins later: an issuer could certify anybody for a site.
+- an approval names the members that were shown to the owner. Submitting a job approves the members
+  that are present. If they are too few, and this owner is not asked about such jobs, the approval
+  stays open;
+- a later version of the job that needs no new approval gets the members of the last approval;
+- a member that changes its key stays approved under its new id, and a revoked one does not. A
+  member that is offline stays approved, because it may return;
+- a member whose release has no secure aggregation is never approved;
+- in a study (a job that lists its sites), only the members of the expected sites count. An approval
+  also names those that are offline, but no member that joins later: an issuer could certify anybody
+  for a site.
 """
 
 from __future__ import annotations
@@ -23,181 +34,251 @@ from daemon.job.state.local_peer import LocalPeer
 from learner.job.secure_sums import LEAST_MEMBERS, check_members, for_members
 from learner.job.settings import Job
 
-LAST = "approved last"  # stored like the approval of a run
-SMALLEST = "smallest_group"  # in the store: `JobBoard.smallest_before`
-MORE = "look at them and approve them with: gossipctl job approve"
+LAST_APPROVAL = "approved last"  # a copy of the newest approval is stored under this run name
+SMALLEST_GROUP_KEY = "smallest_group"  # where the store has `JobBoard.smallest_before`
+HOW_TO_APPROVE = "look at them and approve them with: gossipctl job approve"
 
 
 class ApprovalKeeper:
-    """Decides who is in `local.approvals`."""
+    """Maintains the approved members of one job. Members are given by their peer ids."""
 
     def __init__(self, local: LocalPeer, board: JobBoard, first: LocalPeer) -> None:
-        """`first`: this peer in the network's first job, which knows all members' learners."""
-        self._local, self._board, self._first = local, board, first
+        """`local` is this peer's state in this job, and `first` its state in the network's first
+        job. Only `first` knows all members that can train, because members join added jobs one by
+        one."""
+        self._local = local
+        self._board = board
+        self._first_job = first
+
+    # Which members could be approved.
 
     def possible(self) -> frozenset[str]:
-        """The live members that could take part, also if they have not joined an added job yet."""
-        return self._local.able_to_sum() | self._first.able_to_sum()
+        """Return the live members that could take part, even if they have not joined this job."""
+        return self._local.able_to_sum() | self._first_job.able_to_sum()
+
+    def older(self) -> frozenset[str]:
+        """Return the live members that train, but whose release has no secure aggregation."""
+        live = self._first_job.overlay.members.live()
+        learners = {record.peer_id for record in live if record.learner}
+        return frozenset(learners - self._first_job.able_to_sum())
+
+    def shown(self) -> frozenset[str]:
+        """Return the members that are shown to the owner, and that an approval would name now."""
+        posted = self._board.posted
+        if posted is not None and posted.job.study.sites:
+            return self._candidates(posted.job) | {self._local.overlay.my_id}
+        approved = self._local.approvals.named or frozenset()
+        return approved | self.possible()
 
     def _candidates(self, job: Job) -> frozenset[str]:
-        """The members that a new approval of a job names."""
+        """Return the members that a new approval of a job names."""
         if not job.study.sites:
             return self.possible()
         return self._local.sites.members_of_all(job.study.expected) - self.older()
 
-    def older(self) -> frozenset[str]:
-        """The live members with a learner whose release has no secure aggregation."""
-        learners = {r.peer_id for r in self._first.overlay.members.live() if r.learner}
-        return frozenset(learners - self._first.able_to_sum())
-
-    # What is stored together with the owner's decisions.
-
-    def settled(self, job: Job) -> Job:
-        """A job that the owner submits, with its smallest group. Raises JobRejected if it does not
-        suit so many members."""
-        if not job.privacy.secure_aggregation:
-            return job
-        training, possible = len(self._local.able_to_sum()), len(self.possible())
-        # Members join an added job afterwards. Its author may say how many are to take part.
-        is_known = training >= LEAST_MEMBERS or job.training.min_peers > 1
-        members = len(job.study.expected) or (training if is_known else possible)
-        job = for_members(job, members)
-        if problems := check_members(job, members, "job"):
-            raise JobRejected("\n".join(map(str, problems)))
-        return job
-
-    def of_submission(self, posted: PostedJob) -> dict[str, str]:
-        """The values for the store when the owner submits a job."""
-        if not posted.job.privacy.secure_aggregation:
-            return {}
-        members, needed = self._candidates(posted.job), len(posted.job.study.expected)
-        is_open = len(members) < (needed or posted.job.peers_needed)
-        is_open = is_open and not self._board.asks(posted.job)
-        return self._named(posted, None if is_open else members)
-
-    def _named(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
-        named = None if members is None else {*members, self._local.overlay.my_id}
-        return record_of(posted.run, named, APPROVED) | record_of(LAST, named, APPROVED)
-
-    def of_approval(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
-        """The same when the owner approves a job with these members; None for an open approval."""
-        if not posted.job.privacy.secure_aggregation:
-            return {}
-        # Unlike a submission, it consents to another group of repeating updates; to this one only.
-        group = frozenset[str]()
-        if members is not None and self._local.approvals.summed:
-            group = frozenset({*members, self._local.overlay.my_id})
-        return self._named(posted, members) | group_of(group - self._gone(posted.job, group))
-
-    def shown(self) -> frozenset[str]:
-        """The members that an approval would name now."""
-        posted = self._board.posted
-        if posted is not None and posted.job.study.sites:
-            return self._candidates(posted.job) | {self._local.overlay.my_id}
-        return (self._local.approvals.named or frozenset()) | self.possible()
-
-    # The current approval.
-
-    def load(self) -> None:
-        """Take the approved members of the current job, after it has arrived or was approved."""
-        local, board, approvals = self._local, self._board, self._local.approvals
-        if (posted := board.posted) is None:
-            return
-        board.smallest_before = int(local.store.get(SMALLEST, "0"))
-        is_later = posted.job.privacy.secure_aggregation and posted.run != board.approval.run
-        last = approvals.stored(LAST) if is_later and board.is_approved(posted) else None
-        approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=last)
-        if last is not None and approvals.stored(posted.run) is None:
-            local.remember(record_of(posted.run, *last))
-        self._follow(posted)
-
-    async def keep(self) -> None:
-        """Follow the members, and tell the owner when training waits for an approval of further
-        ones. Runs until cancelled."""
-        told = frozenset[str]()
-        while True:
-            if (posted := self._board.posted) is not None:
-                self._follow(posted)
-            if (needed := self.needed()) - told:
-                names = ", ".join(sorted(map(self._local.name_of, needed)))
-                reason = f"training waits for members that do not count yet: {names}; {MORE}"
-                self._local.report("circle.lacks", {"peers": sorted(needed), "reason": reason})
-            told = needed
-            await self._local.news()
-
-    def _follow(self, posted: PostedJob) -> None:
-        local, board, approvals = self._local, self._board, self._local.approvals
-        smallest = smallest_group(posted.job)
-        if smallest != board.smallest_before and not (posted.refused or board.unapproved):
-            board.smallest_before = smallest
-            local.remember({SMALLEST: str(smallest)})
-        if not smallest:
-            return
-        successor = local.overlay.members.revocations.successor
-        if (summed := frozenset(successor(p) or p for p in approvals.summed)) != approvals.summed:
-            approvals.summed = summed
-            local.remember(group_of(summed))
-        if (named := approvals.named) is None:
-            approvals.aside = self._outsiders(posted.job, local.able_to_sum())
-            return
-        now = frozenset(filter(None, map(successor, named)))
-        aside = self._gone(posted.job, now)
-        if now != named:  # revocations end, so the new ids are stored
-            local.remember(record_of(posted.run, now, approvals.origin))
-        if (now, aside) != (named, approvals.aside):
-            approvals.named, approvals.aside = now, aside
-            local.touch()
-
-    def _gone(self, job: Job, members: frozenset[str]) -> frozenset[str]:
-        """Those `members` that cannot return to a sum by themselves."""
-        table = self._local.overlay.members
-        left = {r.peer_id for r in filter(None, map(table.get, members)) if not r.learner}
-        revoked = {peer for peer in members if not table.revocations.successor(peer)}
-        return members & (left | revoked | self.older()) | self._outsiders(job, members)
-
-    def summed(self) -> frozenset[str]:
-        """The members of this peer's last sum, if further sums of others would reveal an update."""
-        posted, local = self._board.posted, self._local
-        if posted is None or not smallest_group(posted.job) or not local.overlay.members.me.learner:
-            return frozenset()
-        is_fresh = posted.job.training.start == "fresh" and not local.progress.round
-        if is_fresh or local.progress.state.startswith("finished"):
-            return frozenset()
-        return local.approvals.summed
-
-    def departed(self) -> frozenset[str]:
-        """Those of them that are gone, or that an approval would not name."""
-        if (posted := self._board.posted) is None or not (summed := self.summed()):
-            return frozenset()
-        return self._gone(posted.job, summed) | (summed - self.shown())
-
-    def _outsiders(self, job: Job, members: frozenset[str]) -> frozenset[str]:
-        """Those other `members` that do not stand for an expected site of a study."""
+    def _outside_study(self, job: Job, members: frozenset[str]) -> frozenset[str]:
+        """Return those of `members`, except this peer, that belong to no expected site of a
+        study."""
         if not job.study.sites:
             return frozenset()
         return members - self._candidates(job) - {self._local.overlay.my_id}
 
+    def _ineligible(self, job: Job, members: frozenset[str]) -> frozenset[str]:
+        """Return those of `members` that could not take part in a sum even if they were online."""
+        table = self._local.overlay.members
+        too_old = self.older()
+        ineligible = set(self._outside_study(job, members))
+        for peer in members:
+            record = table.get(peer)
+            has_left_job = record is not None and not record.learner
+            is_revoked = not table.revocations.successor(peer)
+            if has_left_job or is_revoked or peer in too_old:
+                ineligible.add(peer)
+        return frozenset(ineligible)
+
+    # The owner submits or approves a job.
+
+    def with_smallest_group(self, job: Job) -> Job:
+        """Fill in the smallest group of a submitted job, from the number of members.
+
+        Raises JobRejected if the job's settings do not suit that number."""
+        if not job.privacy.secure_aggregation:
+            return job
+        joined = len(self._local.able_to_sum())
+        if job.study.expected:
+            member_count = len(job.study.expected)
+        elif joined >= LEAST_MEMBERS or job.training.min_peers > 1:
+            member_count = joined
+        else:
+            # Members join an added job after its submission, and its author has given no number.
+            member_count = len(self.possible())
+        job = for_members(job, member_count)
+        problems = check_members(job, member_count, "job")
+        if problems:
+            raise JobRejected("\n".join(map(str, problems)))
+        return job
+
+    def entries_for_submission(self, posted: PostedJob) -> dict[str, str]:
+        """Return the entries to write to the store when the owner submits a job."""
+        job = posted.job
+        if not job.privacy.secure_aggregation:
+            return {}
+        members = self._candidates(job)
+        needed = len(job.study.expected) or job.peers_needed
+        stays_open = len(members) < needed and not self._board.asks(job)
+        return self._member_entries(posted, None if stays_open else members)
+
+    def entries_for_approval(
+        self, posted: PostedJob, members: Collection[str] | None
+    ) -> dict[str, str]:
+        """Return the entries to write to the store when the owner approves a job with `members`."""
+        if not posted.job.privacy.secure_aggregation:
+            return {}
+        # If updates repeat, the owner hereby consents to one new group in place of the last sum's.
+        # A submission does not do that.
+        group = frozenset[str]()
+        if members is not None and self._local.approvals.summed:
+            group = frozenset({*members, self._local.overlay.my_id})
+        group -= self._ineligible(posted.job, group)
+        return self._member_entries(posted, members) | group_of(group)
+
+    def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
+        """Return store entries that approve `members` and this peer; None leaves the approval
+        open."""
+        approved = None if members is None else {*members, self._local.overlay.my_id}
+        for_run = record_of(posted.run, approved, APPROVED)
+        return for_run | record_of(LAST_APPROVAL, approved, APPROVED)
+
+    # Keeping the current approval up to date.
+
+    def load(self) -> None:
+        """Load the approved members of the current job, after it has arrived or was approved."""
+        board = self._board
+        approvals = self._local.approvals
+        posted = board.posted
+        if posted is None:
+            return
+        board.smallest_before = int(self._local.store.get(SMALLEST_GROUP_KEY, "0"))
+
+        inherited = None
+        is_later_version = posted.run != board.approval.run
+        if posted.job.privacy.secure_aggregation and is_later_version and board.is_approved(posted):
+            inherited = approvals.stored(LAST_APPROVAL)
+        approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=inherited)
+        if inherited is not None and approvals.stored(posted.run) is None:
+            members, origin = inherited
+            self._local.remember(record_of(posted.run, members, origin))
+        self._update(posted)
+
+    async def keep(self) -> None:
+        """Update the approval whenever members change, until cancelled.
+
+        Reports an event when training waits for the owner to approve further members."""
+        reported = frozenset[str]()
+        while True:
+            if self._board.posted is not None:
+                self._update(self._board.posted)
+            needed = self.needed()
+            if needed - reported:
+                names = ", ".join(sorted(map(self._local.name_of, needed)))
+                reason = (
+                    f"training waits for members that do not count yet: {names}; {HOW_TO_APPROVE}"
+                )
+                self._local.report("circle.lacks", {"peers": sorted(needed), "reason": reason})
+            reported = needed
+            await self._local.news()
+
+    def _update(self, posted: PostedJob) -> None:
+        """Apply key changes, revocations and departures to the approval."""
+        local = self._local
+        board = self._board
+        approvals = local.approvals
+
+        # The board compares the next job with this one, to ask the owner if it protects less.
+        smallest = smallest_group(posted.job)
+        if smallest != board.smallest_before and not (posted.refused or board.unapproved):
+            board.smallest_before = smallest
+            local.remember({SMALLEST_GROUP_KEY: str(smallest)})
+        if not smallest:
+            return
+
+        # Gives a member's id after any change of its key, and '' if the member is revoked.
+        current_id = local.overlay.members.revocations.successor
+        last_group = frozenset(current_id(peer) or peer for peer in approvals.summed)
+        if last_group != approvals.summed:
+            approvals.summed = last_group
+            local.remember(group_of(last_group))
+
+        if approvals.named is None:  # the approval is open
+            approvals.aside = self._outside_study(posted.job, local.able_to_sum())
+            return
+        approved = frozenset(current_id(peer) for peer in approvals.named if current_id(peer))
+        aside = self._ineligible(posted.job, approved)
+        if approved != approvals.named:  # revocations expire, so the new ids must be stored
+            local.remember(record_of(posted.run, approved, approvals.origin))
+        if approved != approvals.named or aside != approvals.aside:
+            approvals.named = approved
+            approvals.aside = aside
+            local.touch()
+
+    # What the owner needs to know.
+
+    def summed(self) -> frozenset[str]:
+        """Return the group of this peer's last sum, if a sum in another group would reveal an
+        update."""
+        posted = self._secure_job()
+        if posted is None:
+            return frozenset()
+        progress = self._local.progress
+        starts_fresh = posted.job.training.start == "fresh" and not progress.round
+        if starts_fresh or progress.state.startswith("finished"):
+            return frozenset()
+        return self._local.approvals.summed
+
+    def departed(self) -> frozenset[str]:
+        """Return the members of `summed` that are now ineligible, or that an approval would
+        omit."""
+        posted = self._board.posted
+        last_group = self.summed()
+        if posted is None or not last_group:
+            return frozenset()
+        return self._ineligible(posted.job, last_group) | (last_group - self.shown())
+
     def uncounted(self) -> frozenset[str]:
-        """The present members that train the job and are not approved."""
-        posted, local = self._board.posted, self._local
-        if posted is None or not smallest_group(posted.job) or not local.overlay.members.me.learner:
+        """Return the live members that train the job, but that the owner has not approved."""
+        posted = self._secure_job()
+        if posted is None or posted.refused or self._board.unapproved:
             return frozenset()
-        if posted.refused or self._board.unapproved:
-            return frozenset()
-        uncounted = local.able_to_sum() - local.approvals.current.members
-        return uncounted - self._outsiders(posted.job, uncounted)
+        unapproved = self._local.able_to_sum() - self._local.approvals.current.members
+        return unapproved - self._outside_study(posted.job, unapproved)
 
     def needed(self) -> frozenset[str]:
-        """The same if training waits for them, and would go on if the owner approved them."""
-        local = self._local
-        if local.progress.state.startswith("finished") or not (uncounted := self.uncounted()):
+        """Return the unapproved members if training waits, and approving them would let it go
+        on."""
+        progress = self._local.progress
+        if progress.state.startswith("finished"):
             return frozenset()
-        if local.progress.roster and not local.progress.has_begun:  # once, when all have joined
-            has_all = all(site.peer for site in local.progress.roster if site.expected)
-            return uncounted if has_all else frozenset()
-        approved, present = local.approvals.current, local.able_to_sum()
+        unapproved = self.uncounted()
+        if not unapproved:
+            return frozenset()
+        if progress.roster and not progress.has_begun:
+            # Before a study begins, the owner is asked only once: when all sites have joined.
+            have_all_joined = all(site.peer for site in progress.roster if site.expected)
+            return unapproved if have_all_joined else frozenset()
+
+        approved = self._local.approvals.current
+        present = self._local.able_to_sum()
+        if len(present) < approved.smallest:
+            return frozenset()  # an approval would not help
         # Peers whose updates repeat sum only if all of them approved the same members.
-        repeats = local.progress.sums is not None and bool(local.progress.sums.repeats)
-        is_stuck = repeats and not local.progress.round
-        lacks = is_stuck or len(approved.counted(present)) < approved.smallest
-        return uncounted if lacks and len(present) >= approved.smallest else frozenset()
+        updates_repeat = progress.sums is not None and bool(progress.sums.repeats)
+        is_stuck = updates_repeat and not progress.round
+        has_too_few = len(approved.counted(present)) < approved.smallest
+        return unapproved if is_stuck or has_too_few else frozenset()
+
+    def _secure_job(self) -> PostedJob | None:
+        """Return the current job if it has secure aggregation and this peer trains it."""
+        posted = self._board.posted
+        if posted is None or not smallest_group(posted.job):
+            return None
+        return posted if self._local.overlay.members.me.learner else None

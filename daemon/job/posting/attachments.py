@@ -38,64 +38,78 @@ class Attachments:
         self._folder = data_dir / "columns"
 
     async def detached(self, job: Job) -> Job:
-        """The job as it is posted: unchanged, or with hashes in place of what is too long. Raises
-        OSError."""
+        """Store the parts of a job that are too long, and return it with their hashes instead.
+
+        Raises OSError."""
         if not (job.data.columns or job.model.code):
             return job
-        return await trio.to_thread.run_sync(self._detached, job)
+        return await trio.to_thread.run_sync(self._detach, job)
 
-    def _detached(self, job: Job) -> Job:
+    def _detach(self, job: Job) -> Job:
+        """Detach the columns first, and the code only if the job is still too long."""
         if job.data.columns and _is_too_long(job):
-            name = self._keep(job.data.columns)
-            job = replace(job, data=replace(job.data, columns={}, attached=name))
+            digest = self._store(job.data.columns)
+            job = replace(job, data=replace(job.data, columns={}, attached=digest))
         if job.model.code and _is_too_long(job):
-            name = self._keep(job.model.code)
-            job = replace(job, model=replace(job.model, code="", attached=name))
+            digest = self._store(job.model.code)
+            job = replace(job, model=replace(job.model, code="", attached=digest))
         return job
 
-    def _keep(self, value: dict[str, Any] | str) -> str:
+    def _store(self, value: dict[str, Any] | str) -> str:
         """Write an attachment; returns its hash."""
         raw = json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
-        name = hashlib.sha256(raw).hexdigest()
-        self._write(name, raw)
-        return name
+        digest = hashlib.sha256(raw).hexdigest()
+        self._write(digest, raw)
+        return digest
 
     async def whole(self, job: Job, waiting: Callable[[str], None]) -> Job:
-        """The job with its columns and its code, as soon as they have been fetched from a
-        neighbour. `waiting` is called with the reason for the delay. Raises SchemaError if they are
-        invalid."""
-        if not (names := [name for name in (job.data.attached, job.model.attached) if name]):
+        """Return the job with its columns and code in place of their hashes.
+
+        Retries until a neighbour has provided them, and calls `waiting` with the reason for each
+        delay. Raises SchemaError if they are invalid."""
+        digests = [digest for digest in (job.data.attached, job.model.attached) if digest]
+        if not digests:
             return job
-        while (found := await trio.to_thread.run_sync(self._whole, job)) is None:
-            if not all([await self._has(name) for name in names]):
-                waiting(f"no neighbour has given {_missing(job)} yet")
+        while True:
+            whole_job = await trio.to_thread.run_sync(self._reattach, job)
+            if whole_job is not None:
+                return whole_job
+            fetched = [await self._fetch_if_missing(digest) for digest in digests]
+            if not all(fetched):
+                waiting(f"no neighbour has given {_describe_attachments(job)} yet")
                 await trio.sleep(RETRY_S)
-        return found
 
     async def code(self, job: Job) -> str | None:
-        """The text of the code that a job brings; None if no neighbour can provide it yet."""
-        if job.model.attached and not await self._has(job.model.attached):
+        """Return the text of the code that a job brings; None if no neighbour can provide it
+        yet."""
+        if job.model.attached and not await self._fetch_if_missing(job.model.attached):
             return None
-        found = await trio.to_thread.run_sync(self._value, job.model.attached)
-        return found if isinstance(found, str) else job.model.code
+        attached_code = await trio.to_thread.run_sync(self._load, job.model.attached)
+        return attached_code if isinstance(attached_code, str) else job.model.code
 
-    def _whole(self, job: Job) -> Job | None:
-        """The job with its attachments; None if one is missing. This can take seconds, so it runs
-        in a thread."""
+    def _reattach(self, job: Job) -> Job | None:
+        """Put the stored attachments back into a job; return None if one is missing.
+
+        This can take seconds, so call it in a thread."""
         table = as_table(job)
-        for part, key in (("data", "columns"), ("model", "code")):
-            if name := table[part]["attached"]:
-                if (value := self._value(name)) is None:
-                    return None
-                table[part] |= {key: value, "attached": ""}
+        for section, key in (("data", "columns"), ("model", "code")):
+            digest = table[section]["attached"]
+            if not digest:
+                continue
+            content = self._load(digest)
+            if content is None:
+                return None
+            table[section] |= {key: content, "attached": ""}
         return job_from_table(table, source="the job with its attachments", is_posted=True)
 
-    def _value(self, name: str) -> Any:
-        """The content of an attachment, None if it is not here. Raises SchemaError."""
-        if not name or (raw := self._read(name)) is None:
+    def _load(self, digest: str) -> Any:
+        """Return the content of an attachment, None if it is not here. Raises SchemaError."""
+        raw = self._read(digest) if digest else None
+        if raw is None:
             return None
         try:
-            if (value := json.loads(raw)) is not None:
+            value = json.loads(raw)
+            if value is not None:
                 return value
             reason = "is empty"
         except (ValueError, RecursionError) as error:  # a signed hash does not prove valid JSON
@@ -103,7 +117,7 @@ class Attachments:
         raise SchemaError([Problem("an attachment of the job", "", reason)])
 
     async def provide(self, want: Want) -> Blob:
-        """The attachment that a neighbour requests by its hash. Raises FetchFailed."""
+        """Return the attachment that a neighbour requests by its hash. Raises FetchFailed."""
         raw = None
         if len(want.scope) == 64 and want.scope.isalnum():
             raw = await trio.to_thread.run_sync(self._read, want.scope)
@@ -111,37 +125,39 @@ class Attachments:
             raise FetchFailed("this peer does not have this attachment")
         return Blob(0, "", 0, raw)
 
-    async def _has(self, name: str) -> bool:
+    async def _fetch_if_missing(self, digest: str) -> bool:
         """Fetch a missing attachment, asking one neighbour after the other. Returns whether this
         peer has it now."""
-        if await trio.to_thread.run_sync(self._read, name) is not None:
+        if await trio.to_thread.run_sync(self._read, digest) is not None:
             return True
         overlay = self._local.overlay
         for peer in sorted(overlay.links):
             if overlay.version_of(peer) < FIRST_VERSION:
                 continue
             try:
-                _, data = await overlay.fetch(peer, name, STREAM, 0, check=_check_size)
+                _, data = await overlay.fetch(peer, digest, STREAM, 0, check=_check_size)
             except FetchFailed:
                 continue
             raw = bytes(data)
-            if hashlib.sha256(raw).hexdigest() == name:
-                await trio.to_thread.run_sync(self._write, name, raw)
+            if hashlib.sha256(raw).hexdigest() == digest:
+                await trio.to_thread.run_sync(self._write, digest, raw)
                 return True
         return False
 
-    def _read(self, name: str) -> bytes | None:
+    def _read(self, digest: str) -> bytes | None:
+        """Return an attachment's bytes; None if its file is missing or damaged."""
         try:
-            raw = (self._folder / f"{name}.json").read_bytes()
+            raw = (self._folder / f"{digest}.json").read_bytes()
         except OSError:
             return None
-        return raw if hashlib.sha256(raw).hexdigest() == name else None
+        return raw if hashlib.sha256(raw).hexdigest() == digest else None
 
-    def _write(self, name: str, raw: bytes) -> None:
+    def _write(self, digest: str, raw: bytes) -> None:
+        """Write an attachment atomically, and delete the oldest ones beyond MAX_KEPT."""
         self._folder.mkdir(parents=True, exist_ok=True)
-        temporary = self._folder / f".{name}.tmp"
+        temporary = self._folder / f".{digest}.tmp"
         temporary.write_bytes(raw)
-        temporary.replace(self._folder / f"{name}.json")
+        temporary.replace(self._folder / f"{digest}.json")
         newest_last = sorted(self._folder.glob("*.json"), key=lambda path: path.stat().st_mtime)
         for path in newest_last[:-MAX_KEPT]:
             path.unlink(missing_ok=True)
@@ -151,9 +167,14 @@ def _is_too_long(job: Job) -> bool:
     return len(job.to_json().encode()) > MAX_JOB_BYTES
 
 
-def _missing(job: Job) -> str:
-    names = {"the meaning of the columns": job.data.attached, "the job's code": job.model.attached}
-    return " or ".join(what for what, name in names.items() if name)
+def _describe_attachments(job: Job) -> str:
+    """Say in words which attachments a job has."""
+    parts = []
+    if job.data.attached:
+        parts.append("the meaning of the columns")
+    if job.model.attached:
+        parts.append("the job's code")
+    return " or ".join(parts)
 
 
 def _check_size(offer: Offer) -> None:

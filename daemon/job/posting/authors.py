@@ -1,5 +1,8 @@
-"""Who may submit jobs. The peer at which a job is submitted signs it, and each owner sets the roles
-from which jobs are accepted (`learner.jobs_from`).
+"""Signs the jobs that this peer submits, and checks who has signed the jobs of others.
+
+A job's author is the peer at which it was submitted. Each member's certificate has a role, and each
+owner sets the lowest role from which jobs are accepted (`learner.jobs_from`). An "objection" is the
+reason why an author is not accepted, or '' if there is none.
 
 Rules kept here:
 - an author's role is the one it had when it signed; its certificate may have expired since;
@@ -28,27 +31,30 @@ class NotAnAuthor(Exception):
 class Authors:
     """Signs this peer's jobs and checks the authors of others."""
 
-    def __init__(self, least: str, overlay: Group, job: str = "") -> None:
-        """`least` is the lowest role from which jobs are accepted. `job` is the id of an added job.
-        It is part of what is signed, so a signature for another job is not valid for this one."""
+    def __init__(self, lowest_role: str, overlay: Group, job: str = "") -> None:
+        """`lowest_role` is the lowest role from which jobs are accepted. `job` is the id of an
+        added job. It is part of what is signed, so a signature for another job is not valid for
+        this one."""
         self._purpose = f"{PURPOSE} {job}" if job else PURPOSE
-        self.take_from(least)
+        self.take_from(lowest_role)
         self._overlay = overlay
 
-    def take_from(self, least: str) -> None:
+    def take_from(self, lowest_role: str) -> None:
         """Change the lowest role from which jobs are accepted."""
-        self._roles = ROLES[: ROLES.index(least) + 1]
+        self._accepted_roles = ROLES[: ROLES.index(lowest_role) + 1]  # ROLES has the highest first
 
     def sign(self, version: int, text: str) -> Proof:
         """Sign a job that this peer submits now. Raises NotAnAuthor."""
-        at = int(time.time())
-        proof = Proof(at, *self._overlay.signer.word(self._purpose, (version, text, at)))
-        if reason := self.objection(JobOffer(version, text, proof)):
-            raise NotAnAuthor(reason)
+        signed_at = int(time.time())
+        chain, signature = self._overlay.signer.word(self._purpose, (version, text, signed_at))
+        proof = Proof(signed_at, chain, signature)
+        objection = self.objection(JobOffer(version, text, proof))
+        if objection:
+            raise NotAnAuthor(objection)
         return proof
 
     def objection(self, offer: JobOffer) -> str:
-        """Why the author may not submit this job, or ''."""
+        """Verify a job's signature, and return why its author may not submit it, or ''."""
         proof = offer.proof
         signed = (offer.version, offer.text, proof.at)
         signer = self._overlay.signer
@@ -58,25 +64,28 @@ class Authors:
             )
         except Forged as error:
             return str(error)
-        return "" if author is None else self._objection(author)
+        return "" if author is None else self._objection_to_author(author)
 
     def own_objection(self) -> str:
-        """Why this peer may not give orders or submit jobs, or ''."""
-        return self.objection_to(self._overlay.signer.word(self._purpose, ())[0])
+        """Return why this peer may not give orders or submit jobs, or ''."""
+        own_chain, _signature = self._overlay.signer.word(self._purpose, ())
+        return self.objection_to(own_chain)
 
     def objection_to(self, chain: Chain) -> str:
-        """Why the owner of this verified certificate may not give orders or submit jobs, or ''."""
-        return self._objection(read_chain(chain)) if chain else ""
+        """Return why the owner of this verified certificate may not give orders or submit jobs, or
+        ''."""
+        return self._objection_to_author(read_chain(chain)) if chain else ""
 
     def has_role(self, chain: Chain) -> bool:
         """Whether a verified certificate has a role for jobs, even if its owner is revoked."""
-        return not chain or read_chain(chain).role in self._roles
+        return not chain or read_chain(chain).role in self._accepted_roles
 
-    def _objection(self, author: Certified) -> str:
-        if author.role not in self._roles:
+    def _objection_to_author(self, author: Certified) -> str:
+        """Return an objection if the author's role is too low or the author is revoked, or ''."""
+        if author.role not in self._accepted_roles:
             return (
                 f"{short(author.peer_id)} is a plain {author.role}, and jobs are taken from"
-                f" {' or '.join(self._roles)} here: submit the job at one of those, or set"
+                f" {' or '.join(self._accepted_roles)} here: submit the job at one of those, or set"
                 " learner.jobs_from at every peer"
             )
         if author.peer_id in self._overlay.members.revocations:

@@ -1,4 +1,13 @@
-"""The network's job. It has a version and spreads from neighbour to neighbour.
+"""Holds the network's current job, and decides whether it may run at this peer.
+
+A job is the set of settings that all peers train with. It has a version, and spreads from neighbour
+to neighbour (`spreading`). Each submission starts a new *run*. Two things can keep a job from
+running here: it is *refused* if the settings of this peer's owner forbid it, and *unapproved* while
+it waits for the owner's consent. Such checks return their reason as a sentence, or '' if there is
+none.
+
+A job is *private* if it uses differential privacy, with the budget ε. Its *base* is a pretrained
+model. Its *totals* are sums over the records of all sites, from which statistics are computed.
 
 Rules kept here:
 - the job with the highest (version, digest) wins at every peer, so all peers end with the same job.
@@ -48,7 +57,7 @@ TOO_LARGE = (
     "the job's base {name} has {size}, and this peer's owner allows {limit:g} GB; to take part,"
     " raise bases.max_gb in {file}"
 )
-PIN = "model.pinned."  # how the keys of a base's pin begin
+BASE_KEY_PREFIX = "model.pinned."  # of the settings that identify the base's files
 NOT_PRIVATE = (
     "the job has no privacy, which this peer's owner requires (privacy.require in {file}); submit"
     ' one with privacy.mechanism = "records"'
@@ -77,18 +86,19 @@ class PostedJob:
 
     @cached_property
     def digest(self) -> str:
-        """See `digest_of`."""
+        """The short hash of the job's text."""
         return digest_of(self.text)
 
     @cached_property
     def sha256(self) -> str:
-        """Of the job's text, with all digits."""
+        """The full SHA-256 of the job's text, in hex."""
         return hashlib.sha256(self.text.encode()).hexdigest()
 
     @cached_property
     def run(self) -> str:
-        """The name of the run. Submitting the same job again starts another run. Each message of a
-        round asks for it, and the text may have megabytes."""
+        """The name of the run. Submitting the same job again starts another run.
+
+        Cached, because each message of a round needs it, and the text may have megabytes."""
         return run_name(self.version, self.text)
 
     @property
@@ -97,7 +107,7 @@ class PostedJob:
         return self.version, self.digest
 
     def brief(self) -> dict[str, Any]:
-        """The job's summary for the control API."""
+        """Return the job's summary for the control API."""
         return {
             "name": self.job.name,
             "version": self.version,
@@ -109,12 +119,12 @@ class PostedJob:
 
 
 def digest_of(text: str) -> str:
-    """The first 16 hex digits of the SHA-256 of a job's text."""
+    """Return the first 16 hex digits of the SHA-256 of a job's text."""
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def run_name(version: int, text: str) -> str:
-    """The name of a job's run."""
+    """Return the name of a job's run."""
     return f"{version}-{digest_of(text)}"
 
 
@@ -125,18 +135,20 @@ def is_run_name(word: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Approval:
-    """The owner's last approval: its `run` and the job's `text`. `kind` is set (see `kind_of`) if
-    later jobs of the same kind need no approval, otherwise ''. The approval of a private job has
-    one budget: if that was not touched, it has `moved_to` the run of the same job again."""
+    """The owner's last approval of a job."""
 
     run: str = ""
-    text: str = ""
-    kind: str = ""
+    text: str = ""  # the job's JSON
+    kind: str = ""  # `kind_of` the job if later jobs of this kind are approved too, otherwise ''
+    # Approving a private job grants its ε once. If none of it was spent when the same job is
+    # submitted again, the approval moves to that new run.
     moved_to: str = ""
 
 
 def kind_of(job: Job) -> str:
-    """A digest of what an owner decides on: the model, the data, the privacy and any totals."""
+    """Hash the settings that an owner decides on: model, data, privacy and any totals.
+
+    Jobs with the same hash are of the same "kind", and one approval can cover them all."""
     table = as_table(job)
     decided = [table[key] for key in ("model", "data", "privacy")]
     if has_totals(job):
@@ -145,11 +157,12 @@ def kind_of(job: Job) -> str:
 
 
 def smallest_group(job: Job) -> int:
-    """Among how many members a job hides an update at least; 0 without secure aggregation."""
+    """Return the minimum number of members in a secure sum; 0 without secure aggregation."""
     return job.peers_needed if job.privacy.secure_aggregation else 0
 
 
-def _shown(value: Any) -> str:
+def _format_setting(value: Any) -> str:
+    """Format a setting's value as TOML, shortened to MAX_SHOWN characters."""
     text = "nothing" if value is None else toml_value(value)
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…"
 
@@ -183,8 +196,12 @@ class JobBoard:
         self._last_group = last_group
         self._allowed = frozenset(allowed)
         self._source = source
-        self.approve, self._only_private, self.file = approve, only_private, file
-        self.code, self.max_base_gb, self.only_masked = code, max_base_gb, only_masked
+        self.approve = approve
+        self._only_private = only_private
+        self.file = file
+        self.code = code
+        self.max_base_gb = max_base_gb
+        self.only_masked = only_masked
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
         self.approval = Approval()
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
@@ -197,10 +214,10 @@ class JobBoard:
         return (0, "") if self.posted is None or self.is_void else self.posted.rank
 
     def proposal(self, job: Job) -> PostedJob:
-        """An unsigned posting of a job that this peer's owner submits, with a higher version than
-        the current job. Its code is trusted. Raises JobRejected if there is no higher version, or
-        if its owner requires more privacy."""
-        if reason := self._too_open(job):
+        """Return an unsigned posting of a job that this peer's owner submits, with a higher version
+        than the current job. Its code is trusted. Raises JobRejected if there is no higher version,
+        or if its owner requires more privacy."""
+        if reason := self._privacy_refusal(job):
             raise JobRejected(reason)
         version = self.posted.version + 1 if self.posted is not None else 1
         if version > MAX_VERSION:
@@ -213,11 +230,14 @@ class JobBoard:
         """Make a posting the current job; False if its rank is too low."""
         if posted.rank <= self.rank:
             return False
-        self.posted, self.is_void = posted, False
+        self.posted = posted
+        self.is_void = False
         return True
 
     def candidate(self, offer: JobOffer) -> PostedJob | None:
-        """A neighbour's job, None if its rank is too low. Raises JobRejected if it is invalid."""
+        """Parse a neighbour's job; return None if its rank is too low to replace the current one.
+
+        Raises JobRejected if it is invalid."""
         try:
             job = job_from_json(offer.text, source="the network's job")
         except SchemaError as error:
@@ -229,16 +249,23 @@ class JobBoard:
     def restore(self, offer: JobOffer, *, own: bool) -> None:
         """Restore the job after a restart; `own` if this peer's owner submitted it."""
         job = job_from_json(offer.text, source="the remembered job")
-        refused = self._too_open(job) if own else self.refusal(job)
+        refused = self._privacy_refusal(job) if own else self.refusal(job)
         self.posted = PostedJob(offer.version, job, offer.text, offer.proof, refused)
         self.own_run = self.posted.run if own else ""
 
     @property
     def refusal_code(self) -> str:
         """The reason code that tells other peers why this peer does not run the current job."""
-        if self.posted is not None and self._too_open(self.posted.job):
-            return UNMASKED if self._is_unmasked(self.posted.job) else PRIVACY
-        return LARGE_BASE if self.posted is not None and self._too_large(self.posted.job) else CODE
+        if self.posted is None:
+            return CODE
+        job = self.posted.job
+        if self._lacks_required_masking(job):
+            return UNMASKED
+        if self._privacy_refusal(job):
+            return PRIVACY
+        if self._size_refusal(job):
+            return LARGE_BASE
+        return CODE
 
     def is_approved(self, posted: PostedJob) -> bool:
         """Whether this peer's owner has submitted or approved this job, or all jobs of its kind."""
@@ -246,26 +273,39 @@ class JobBoard:
             return True
         if self.changes_group(posted.job):
             return False
-        is_same = not posted.job.privacy.active and self.is_approved_job(posted)
+        if not posted.job.privacy.active and self.is_approved_job(posted):
+            return True
+        if not self.approval.kind:
+            return False
         # Compute the kind again: the stored digest is outdated once a release adds a setting.
-        last = self.approved_job if self.approval.kind and not is_same else None
-        return is_same or (last is not None and kind_of(last) == kind_of(posted.job))
+        approved = self.approved_job
+        return approved is not None and kind_of(approved) == kind_of(posted.job)
 
     def changes_group(self, job: Job) -> bool:
-        """Whether its totals would differ from the last ones by a site, and so reveal that site."""
-        return has_totals(job) and self._last_group() not in ("", ",".join(job.study.expected))
+        """Whether a job computes totals over other sites than this peer's last totals.
+
+        The difference between the two totals could reveal the figures of a single site."""
+        if not has_totals(job):
+            return False
+        last_sites = self._last_group()
+        return bool(last_sites) and last_sites != ",".join(job.study.expected)
 
     def is_approved_job(self, posted: PostedJob) -> bool:
-        """Whether a run has the job that was approved last. It may wait for fewer sites:
-        `training.min_peers` says with how few it trains."""
+        """Whether a posted job equals the one approved last, apart from sites that it leaves out.
+
+        Leaving out sites (`study.without`) needs no new approval, because the owner has approved
+        training with as few as `training.min_peers`."""
         if posted.text == self.approval.text:
             return True
-        last = self.approved_job if (without := posted.job.study.without) else None
-        if last and has_plain_totals(posted.job) and not has_plain_totals(last):
+        left_out = posted.job.study.without
+        if not left_out:
             return False
-        return bool(
-            last and replace(last, study=replace(last.study, without=without)) == posted.job
-        )
+        approved = self.approved_job
+        if approved is None:
+            return False
+        if has_plain_totals(posted.job) and not has_plain_totals(approved):
+            return False  # so few sites remain that their totals are no longer masked
+        return replace(approved, study=replace(approved.study, without=left_out)) == posted.job
 
     @property
     def approved_job(self) -> Job | None:
@@ -277,16 +317,26 @@ class JobBoard:
     def changes(self) -> list[str] | None:
         """How the current job differs from the one that the owner approved last; None if there was
         none."""
-        if self.posted is None or (last := self.approved_job) is None:
+        if self.posted is None:
             return None
-        before, now = flat(as_table(last)), flat(as_table(self.posted.job))
-        keys = sorted(key for key in before.keys() | now.keys() if not key.startswith(PIN))
-        is_other_base = last.model.pinned != self.posted.job.model.pinned
-        return ["the base (the pretrained model)"] * is_other_base + [
-            "the code of the model" if key in CODE_KEYS
-            else f"{key}: {_shown(before.get(key))} → {_shown(now.get(key))}"
-            for key in keys if before.get(key) != now.get(key)
-        ]  # fmt: skip
+        approved = self.approved_job
+        if approved is None:
+            return None
+        changes = []
+        if approved.model.pinned != self.posted.job.model.pinned:
+            changes.append("the base (the pretrained model)")
+        before = flat(as_table(approved))
+        now = flat(as_table(self.posted.job))
+        for key in sorted(before.keys() | now.keys()):
+            if key.startswith(BASE_KEY_PREFIX) or before.get(key) == now.get(key):
+                continue
+            if key in CODE_KEYS:
+                changes.append("the code of the model")
+            else:
+                changes.append(
+                    f"{key}: {_format_setting(before.get(key))} → {_format_setting(now.get(key))}"
+                )
+        return changes
 
     @property
     def unapproved(self) -> str:
@@ -294,78 +344,97 @@ class JobBoard:
         posted = self.posted
         if posted is None or posted.run == self.approval.run:
             return ""
-        if weaker := self._weaker(posted.job):
-            return weaker
-        if self.is_approved(posted) or not (reason := self.asks(posted.job)):
+        weakening = self._weakened_aggregation(posted.job)
+        if weakening:
+            return weakening
+        if self.is_approved(posted):
             return ""
-        is_again = posted.job.privacy.active and (last := self.approved_job) and last.privacy.active
-        return reason + f", and spend another ε = {posted.job.privacy.epsilon:g}" * bool(is_again)
+        reason = self.asks(posted.job)
+        if reason and posted.job.privacy.active:
+            approved = self.approved_job
+            if approved is not None and approved.privacy.active:
+                reason += f", and spend another ε = {posted.job.privacy.epsilon:g}"
+        return reason
 
     def asks(self, job: Job) -> str:
-        """Why another member's job waits until this peer's owner has approved it, or ''."""
+        """Return why the owner must be asked before another member's job runs here, or ''."""
         if job.brings_code:
             return f"the job {job.name} brings code that would run on this machine"
         if self.approve == "never":
             return ""
-        if data := self.private_data(job):
-            does = "train" if job.trains else "compute totals"
-            return f"the job {job.name} would {does} on your data ({data})"
-        if (base := job.base) is not None:
-            return f"the job {job.name} needs the pretrained model {base}"
-        return f"the job {job.name} is new" if self.approve == "always" else ""
+        source = self.private_data(job)
+        if source:
+            action = "train" if job.trains else "compute totals"
+            return f"the job {job.name} would {action} on your data ({source})"
+        if job.base is not None:
+            return f"the job {job.name} needs the pretrained model {job.base}"
+        if self.approve == "always":
+            return f"the job {job.name} is new"
+        return ""
 
-    def _weaker(self, job: Job) -> str:
-        """How a job hides this owner's updates less than the one before, if the owner is asked."""
-        before, now = self.smallest_before, smallest_group(job)
-        if now >= before or not (self.asks(job) or (job.trains_script and self.approve != "never")):
+    def _weakened_aggregation(self, job: Job) -> str:
+        """Say how a job weakens secure aggregation; '' if it does not, or the owner is not
+        asked."""
+        before = self.smallest_before
+        now = smallest_group(job)
+        if now >= before:
+            return ""
+        asks_about_script = job.trains_script and self.approve != "never"
+        if not (self.asks(job) or asks_about_script):
             return ""
         if not now:
             return f"the job {job.name} drops secure aggregation: others would see your model"
         return f"the job {job.name} lowers the smallest group from {before} to {now} members"
 
     def private_data(self, job: Job) -> str:
-        """The source of the private data on which a job trains here, or ''."""
+        """Return the source of the private data on which a job trains here, or ''."""
         source = self._source or job.data.source
         has_none = source == OWN  # the job leaves the data to each peer, and this one has none
         return "" if job.trains_script or has_none or is_public(source) else source
 
     def allow(self, names: tuple[str, ...]) -> None:
-        """Change the allowed names: this may permit or forbid the current job."""
+        """Set which local code and files jobs may use, and check the current job again."""
         self._allowed = frozenset(names)
-        if (posted := self.posted) is not None:
-            why = self._too_open if posted.run == self.own_run else self.refusal
-            self.posted = replace(posted, refused=why(posted.job))
+        posted = self.posted
+        if posted is None:
+            return
+        is_own = posted.run == self.own_run
+        refused = self._privacy_refusal(posted.job) if is_own else self.refusal(posted.job)
+        self.posted = replace(posted, refused=refused)
 
     def not_allowed(self, names: Iterable[str]) -> list[str]:
-        """The names in `names` that jobs from the network may not use."""
+        """Return the names in `names` that jobs from the network may not use."""
         return [name for name in names if name not in self._allowed]
 
-    def _is_unmasked(self, job: Job) -> bool:
+    def _lacks_required_masking(self, job: Job) -> bool:
         return self.only_masked and not job.privacy.secure_aggregation
 
-    def _too_open(self, job: Job) -> str:
-        if self._is_unmasked(job):
+    def _privacy_refusal(self, job: Job) -> str:
+        """Return a reason if the job has less privacy than the owner requires, or ''."""
+        if self._lacks_required_masking(job):
             return NOT_MASKED.format(file=self.file)
         is_too_open = self._only_private and not job.privacy.active
         return NOT_PRIVATE.format(file=self.file) if is_too_open else ""
 
-    def _too_large(self, job: Job) -> str:
-        base, limit = job.base, self.max_base_gb
+    def _size_refusal(self, job: Job) -> str:
+        """Return a reason if the job's pretrained model is larger than the owner allows, or ''."""
+        base = job.base
+        limit = self.max_base_gb
         if base is None or base.size <= 1e9 * limit:
             return ""
         size = megabytes(base.size)
         return TOO_LARGE.format(name=base.name, size=size, limit=limit, file=self.file)
 
     def refusal(self, job: Job) -> str:
-        """Why this peer does not run a job that came from the network, or ''.
+        """Return why this peer does not run a job that came from the network, or ''.
 
-        Such a job can only use code and files that this peer's owner has allowed.
-        """
-        if reason := self._too_open(job) or self._too_large(job):
+        Such a job can only use code and files that this peer's owner has allowed."""
+        if reason := self._privacy_refusal(job) or self._size_refusal(job):
             return reason
         if job.brings_code and self.code == "refuse":
             return BRINGS_CODE.format(name=job.model.name.partition(":")[0], file=self.file)
-        if not (not_allowed := self.not_allowed(job.local_names(own_data=bool(self._source)))):
+        not_allowed = self.not_allowed(job.local_names(own_data=bool(self._source)))
+        if not not_allowed:
             return ""
         return (
             f"the network's job wants to use {', '.join(not_allowed)} of this machine, which this"

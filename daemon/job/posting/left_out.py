@@ -1,6 +1,8 @@
-"""Which members do not train, and why. This peer sends its own reason and collects the others'.
+"""Tracks which members do not train, and why, so that every owner can see it.
 
-Reasons are codes with fixed texts (`learner.job.reasons`).
+A peer that does not train (it is paused, its data do not fit, …) sends its reason to all members as
+a notice on the topic REASON. A peer that slows the others down does so on the topic SLOW. A reason
+travels as a short code, which the receiver turns into a sentence (`learner.job.reasons`).
 """
 
 from __future__ import annotations
@@ -12,65 +14,97 @@ from daemon.job.state.topics import REASON, SLOW
 from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.
-USUAL = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
+DEFAULT_REASONS = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
 
 
 class LeftOut:
     """The members that do not take part in the current run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
-        self._local, self._notices, self._board = local, notices, board
+        self._local = local
+        self._notices = notices
+        self._board = board
 
     def members(self) -> dict[str, str]:
-        """The live members that do not train, with the reason, by id."""
-        return self._told(REASON)
+        """Return the live members that do not train, with the reason, by id."""
+        return self._reasons_by_member(REASON)
 
     def slow(self) -> dict[str, str]:
-        """The live members that slow down the others, with the reason, by id. Empty unless this
-        peer's owner submitted the job, and so can change it."""
-        return {} if self._local.progress.author else self._told(SLOW)
+        """Return the live members that slow down the others, with the reason, by id. Empty unless
+        this peer's owner submitted the job, and so can change it."""
+        return {} if self._local.progress.author else self._reasons_by_member(SLOW)
 
-    def _told(self, topic: str) -> dict[str, str]:
-        if (posted := self._board.posted) is None:
+    def _reasons_by_member(self, topic: str) -> dict[str, str]:
+        """Return the live members' reasons on a topic as sentences, by id."""
+        posted = self._board.posted
+        if posted is None:
             return {}
-        is_live = self._local.overlay.members.is_live
-        columns, is_summed = posted.job.data.columns, posted.job.privacy.secure_aggregation
-        return {
-            notice.peer: reasons.text_of(notice.text, columns, is_summed=is_summed)
-            for notice in self._notices.about(topic, posted.run) if is_live(notice.peer)
-        }  # fmt: skip
+        job = posted.job
+        sentences = {}
+        for notice in self._notices.about(topic, posted.run):
+            if self._local.overlay.members.is_live(notice.peer):
+                sentences[notice.peer] = reasons.text_of(
+                    notice.text, job.data.columns, is_summed=job.privacy.secure_aggregation
+                )
+        return sentences
 
     async def tell(self) -> None:
-        """Tell the others whenever a reason of this peer changes, until cancelled."""
+        """Send this peer's reasons whenever they change, and track the others', until cancelled."""
         while True:
-            for topic, reason in ((REASON, self._own()), (SLOW, self._local.progress.slow)):
-                last, run = self._notices.own(topic), self._local.progress.run
-                known = (last.run, last.text) if last is not None else (run, "")
-                if run and known != (run, reason) and (reason or known[1]):
-                    self._notices.post(topic, reason, run=run)
-            self._note_others()
+            self._post_if_changed(REASON, self._own_reason())
+            self._post_if_changed(SLOW, self._local.progress.slow)
+            self._update_local_state()
             await self._local.news()
 
-    def _note_others(self) -> None:
-        """Record, for the training tasks, which members do not take part and whose training scripts
-        have ended."""
-        local, members = self._local, self._local.overlay.members
-        told = [*self._notices.about(REASON, local.progress.run)]
-        ended = {notice.peer for notice in told if notice.text == reasons.ENDED}
-        local.left_out = frozenset({n.peer for n in told if n.text} - ended)
-        others = {r.peer_id for r in members.live() if r.learner} - {local.overlay.my_id}
-        preparing = frozenset(n.peer for n in told if n.text == reasons.PREPARING) & others
-        found = others <= ended, sum(not members.is_live(peer) for peer in ended), preparing
-        if found != (local.others_ended, local.ended_and_left, local.preparing):
-            local.others_ended, local.ended_and_left, local.preparing = found
-            local.touch()
+    def _post_if_changed(self, topic: str, reason: str) -> None:
+        """Post a reason for the current run, unless the others know it. '' withdraws the last
+        one."""
+        run = self._local.progress.run
+        if not run:
+            return
+        last = self._notices.own(topic)
+        if last is None or not last.text:
+            has_changed = bool(reason)
+        else:
+            has_changed = last.run != run or last.text != reason
+        if has_changed:
+            self._notices.post(topic, reason, run=run)
 
-    def _own(self) -> str:
-        """This peer's reason as it is sent, '' if it takes part."""
-        progress, posted = self._local.progress, self._board.posted
+    def _update_local_state(self) -> None:
+        """Record in `LocalPeer` which members the training tasks need not wait for."""
+        local = self._local
+        members = local.overlay.members
+        other_learners = {record.peer_id for record in members.live() if record.learner}
+        other_learners.discard(local.overlay.my_id)
+
+        ended = set()  # their training scripts have ended
+        left_out = set()
+        preparing = set()  # left out for now, but about to join
+        for notice in self._notices.about(REASON, local.progress.run):
+            if notice.text == reasons.ENDED:
+                ended.add(notice.peer)
+            else:
+                left_out.add(notice.peer)
+            if notice.text == reasons.PREPARING and notice.peer in other_learners:
+                preparing.add(notice.peer)
+
+        before = (local.others_ended, local.ended_and_left, local.preparing)
+        local.left_out = frozenset(left_out)
+        local.others_ended = other_learners.issubset(ended)
+        local.ended_and_left = sum(not members.is_live(peer) for peer in ended)
+        local.preparing = frozenset(preparing)
+        if before != (local.others_ended, local.ended_and_left, local.preparing):
+            local.touch()  # wakes the tasks that wait for a change
+
+    def _own_reason(self) -> str:
+        """Return the code of the reason why this peer does not train; '' if it does."""
+        progress = self._local.progress
+        posted = self._board.posted
         if progress.state == "paused" and self._local.paused:
             return reasons.PAUSED
+        if progress.told:  # the training tasks have set a specific reason
+            return progress.told
         is_starting = progress.state == "starting" or progress.features is not None
         if is_starting and posted is not None and posted.job.model.base:
-            return progress.told or reasons.PREPARING
-        return progress.told or USUAL.get(progress.state, "")
+            return reasons.PREPARING  # a pretrained model takes long to fetch and apply
+        return DEFAULT_REASONS.get(progress.state, "")

@@ -1,4 +1,8 @@
-"""Which version of gossipd each member runs: this peer tells the others by a signed notice.
+"""Tracks which version of gossipd each member runs, so that owners learn who has to upgrade.
+
+There are two sources. Each member announces its release, such as "0.3.0", in a signed notice on the
+topic PROGRAM. And a link shows the neighbour's protocol version, such as 19. A member's incarnation
+is a counter in the member table that rises when the member restarts.
 
 Rules kept here:
 - a notice names the incarnation of its member. It is ignored once the member has a higher
@@ -23,13 +27,14 @@ from daemon.job.state.topics import PROGRAM
 from daemon.version import VERSION
 from learner.job.sections.study import STUDIES_SINCE
 
-TOLD_SINCE, EARLIER_RELEASES = 18, "0.1.0"
+TOLD_SINCE = 18  # the first protocol version whose members announce their release
+EARLIER_RELEASES = "0.1.0"
 # The protocol version of each release that tells its version, the oldest first.
 PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 19}
 # A member that has not told its version for so long is taken to run an earlier release. A guess at
 # how long a notice travels through a busy network.
 SILENT_S = 30.0
-TEXT = re.compile(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})")
+RELEASE_AND_INCARNATION = re.compile(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})")
 
 
 class MemberVersions:
@@ -39,85 +44,109 @@ class MemberVersions:
         self, local: LocalPeer, notices: Notices, touch: Callable[[], None] | None = None
     ) -> None:
         """`touch` wakes the tasks of all jobs."""
-        self._local, self._notices, self._touch = local, notices, touch or local.touch
+        self._local = local
+        self._notices = notices
+        self._touch = touch or local.touch
         self._silent_until: dict[str, float] = {}  # by member, in Trio's time
         self._linked: dict[str, tuple[int, int]] = {}  # incarnation and protocol at the last link
 
     def known(self) -> dict[str, str]:
-        """The versions by member id, as far as they are known."""
-        older = (peer for peer, protocol in self._of_links().items() if protocol < TOLD_SINCE)
-        me = self._local.overlay.my_id
-        return self._told() | dict.fromkeys(older, EARLIER_RELEASES) | {me: VERSION}
+        """Return the releases by member id, as far as they are known."""
+        releases = self._announced_releases()
+        for peer, protocol in self._link_protocols().items():
+            if protocol < TOLD_SINCE:
+                releases[peer] = EARLIER_RELEASES
+        releases[self._local.overlay.my_id] = VERSION
+        return releases
 
     def protocols(self) -> dict[str, int]:
-        """The protocol versions of other members by id, as far as they are known. That of a link is
-        never above this peer's."""
-        told = {peer: PROTOCOLS[name] for peer, name in self._told().items() if name in PROTOCOLS}
-        told.pop(self._local.overlay.my_id, None)
-        return told | self._of_links()
+        """Return the protocol versions of other members by id, as far as they are known.
+
+        For a neighbour it is the version of the link, which is never above this peer's."""
+        protocols = {}
+        for peer, release in self._announced_releases().items():
+            if release in PROTOCOLS and peer != self._local.overlay.my_id:
+                protocols[peer] = PROTOCOLS[release]
+        return protocols | self._link_protocols()
 
     def silent(self) -> set[str]:
-        """The live members of unknown version, in a network that passes versions on. They run an
-        earlier release, are linked only to such members, or have just joined."""
+        """Return the live members of unknown version, in a network that passes versions on. They
+        run an earlier release, are linked only to such members, or have just joined."""
         members = self._local.overlay.members
         if members.live_count > MAX_PROGRAMS:
             return set()
         live = {record.peer_id for record in members.live()}
-        return live - self.known().keys() - self._of_links().keys()
+        return live - self.known().keys() - self._link_protocols().keys()
 
-    def _of_links(self) -> dict[str, int]:
-        """The protocol versions of the neighbours, and of former ones that tell no version."""
+    def _link_protocols(self) -> dict[str, int]:
+        """Return the protocol versions of the neighbours, and of former ones that announce none."""
         overlay = self._local.overlay
-        now = {peer: overlay.version_of(peer) for peer in overlay.links}
-        told = self._told() if self._linked else {}
-        former = {
-            peer: protocol
-            for peer, (incarnation, protocol) in self._linked.items()
-            if peer not in told
-            and (record := overlay.members.get(peer))
-            and record.incarnation == incarnation
-        }
-        return former | now
+        announced = self._announced_releases() if self._linked else {}
+        protocols = {}
+        for peer, (incarnation, protocol) in self._linked.items():
+            record = overlay.members.get(peer)
+            if peer not in announced and record is not None and record.incarnation == incarnation:
+                protocols[peer] = protocol
+        for peer in overlay.links:
+            protocols[peer] = overlay.version_of(peer)
+        return protocols
 
     def _remember_links(self) -> None:
-        get = self._local.overlay.members.get
-        self._linked = {
-            peer: (record.incarnation, protocol)
-            for peer, protocol in self._of_links().items()
-            if protocol < TOLD_SINCE and (record := get(peer))
-        }
+        """Remember the protocol versions of the neighbours that are too old to announce a
+        release."""
+        linked = {}
+        for peer, protocol in self._link_protocols().items():
+            record = self._local.overlay.members.get(peer)
+            if protocol < TOLD_SINCE and record is not None:
+                linked[peer] = (record.incarnation, protocol)
+        self._linked = linked
 
-    def _told(self) -> dict[str, str]:
-        overlay = self._local.overlay
-        found = {}
+    def _announced_releases(self) -> dict[str, str]:
+        """Return the releases that members have announced in their current incarnations, by id."""
+        releases = {}
         for notice in self._notices.newest(PROGRAM):
-            told, record = TEXT.fullmatch(notice.text), overlay.members.get(notice.peer)
-            if told and record is not None and int(told[2]) >= record.incarnation:
-                found[notice.peer] = told[1]
-        return found
+            match = RELEASE_AND_INCARNATION.fullmatch(notice.text)
+            record = self._local.overlay.members.get(notice.peer)
+            if match is None or record is None:
+                continue
+            release, incarnation = match.groups()
+            if int(incarnation) >= record.incarnation:
+                releases[notice.peer] = release
+        return releases
 
-    def _note_older(self) -> float:
-        """Keep `LocalPeer.older`. Returns when it may change by itself, in Trio's time."""
-        now, before = trio.current_time(), self._silent_until
-        self._silent_until = {peer: before.get(peer, now + SILENT_S) for peer in self.silent()}
+    def _update_older(self) -> float:
+        """Update `LocalPeer.older`, the members whose releases are too old for studies.
+
+        Returns the Trio time at which the next silent member will count as older."""
+        now = trio.current_time()
+        self._silent_until = {
+            peer: self._silent_until.get(peer, now + SILENT_S) for peer in self.silent()
+        }
         older = {peer for peer, protocol in self.protocols().items() if protocol < STUDIES_SINCE}
-        older |= {peer for peer, until in self._silent_until.items() if until <= now}
+        next_deadline = math.inf
+        for peer, deadline in self._silent_until.items():
+            if deadline <= now:
+                older.add(peer)
+            else:
+                next_deadline = min(next_deadline, deadline)
         if older != self._local.older:
             self._local.older = frozenset(older)
             self._touch()
-        return min((at for at in self._silent_until.values() if at > now), default=math.inf)
+        return next_deadline
 
     async def tell(self) -> None:
         """Tell the others this peer's version in each incarnation, until cancelled."""
         overlay = self._local.overlay
         while True:
             self._remember_links()
-            me, last = overlay.members.me, self._notices.own(PROGRAM)
+            me = overlay.members.me
+            last = self._notices.own(PROGRAM)
             text = f"{VERSION} {me.incarnation}"
             is_new = last is None or last.text != text
             # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
             # the notice would be dated outside that period, and neighbours would close the link.
             if is_new and overlay.links and overlay.signer.knows(me):
                 self._notices.post(PROGRAM, text)
-            with trio.move_on_at(self._note_older()):
+            next_deadline = self._update_older()
+            with trio.move_on_at(next_deadline):
                 await self._local.news()

@@ -1,5 +1,9 @@
 """Notices: signed statements of a member to all other members, forwarded by its neighbours.
 
+A notice is a short text on a topic, such as "ready" on the topic READY, and usually belongs to one
+run of a job. Each peer keeps the newest notice for each (member, topic), floods new ones to its
+neighbours, and sends all of them over each new link. An empty text withdraws a notice.
+
 Rules kept here:
 - only a member's newest notice on each topic counts;
 - a notice that its member did not sign ends the link to the neighbour that sent it;
@@ -27,12 +31,13 @@ from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
 FIRST_VERSION = 13  # the first protocol version with notices
-STORED = "notices"  # the key in the store
+STORE_KEY = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
-MAX_BYTES, MAX_TOPICS = 16 << 20, 16
-# Every member has a notice on PROGRAM, and each new link carries all notices. So in a network with
-# more members than this, only a member's neighbours get its notice on PROGRAM.
+MAX_BYTES = 16 << 20
+MAX_TOPICS = 16
+# Every member announces its version of gossipd on the topic PROGRAM, and each new link carries all
+# notices. So in a network with more members than this, only a member's neighbours get that notice.
 MAX_PROGRAMS = 200
 
 Key = tuple[str, str]  # member and topic
@@ -44,36 +49,43 @@ class Notices:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self._known: dict[Key, Notice] = {}
-        self._due: dict[Key, str] = {}  # notices to forward, with the neighbour that sent each
+        self._to_forward: dict[
+            Key, str
+        ] = {}  # notices to forward, with the neighbour that sent each
         self._paused_until: dict[Key, float] = {}
         self._news = trio.Event()
         self.version = 0  # grows with every change
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
-        """The notices on a topic for one run, without those of blocked or revoked members."""
+        """Return the notices on a topic for one run, without those of blocked or revoked
+        members."""
         for notice in self.newest(topic):
             if notice.run == run and not self._local.trust.blocks(notice.peer):
                 yield notice
 
     def newest(self, topic: str) -> Iterator[Notice]:
-        """The notices on a topic for all runs, including those of members that this peer's owner
-        has blocked, but not of revoked members."""
+        """Return the notices on a topic for all runs, including those of members that this peer's
+        owner has blocked, but not of revoked members."""
         for notice in self._known.values():
             is_revoked = notice.peer in self._local.overlay.members.revocations
             if notice.topic == topic and notice.text and not is_revoked:
                 yield notice
 
     def of_all(self, topic: str, run: str) -> list[Notice]:
-        """The notices on a topic for one run, also those of blocked and revoked members."""
-        return [one for one in self._known.values() if (one.topic, one.run) == (topic, run)]
+        """Return the notices on a topic for one run, also those of blocked and revoked members."""
+        return [
+            notice for notice in self._known.values() if notice.topic == topic and notice.run == run
+        ]
 
     def of_revoked(self, topic: str) -> Iterator[Notice]:
-        """The last notices of revoked members on a topic."""
+        """Return the last notices of revoked members on a topic."""
         revoked = self._local.overlay.members.revocations
-        return (n for n in self._known.values() if n.topic == topic and n.peer in revoked)
+        for notice in self._known.values():
+            if notice.topic == topic and notice.peer in revoked:
+                yield notice
 
     def own(self, topic: str) -> Notice | None:
-        """This peer's newest notice on a topic, also one from before a restart."""
+        """Return this peer's newest notice on a topic, also one from before a restart."""
         return self._known.get((self._local.overlay.my_id, topic))
 
     def post(self, topic: str, text: str, *, run: str = "", after: int = 0) -> None:
@@ -84,36 +96,38 @@ class Notices:
             self._forward()
 
     def signed(self, topic: str, text: str, *, run: str = "", after: int = 0) -> Notice:
-        """This peer's next notice on a topic, as in `post`, without sending it."""
+        """Sign this peer's next notice on a topic without sending it. Arguments as in `post`."""
+        overlay = self._local.overlay
+        signed_at = max(int(time.time()), after + 1)
         last = self.own(topic)
-        at = max(int(time.time()), after + 1, last.proof.at + 1 if last is not None else 0)
-        me = self._local.overlay.my_id
-        proof = Proof(at, *self._local.overlay.signer.word(NOTICE, (me, topic, run, text, at)))
-        return Notice(me, topic, run, text, proof)
+        if last is not None:
+            signed_at = max(signed_at, last.proof.at + 1)  # it must replace the last one
+        chain, signature = overlay.signer.word(NOTICE, (overlay.my_id, topic, run, text, signed_at))
+        return Notice(overlay.my_id, topic, run, text, Proof(signed_at, chain, signature))
 
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
         """Send this peer's `signed` notice to all members; `at_once`: before any other message."""
-        self._take(notice, sender="")
+        self._accept(notice, sender="")
         if at_once:
             self._paused_until.pop((notice.peer, notice.topic), None)
             self._forward()
 
     def on_note(self, sender: str, notice: Notice) -> None:
-        """A neighbour passes on a notice. Raises WireError if its author did not sign it."""
+        """Verify and accept a notice from a neighbour. Raises WireError if it is forged."""
         known = self._known.get((notice.peer, notice.topic))
         if known is not None and _rank(known) >= _rank(notice):
             return
         proof = notice.proof
-        words = (notice.peer, notice.topic, notice.run, notice.text, proof.at)
+        signed_fields = (notice.peer, notice.topic, notice.run, notice.text, proof.at)
         try:
             author = self._local.overlay.signer.author(
-                NOTICE, words, proof.chain, proof.signature, float(proof.at)
+                NOTICE, signed_fields, proof.chain, proof.signature, float(proof.at)
             )
         except Forged as error:
             raise WireError(str(error)) from None
         if author is not None and author.peer_id != notice.peer:
             raise WireError("a notice in the name of another member")
-        self._take(notice, sender=sender)
+        self._accept(notice, sender=sender)
 
     def on_linked(self, peer: str) -> None:
         """Send all known notices to a new neighbour."""
@@ -124,7 +138,9 @@ class Notices:
         """Forget the notices about earlier runs."""
         self.version += 1
         self._known = {
-            key: notice for key, notice in self._known.items() if not _is_over(notice.run, run)
+            key: notice
+            for key, notice in self._known.items()
+            if not _is_superseded(notice.run, run)
         }
 
     async def run(self) -> None:
@@ -133,48 +149,60 @@ class Notices:
         while True:
             self._news = trio.Event()
             self._forward()
-            due = min((self._paused_until[key] for key in self._due), default=math.inf)
+            due = min((self._paused_until[key] for key in self._to_forward), default=math.inf)
             with trio.move_on_at(due):
                 await self._news.wait()
 
     def _forward(self) -> None:
         """Send the neighbours the new notices whose pause is over."""
         now = trio.current_time()
-        paused = {key: until for key, until in self._paused_until.items() if until > now}
-        self._paused_until = paused
-        for key in [key for key in self._due if key not in paused]:
-            sender, paused[key] = self._due.pop(key), now + PASS_S
+        self._paused_until = {
+            key: until for key, until in self._paused_until.items() if until > now
+        }
+        for key in list(self._to_forward):
+            if key in self._paused_until:
+                continue
+            sender = self._to_forward.pop(key)
+            self._paused_until[key] = now + PASS_S
             for peer in self._local.overlay.links:
                 if peer != sender and key in self._known:
                     self._send(peer, self._known[key])
 
     def restore(self) -> None:
         """Restore what was stored before a restart."""
-        for text in json.loads(self._local.store.get(STORED, "[]")):
+        for text in json.loads(self._local.store.get(STORE_KEY, "[]")):
             notice = NOTES.decode(base64.b64decode(text))
             self._known[notice.peer, notice.topic] = notice
         self.version += 1
 
-    def _take(self, notice: Notice, *, sender: str) -> None:
+    def _accept(self, notice: Notice, *, sender: str) -> None:
         """Keep a notice and pass it on, unless it is about an earlier run or there are too many."""
         key = notice.peer, notice.topic
         topics = sum(peer == notice.peer for peer, _ in self._known)
         size = sum(len(known.text) for known in self._known.values())
-        is_over = _is_over(notice.run, self._local.progress.run)
-        if is_over or topics > MAX_TOPICS or size + len(notice.text) > MAX_BYTES:
+        is_superseded = _is_superseded(notice.run, self._local.progress.run)
+        if is_superseded or topics > MAX_TOPICS or size + len(notice.text) > MAX_BYTES:
             return
-        self._known[key], self._due[key] = notice, sender
+        self._known[key] = notice
+        self._to_forward[key] = sender
         self.version += 1
         self._news.set()
         if topic_named(notice.topic).is_stored:
-            kept = [n for n in self._known.values() if topic_named(n.topic).is_stored]
-            texts = [base64.b64encode(NOTES.encode(n)).decode() for n in kept]
-            self._local.remember({STORED: json.dumps(texts)})
+            self._store()
         if notice.topic == RESULTS:
             self._local.report("site.results", {"peer": notice.peer})
         self._local.touch()
 
+    def _store(self) -> None:
+        """Write the notices that must survive a restart to the store."""
+        encoded = []
+        for notice in self._known.values():
+            if topic_named(notice.topic).is_stored:
+                encoded.append(base64.b64encode(NOTES.encode(notice)).decode())
+        self._local.remember({STORE_KEY: json.dumps(encoded)})
+
     def _send(self, peer: str, notice: Notice) -> None:
+        """Send a notice to one neighbour, unless that is too old or MAX_PROGRAMS applies."""
         overlay = self._local.overlay
         is_passed_on = notice.topic == PROGRAM and notice.peer != overlay.my_id
         if is_passed_on and overlay.members.live_count > MAX_PROGRAMS:
@@ -184,15 +212,16 @@ class Notices:
 
 
 def _rank(notice: Notice) -> tuple[int, str]:
+    """Return a key by which the newer of two notices is the greater."""
     return notice.proof.at, notice.text
 
 
-def _is_over(run: str, current: str) -> bool:
+def _is_superseded(run: str, current: str) -> bool:
     """Whether a run's job has a lower rank than the current one, and so has been replaced."""
-    return bool(run and current) and _place(run) < _place(current)
+    return bool(run and current) and _run_rank(run) < _run_rank(current)
 
 
-def _place(run: str) -> tuple[int, str]:
-    """The rank of a run's job by the run's name (`board.run_name`)."""
+def _run_rank(run: str) -> tuple[int, str]:
+    """Return the rank of a run's job by the run's name (`board.run_name`)."""
     version, _, digest = run.partition("-")
     return int(version) if version.isdecimal() else 0, digest

@@ -24,33 +24,53 @@ UPGRADE = "upgrade gossipd to take part, because this job has secure aggregation
 
 
 def offer_to(version: int, job: Job, offer: JobOffer) -> JobOffer:
-    """The offer of `job` for a peer of this protocol version. Earlier releases have no message for
-    "upgrade", but they log each unknown key of a job as a warning, so the advice is such a key."""
+    """Return the offer of `job` for a peer of this protocol version. Earlier releases have no
+    message for "upgrade", but they log each unknown key of a job as a warning, so the advice is
+    such a key."""
     if version >= SUMS_SINCE or not job.privacy.secure_aggregation:
         return offer
     return JobOffer(offer.version, json.dumps({UPGRADE: True}), offer.proof)
 
 
 def unknown_to(version: int, job: Job) -> list[str]:
-    """The settings ("training.passes") and values ("gossip.wire=sparse") that `job` uses and
-    protocol version `version` does not have."""
+    """List what `job` uses and protocol version `version` does not have.
+
+    An entry is a setting ("training.passes"), a value ("gossip.wire=sparse") or a short phrase."""
+    return [
+        *_unknown_settings(version, job),
+        *later_than(version, job.data.columns),  # newer ways to describe a table's columns
+        *_unknown_combinations(version, job),
+    ]
+
+
+def _unknown_settings(version: int, job: Job) -> list[str]:
+    """List the job's settings and values that the schema marks as newer than `version`."""
     unknown = []
     for setting in declared(Job):
         value = setting.value_in(job)
         if setting.since > version and value != setting.default:
             unknown.append(setting.name)
-        used = value if isinstance(value, tuple) else (value,)
-        later = (one for one, since in setting.values_since.items() if since > version)
-        unknown += [f"{setting.name}={one}" for one in later if one in used]
-    unknown += later_than(version, job.data.columns)
-    if version < 19 and job.model.pinned.get("gated"):
+        used_values = value if isinstance(value, tuple) else (value,)
+        for choice, since in setting.values_since.items():
+            if since > version and choice in used_values:
+                unknown.append(f"{setting.name}={choice}")
+    return unknown
+
+
+def _unknown_combinations(version: int, job: Job) -> list[str]:
+    """List the uses of settings that `version` knows, but does not support in this way."""
+    unknown = []
+    base = job.model.pinned  # describes the pretrained model, if the job has one
+    if version < 19 and base.get("gated"):
         unknown.append("a gated base")
-    if version < 19 and PROCESSOR in job.model.pinned.get("files", ()):
+    if version < 19 and PROCESSOR in base.get("files", ()):
         unknown.append(f"a base with {PROCESSOR}")
     if version < 18 and job.training.delay and not job.trains_script:
         unknown.append("training.delay without a training script")
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
         unknown.append(f"training.best_by={job.training.best_by}")  # they do not compute it
     if version < 13:
-        return unknown + added_in_13(job)
-    return unknown + (refused_in_17(job) if version <= 17 else [])
+        unknown += added_in_13(job)
+    elif version <= 17:
+        unknown += refused_in_17(job)
+    return unknown

@@ -1,5 +1,8 @@
 """Orders to all peers: pause a job, stop it, resume it, remove it, or end it with one model.
 
+An order travels as a signed notice (`notices`). Each peer copies the newest valid order into its
+`LocalPeer`, where the training tasks read it.
+
 Rules kept here:
 - every member that may submit jobs may give orders, and the newest order counts;
 - an order is for one run. An owner's local pause or stop applies independently of it;
@@ -15,21 +18,26 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
 from daemon.job.state.topics import MERGE, ORDER
 
-PAUSE, STOP, GO_ON, REMOVE = "pause", "stop", "go on", "remove"
-FOR_GOOD = "for good, "
+PAUSE = "pause"
+STOP = "stop"
+GO_ON = "go on"
+REMOVE = "remove"
 
 
 class Orders:
     """Gives and applies the orders for the current run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, authors: Authors) -> None:
-        self._local, self._notices, self._authors = local, notices, authors
+        self._local = local
+        self._notices = notices
+        self._authors = authors
+        self.is_removed = False  # whether the newest order is to remove the job
 
     def give(self, order: str) -> None:
         """Send an order to all peers. Raises NotAnAuthor."""
         if reason := self._authors.own_objection():
             raise NotAnAuthor(reason)
-        last = self._newest()
+        last = self._newest_valid()
         after = last.proof.at if last is not None else 0
         self._notices.post(ORDER, order, run=self._local.progress.run, after=after)
         self.obey()
@@ -41,10 +49,13 @@ class Orders:
 
     def obey(self) -> None:
         """Record the newest order, so that the training tasks follow it."""
-        local, newest = self._local, self._newest()
-        local.merges_for_all = self._newest(MERGE) is not None
+        local = self._local
+        newest = self._newest_valid()
+        local.merges_for_all = self._newest_valid(MERGE) is not None
         before = local.paused_for_all, local.stopped_for_all
-        local.paused_for_all = local.stopped_for_all = ""
+        local.paused_for_all = ""
+        local.stopped_for_all = ""
+        self.is_removed = newest is not None and newest.text == REMOVE
         if newest is not None:
             name = local.name_of(newest.peer)
             if newest.text == PAUSE:
@@ -52,7 +63,7 @@ class Orders:
             elif newest.text == STOP:
                 local.stopped_for_all = f"for everybody, by {name}"
             elif newest.text == REMOVE:
-                local.stopped_for_all = f"{FOR_GOOD}by {name}"
+                local.stopped_for_all = f"for good, by {name}"
         if before != (local.paused_for_all, local.stopped_for_all):
             order = newest.text if newest is not None else GO_ON
             author = newest.peer if newest is not None else ""
@@ -61,15 +72,16 @@ class Orders:
     def was_removed_by_revoked(self) -> bool:
         """Whether the newest order was to remove the job, and came from a member that is revoked
         now and could give orders before."""
-        run, valid = self._local.progress.run, self._newest()
-        return any(
-            (notice.run, notice.text) == (run, REMOVE)
-            and (valid is None or valid.proof.at < notice.proof.at)
-            and self._authors.has_role(notice.proof.chain)
-            for notice in self._notices.of_revoked(ORDER)
-        )
+        valid_order = self._newest_valid()
+        for notice in self._notices.of_revoked(ORDER):
+            is_removal = notice.run == self._local.progress.run and notice.text == REMOVE
+            is_newest = valid_order is None or valid_order.proof.at < notice.proof.at
+            if is_removal and is_newest and self._authors.has_role(notice.proof.chain):
+                return True
+        return False
 
-    def _newest(self, topic: str = ORDER) -> Notice | None:
+    def _newest_valid(self, topic: str = ORDER) -> Notice | None:
+        """Return the current run's newest notice on a topic from a member that may give orders."""
         given = self._notices.about(topic, self._local.progress.run)
         allowed = [notice for notice in given if not self._authors.objection_to(notice.proof.chain)]
         return max(allowed, key=lambda notice: (notice.proof.at, notice.peer), default=None)

@@ -1,4 +1,6 @@
-"""Which members train the jobs that were added after the network's first job.
+"""Tracks which members train the jobs that were added after the network's first job.
+
+A network can run several jobs at once, and each owner chooses which added jobs to join.
 
 Each member lists its added jobs in a signed notice, so that all members of a job compute the same
 mixing graph. In the first job every member with a learner takes part, as its record says.
@@ -25,76 +27,79 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 @dataclass(frozen=True, slots=True)
 class Part:
     """A member's entry for a job that it trains. `number` is its part of a shared data set, −1 for
-    none. `anew` counts its restarts in this job, so that sums over all peers restart too."""
+    none. `restarts` counts its restarts in this job, so that sums over all peers restart too."""
 
     number: int = -1
-    anew: int = 0
+    restarts: int = 0
 
 
-Parts = Mapping[str, Part]
+Parts = Mapping[str, Part]  # by peer id
 
 
 class Participation:
     """The added jobs of each member, from its newest notice."""
 
     def __init__(self, notices: Notices, members: Membership) -> None:
-        self._notices, self._members = notices, members
-        # Caches by job. `_known_at` holds the versions of the notices and of the member table from
+        self._notices = notices
+        self._members = members
+        # Caches by job. `_cached_versions` are those of the notices and the member table from
         # which they were computed.
-        self._told: dict[str, dict[str, Part]] = {}
-        self._live: dict[str, Parts] = {}
-        self._known_at = (-1, -1)
+        self._announced: dict[str, dict[str, Part]] = {}
+        self._live_parts: dict[str, dict[str, Part]] = {}
+        self._cached_versions = (-1, -1)
 
     def parts(self, job: str) -> Parts:
-        """The live members that train a job."""
+        """Return the live members that train a job."""
         self._update()
-        return self._live.get(job, {})
+        return self._live_parts.get(job, {})
 
-    def told(self, job: str) -> Parts:
-        """The members that train a job, including those that are not live."""
+    def announced(self, job: str) -> Parts:
+        """Return the members that train a job, including those that are not live."""
         self._update()
-        return self._told.get(job, {})
+        return self._announced.get(job, {})
 
     def _update(self) -> None:
-        now = self._notices.version, self._members.version
-        if now == self._known_at:
+        """Rebuild the caches if a notice or the member table has changed."""
+        versions = (self._notices.version, self._members.version)
+        if versions == self._cached_versions:
             return
-        self._known_at, self._told = now, {}
+        self._cached_versions = versions
+        self._announced = {}
+        self._live_parts = {}
         for notice in self._notices.newest(JOBS):
-            for name, part in _parts_in(notice.text).items():
-                self._told.setdefault(name, {})[notice.peer] = part
-        self._live = {
-            job: {peer: part for peer, part in parts.items() if self._members.is_live(peer)}
-            for job, parts in self._told.items()
-        }
+            for job, part in _parse_notice(notice.text).items():
+                self._announced.setdefault(job, {})[notice.peer] = part
+                if self._members.is_live(notice.peer):
+                    self._live_parts.setdefault(job, {})[notice.peer] = part
 
     def tell(self, job: str, part: Part | None) -> None:
         """Announce that this peer trains a job or, if `part` is None, that it does not."""
         last = self._notices.own(JOBS)
-        mine = {} if last is None else _parts_in(last.text)
-        before = dict(mine)
-        mine.pop(job, None)
+        own_jobs = {} if last is None else _parse_notice(last.text)
+        before = dict(own_jobs)
+        own_jobs.pop(job, None)
         if part is not None:
-            mine[job] = part
-        if mine != before:
-            text = {name: astuple(one) for name, one in sorted(mine.items())}
+            own_jobs[job] = part
+        if own_jobs != before:
+            text = {name: astuple(entry) for name, entry in sorted(own_jobs.items())}
             self._notices.post(JOBS, json.dumps(text) if text else "")
 
 
-def _parts_in(text: str) -> dict[str, Part]:
+def _parse_notice(text: str) -> dict[str, Part]:
     """Parse a notice. Empty if it is unreadable: another version may use another format."""
     try:
-        found = msgspec.json.decode(text or "{}", type=dict[str, tuple[Number, Number]])
+        entries = msgspec.json.decode(text or "{}", type=dict[str, tuple[Number, Number]])
     except (msgspec.DecodeError, RecursionError):
         return {}
-    return {job: Part(number, anew) for job, (number, anew) in found.items()}
+    return {job: Part(number, restarts) for job, (number, restarts) in entries.items()}
 
 
 class JobMembers:
     """The member table as one job sees it: the members that train it are the learners."""
 
     def __init__(self, table: Membership, parts: Callable[[], Parts]) -> None:
-        self._table, self._parts = table, parts
+        self._table = table
+        self._parts = parts
 
     @property
     def version(self) -> int:
@@ -118,27 +123,30 @@ class JobMembers:
     @property
     def me(self) -> Record:
         """This peer's own record."""
-        return _seen(self._table.me, self._parts())
+        return _record_in_job(self._table.me, self._parts())
 
     def get(self, peer: str) -> Record | None:
-        """A peer's record as this job sees it; None if the peer is unknown."""
+        """Return a peer's record as this job sees it; None if the peer is unknown."""
         record = self._table.get(peer)
-        return None if record is None else _seen(record, self._parts())
+        return None if record is None else _record_in_job(record, self._parts())
 
     def live(self) -> list[Record]:
-        """The alive and suspect members."""
+        """Return the alive and suspect members."""
         parts = self._parts()
-        return [_seen(record, parts) for record in self._table.live()]
+        return [_record_in_job(record, parts) for record in self._table.live()]
 
     def members(self) -> list[Member]:
-        """All members with their states, including those that are not live."""
+        """Return all members with their states, including those that are not live."""
         parts = self._parts()
-        return [Member(_seen(row.record, parts), row.state) for row in self._table.members()]
+        return [
+            Member(_record_in_job(row.record, parts), row.state) for row in self._table.members()
+        ]
 
 
-def _seen(record: Record, parts: Parts) -> Record:
+def _record_in_job(record: Record, parts: Parts) -> Record:
+    """Return a member's record with the learner flag, part and incarnation that it has in a job."""
     part = parts.get(record.peer_id)
     if part is None:
         return msgspec.structs.replace(record, learner=False, part=-1)
-    incarnation = record.incarnation + part.anew
+    incarnation = record.incarnation + part.restarts
     return msgspec.structs.replace(record, learner=True, part=part.number, incarnation=incarnation)

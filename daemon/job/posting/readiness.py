@@ -1,12 +1,15 @@
-"""Which members are known to be ready for the current run, and whether its study has begun.
+"""Tracks which members are ready to train the current run, and decides when a study begins.
 
-Neighbours report their states. For all others, each member sends a notice when it becomes ready or
-ceases to be, if the job waits for anybody: it has a roster, or needs several peers.
+Some jobs wait before their first round: for a minimum number of peers or, in a study, for all
+expected sites. A site is an institution that one member stands for. The study's *roster* lists each
+site with its standing (ready, away, not approved, …), which owners see while they wait.
+
+Neighbours report their states over their links. For all other members, each peer of such a job
+sends a notice on the topic READY, whose text is a list of flags.
 
 Rules kept here:
-- a member without a link and without that notice is not ready. There are two exceptions, which
-  count unless they tell a reason or the graph wants a link to them: members of releases without
-  this notice, and those of a network that is too large for a notice from each member;
+- a member without a link and without that notice is not ready. `_presumed_ready` has the
+  exceptions;
 - a study begins when one of its sites finds all expected sites ready, and has its links to them.
   That site stores this and tells the others, so a restart or a replacement does not wait again;
 - with secure aggregation, a site is ready only when its owner has approved all the others.
@@ -30,17 +33,26 @@ from daemon.job.state.topics import READY, REASON
 from learner.job import reasons
 from learner.job.settings import Job
 
-# The words of a notice: the member is ready; its owner has yet to approve some sites' members; the
-# study has begun.
-IS_READY, LACKS_MEMBERS, HAS_BEGUN = "ready", "members", "begun"
-STORED = "begun_run"  # in the store: the last run whose study has begun
-LOOK_S = 5.0  # no event says that a member has a new certificate, or that a ticket has expired
-MISFITS = {
-    reasons.NO_DATA, reasons.UNREADABLE, reasons.MODEL, reasons.NO_COLUMN, reasons.EMPTY,
-    reasons.UNIT, reasons.VALUES, reasons.KIND, reasons.UNCLEAR,
-}  # fmt: skip
+# The flags of a notice.
+IS_READY = "ready"
+LACKS_MEMBERS = "members"  # the sender's owner has yet to approve the members of some sites
+HAS_BEGUN = "begun"  # the study has begun
+BEGUN_RUN_KEY = "begun_run"  # in the store: the last run whose study has begun
+POLL_S = 5.0  # no event says that a member has a new certificate, or that a ticket has expired
+# The reason codes which say that a site's data do not fit the job.
+MISFIT_CODES = {
+    reasons.NO_DATA,
+    reasons.UNREADABLE,
+    reasons.MODEL,
+    reasons.NO_COLUMN,
+    reasons.EMPTY,
+    reasons.UNIT,
+    reasons.VALUES,
+    reasons.KIND,
+    reasons.UNCLEAR,
+}
 
-Told = dict[str, list[str]]  # the words of each member's notice
+FlagsByPeer = dict[str, list[str]]  # the flags of each member's notice, by peer id
 
 
 class Readiness:
@@ -50,8 +62,11 @@ class Readiness:
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
     ) -> None:
         """`first`: this peer in the network's first job, which knows the members' releases."""
-        self._local, self._notices, self._board, self._first = local, notices, board, first
-        self._begun_run = local.store.get(STORED)
+        self._local = local
+        self._notices = notices
+        self._board = board
+        self._first_job = first
+        self._begun_run = local.store.get(BEGUN_RUN_KEY)
 
     async def keep(self) -> None:
         """Tell whether this peer is ready, and follow the others, until cancelled."""
@@ -60,86 +75,132 @@ class Readiness:
             local.sites.follow()
             posted = self._board.posted
             if posted is not None and (posted.job.study.sites or posted.job.peers_needed > 1):
-                self._follow(posted)
+                self._update(posted)
             waits = local.progress.roster and not local.progress.has_begun
-            with trio.move_on_after(LOOK_S if waits else math.inf):
+            with trio.move_on_after(POLL_S if waits else math.inf):
                 await local.news()
 
-    def _follow(self, posted: PostedJob) -> None:
-        local, progress, job = self._local, self._local.progress, posted.job
+    def _update(self, posted: PostedJob) -> None:
+        """Rebuild the roster and the set of ready members, and announce this peer's own flags."""
+        local = self._local
+        progress = local.progress
+        job = posted.job
         local.sites.listed.update(site.casefold() for site in job.study.sites)
-        told = {one.peer: one.text.split() for one in self._notices.about(READY, posted.run)}
-        told[local.overlay.my_id] = own = self._own(job, posted.run)
-        why = {one.peer: one.text for one in self._notices.about(REASON, posted.run)}
-        roster = tuple(self._site(name, posted, told, why) for name in job.study.sites)
-        if roster and self._begun_run != posted.run and self._has_begun(job, roster, told):
+
+        own_flags = self._own_flags(job, posted.run)
+        flags = {
+            notice.peer: notice.text.split() for notice in self._notices.about(READY, posted.run)
+        }
+        flags[local.overlay.my_id] = own_flags
+        reason_codes = {
+            notice.peer: notice.text for notice in self._notices.about(REASON, posted.run)
+        }
+        roster = tuple(
+            self._roster_entry(name, posted, flags, reason_codes) for name in job.study.sites
+        )
+
+        if roster and self._begun_run != posted.run and self._may_begin(job, roster, flags):
             self._begun_run = posted.run
-            local.remember({STORED: posted.run})
+            local.remember({BEGUN_RUN_KEY: posted.run})
             local.report("study.begun", {"run": posted.run, "sites": list(job.study.expected)})
         has_begun = self._begun_run == posted.run
-        self._tell(posted, " ".join([*own, *[HAS_BEGUN] * has_begun]))
-        ready = frozenset(peer for peer in told if IS_READY in told[peer]) | self._presumed(job)
+        if has_begun:
+            own_flags = [*own_flags, HAS_BEGUN]
+        self._announce(posted, " ".join(own_flags))
+
+        ready = frozenset(peer for peer in flags if IS_READY in flags[peer])
+        ready |= self._presumed_ready(job)
         if (ready, roster, has_begun) != (local.ready, progress.roster, progress.has_begun):
-            local.ready, progress.roster, progress.has_begun = ready, roster, has_begun
+            local.ready = ready
+            progress.roster = roster
+            progress.has_begun = has_begun
             local.touch()
 
     # This peer.
 
-    def _own(self, job: Job, run: str) -> list[str]:
+    def _own_flags(self, job: Job, run: str) -> list[str]:
+        """Return the flags that say whether this peer is ready for a run."""
         local = self._local
         # Right after a new version has arrived, the state is still that of the last one.
         is_current = local.progress.run == run and local.progress.is_ready
         if not is_current or local.progress.state not in READY_STATES or self._board.unapproved:
             return []
-        named = local.approvals.named if job.privacy.secure_aggregation else None
-        if named is not None and local.sites.members_of_all(job.study.expected) - named:
-            return [IS_READY, LACKS_MEMBERS]
+        if job.privacy.secure_aggregation and local.approvals.named is not None:
+            unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named
+            if unapproved:
+                return [IS_READY, LACKS_MEMBERS]
         return [IS_READY]
 
-    def _tell(self, posted: PostedJob, text: str) -> None:
-        overlay, last = self._local.overlay, self._notices.own(READY)
-        if text == (last.text if last is not None and last.run == posted.run else ""):
+    def _announce(self, posted: PostedJob, text: str) -> None:
+        """Post this peer's flags if they have changed. In a large network, only sites do so."""
+        overlay = self._local.overlay
+        last = self._notices.own(READY)
+        last_text = last.text if last is not None and last.run == posted.run else ""
+        if text == last_text:
             return
         is_site = posted.job.study.sites and self._local.sites.of(overlay.my_id)
-        # With a wrong clock, neighbours would take the notice for a forgery (`member_versions`).
-        if (is_site or not self._is_large) and overlay.signer.knows(self._first.overlay.members.me):
+        if self._is_large_network and not is_site:
+            return
+        # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
+        # neighbours would take the notice for a forgery.
+        if overlay.signer.knows(self._first_job.overlay.members.me):
             self._notices.post(READY, text, run=posted.run)
 
     # The others.
 
     @property
-    def _is_large(self) -> bool:
+    def _is_large_network(self) -> bool:
+        """Whether the network is too large for a notice from each member."""
         return self._local.overlay.members.live_count > MAX_PROGRAMS
 
-    def _presumed(self, job: Job) -> frozenset[str]:
-        """The members that count without a notice. Older releases cannot read a roster."""
-        local = self._local
-        silent = frozenset() if job.study.sites else self._first.older
-        if self._is_large:
-            silent = frozenset(record.peer_id for record in local.overlay.members.live())
-        return silent and silent - local.left_out - local.overlay.graph.wanted
+    def _presumed_ready(self, job: Job) -> frozenset[str]:
+        """Return the members that count as ready because no notice can be expected from them.
 
-    def _has_begun(self, job: Job, roster: tuple[Site, ...], told: Told) -> bool:
+        These are all members of a large network, or else those of older releases. Members that have
+        sent a reason for not training do not count, nor do those that should be neighbours."""
+        local = self._local
+        if self._is_large_network:
+            silent = frozenset(record.peer_id for record in local.overlay.members.live())
+        elif job.study.sites:
+            silent = frozenset()  # older releases cannot read a job with a roster
+        else:
+            silent = self._first_job.older
+        if not silent:
+            return frozenset()
+        return silent - local.left_out - local.overlay.graph.wanted
+
+    def _may_begin(self, job: Job, roster: tuple[Site, ...], flags: FlagsByPeer) -> bool:
+        """Whether this site finds all sites ready, or enough sites say that the study has begun."""
         members = {site.peer for site in roster if site.expected and site.peer}
         if self._local.overlay.my_id in members and not missing(roster):
             return True
-        liars = job.robust.liars if job.robust.active else 0
-        return sum(HAS_BEGUN in told.get(peer, ()) for peer in members) > liars
+        max_byzantine = job.robust.liars if job.robust.active else 0
+        begun_count = sum(HAS_BEGUN in flags.get(peer, ()) for peer in members)
+        return begun_count > max_byzantine
 
-    def _site(self, name: str, posted: PostedJob, told: Told, why: dict[str, str]) -> Site:
+    def _roster_entry(
+        self, name: str, posted: PostedJob, flags: FlagsByPeer, reason_codes: dict[str, str]
+    ) -> Site:
+        """Describe where the site `name` stands."""
         members = self._local.sites.members_of(name)
+        peer = None
         if len(members) == 1:
-            found = self._of_member(members[0], posted, told, why.get(members[0], ""))
+            peer = members[0]
+            standing, detail = self._standing_of_member(
+                peer, posted, flags, reason_codes.get(peer, "")
+            )
         elif members:
-            found = Standing.TWICE, " and ".join(map(self._local.name_of, members))
+            standing = Standing.TWICE
+            detail = " and ".join(map(self._local.name_of, members))
         else:
-            found = self._without_member(name)
-        peer = members[0] if len(members) == 1 else None
-        return Site(name, *found, peer, name not in posted.job.study.without)
+            standing, detail = self._standing_without_member(name)
+        is_expected = name not in posted.job.study.without
+        return Site(name, standing, detail, peer, is_expected)
 
-    def _without_member(self, name: str) -> tuple[Standing, str]:
+    def _standing_without_member(self, name: str) -> tuple[Standing, str]:
+        """Return the standing of a site that has no member, and an explanation or ''."""
         sites = self._local.sites
-        if not self._local.overlay.members.me.chain:
+        if not self._local.overlay.members.me.chain:  # a network without certificates
             return Standing.NOT_JOINED, "no member has this name"
         if sites.invited.get(name, 0) > time.time():
             return Standing.NOT_JOINED, ""
@@ -149,24 +210,32 @@ class Readiness:
             return Standing.AWAY, ""
         return Standing.NOT_INVITED, "its ticket has expired" if name in sites.invited else ""
 
-    def _of_member(
-        self, peer: str, posted: PostedJob, told: Told, reason: str
+    def _standing_of_member(
+        self, peer: str, posted: PostedJob, flags: FlagsByPeer, reason: str
     ) -> tuple[Standing, str]:
-        local, overlay, words = self._local, self._local.overlay, told.get(peer, [])
-        if (record := overlay.members.get(peer)) is None or not overlay.members.is_live(peer):
+        """Return the standing of the site whose member is `peer`, and an explanation or ''.
+
+        `reason` is the code with which the member has said why it does not train, or ''."""
+        local = self._local
+        overlay = self._local.overlay
+        member_flags = flags.get(peer, [])
+        record = overlay.members.get(peer)
+        if record is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
-        if peer in self._first.older and peer not in told and not reason:
+        if peer in self._first_job.older and peer not in flags and not reason:
             return Standing.TOO_OLD, "its gossipd cannot read a job with a roster"
-        if not record.learner and local is not self._first:  # joining is its first approval
+        if not record.learner and local is not self._first_job:  # joining is its first approval
             return Standing.NOT_APPROVED, "it has not joined this job (gossipctl job join)"
         if not record.learner:
             return Standing.WITHDRAWN, "its member does not take part in this job"
         if local.trust.blocks(peer):
             return Standing.NOT_READY, "this peer's owner has blocked it"
         # Its owner is asked once, when all sites have a member (`ApprovalKeeper.needed`).
-        if LACKS_MEMBERS in words and all(map(local.sites.members_of, posted.job.study.expected)):
+        if LACKS_MEMBERS in member_flags and all(
+            map(local.sites.members_of, posted.job.study.expected)
+        ):
             return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
-        if IS_READY in words:
+        if IS_READY in member_flags:
             # A round that begins before its links are up goes on without these partners.
             is_wanted = overlay.members.me.learner and peer in overlay.graph.wanted
             if is_wanted and self._begun_run != posted.run and not local.reports_ready(peer):
@@ -178,6 +247,7 @@ class Readiness:
             return Standing.NOT_READY, "the job is paused or stopped at all sites"
         if not reason:
             return Standing.NOT_READY, "it is loading the job and its data"
-        is_misfit = any(one.partition(":")[0] in MISFITS for one in reason.split("|"))
+        codes = [entry.partition(":")[0] for entry in reason.split("|")]  # "code:detail|code"
+        is_misfit = any(code in MISFIT_CODES for code in codes)
         state = Standing.MISFIT if is_misfit else Standing.NOT_READY
         return state, reasons.text_of(reason, posted.job.data.columns)

@@ -1,16 +1,25 @@
-"""Tells all members this peer's statement about the current run, and keeps theirs as its record.
+"""Keeps the record of a run: the signed evidence of which sites have trained its model.
 
-Theory of operation. A site may be gone before the end, and its steps stay in the model. So it signs
-a statement before its trained model first leaves, again whenever its rounds have doubled or it
-stops, and a last one with the hash of its final model. Statements travel as notices.
+Reports and signed exports name the sites behind a model. There is no server that knows them, so
+each site signs a statement about its own part, and sends it to all members as a notice. The types
+are:
+- `Tally`: this peer's running count of its own rounds and training records;
+- `Statement`: what a site publishes of its tally. `Signed` is a statement with its signature;
+- `Record`: the signed statements of all sites in a model. `Kept` is its mutable, stored form.
+
+A site may be gone before the end, while its training stays in the model. So it signs a statement
+before it first shares its trained model, again whenever its rounds have doubled or it stops, and a
+*final* one when the run ends. Only a final statement has a `model_sha256`, and lists the members
+that contributed to that model.
 
 Rules kept here:
-- until this peer's model is final, its record takes every site that has shared a model, if this
-  peer has received any. That includes blocked and revoked members, whose steps arrive by others;
-- after that the record is frozen. It only takes the last statement of a site that it has, and sites
-  that end with the same model;
-- a peer that ends with a model that it has taken from others takes their record too. Steps that a
-  group took apart from them are not in it, although they were shared;
+- until this peer's model is final, its record accepts every site that has shared a model, if this
+  peer has received any. That includes blocked and revoked members, whose training arrives through
+  other members;
+- after that the record is frozen. It accepts only the final statements of the sites that it has,
+  and sites that end with the same model;
+- a peer may end with a model that it has *adopted*: copied from others in place of its own. It then
+  adopts their list of contributors too, and drops all other sites from its record;
 - records are stored by run, and outlive the notices.
 """
 
@@ -46,40 +55,49 @@ LAST_STATEMENTS_S = 5.0  # how long a reader waits for sites that are about to e
 
 
 class RecordKeeper:
-    """The record of one job's current run."""
+    """Signs this peer's statements about a job's current run, and collects those of the others."""
 
     def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
-        self._local, self._notices, self._board = local, notices, board
+        self._local = local
+        self._notices = notices
+        self._board = board
         self._posted: PostedJob | None = None
-        self._kept = Kept()
-        self._stored: dict[str, str] = {}  # what the store has of this run
-        self._makers = frozenset[str]()  # see `_makers_of_taken`
-        self._seen: object = None  # the state in which the notices were last looked at
+        self._record = Kept()
+        self._stored: dict[str, str] = {}  # the entries last written to the store
+        self._adopted_contributors = frozenset[str]()  # empty unless the final model was adopted
+        self._last_inputs: object = None  # lets `update` skip the notices if nothing has changed
+
+    # Following the run.
 
     def on_posted(self) -> None:
-        """The current job has changed. Call it while the notices of the run before are known."""
+        """Finish the record of the previous run, and switch to the board's current job.
+
+        Call this before the notices of the previous run are forgotten."""
         self.update(at_once=True)
-        self._posted, self._stored, self._seen = self._board.posted, {}, None
+        self._posted = self._board.posted
+        self._stored = {}
+        self._last_inputs = None
         if self._posted is not None:
-            self._kept = read_kept(self._local.store, self._posted.run)
+            self._record = read_kept(self._local.store, self._posted.run)
             self._local.contribution.begin_run(self._posted.run)
 
     def on_model_leaves(self) -> None:
-        """Another member is about to get this peer's model, or values of it."""
+        """Send a statement just before another member first gets this peer's trained model."""
         tally = self._local.contribution.tally
         if tally is None or tally.is_shared or tally.is_replaced:
             return
-        if tally.rounds or tally.inherited or tally.gaps:
+        has_contribution = tally.rounds or tally.inherited or tally.gaps
+        if has_contribution:
             tally.is_shared = True
             self.update(at_once=True)
 
     async def keep(self) -> None:
-        """Follow the training and the notices, until cancelled."""
+        """Keep the record up to date, until cancelled."""
         try:
             while True:
                 self.update()
                 if self._local.progress.state == "training":
-                    # Rounds are no news. The last WRITE_S of them are lost in a crash.
+                    # Rounds do not wake this task, so poll. A crash loses the last WRITE_S.
                     with trio.move_on_after(WRITE_S):
                         await self._until_not_training()
                 else:
@@ -91,157 +109,239 @@ class RecordKeeper:
         while self._local.progress.state == "training":
             await self._local.news()
 
-    def current(self) -> Record:
-        """The record of the current run."""
-        self.update()
-        return self._kept.record(self._posted.run if self._posted else "")
-
-    async def of_run(self, run: str) -> Record:
-        """The record of any run. Right after the end, it waits a moment for the last statements of
-        the other sites."""
-        if self._local.contribution.tally is None and (told := self.of_others()).run == run:
-            return told
-        with trio.move_on_after(LAST_STATEMENTS_S):
-            while (record := self.current()).run == run and self._awaits_statements(record):
-                await self._local.news()
-        return record if record.run == run else read_kept(self._local.store, run).record(run)
-
-    def _awaits_statements(self, record: Record) -> bool:
-        local = self._local
-        return bool(record.model_sha256) and any(
-            not one.read().model_sha256
-            and local.overlay.members.is_live(one.peer)
-            and one.peer not in local.left_out
-            for one in record.signed
-        )
-
-    def of_others(self) -> Record:
-        """The record as the other members tell it, for a peer that has no model of the run."""
-        told = self._told()
-        final = max((said.model_sha256 for _, said in told), default="")
-        listed = makers((said for _, said in told), final)
-        signed = tuple(one for one, _ in told if not listed or short(one.peer) in listed)
-        return Record(self._posted.run if self._posted else "", final, signed)
-
     def update(self, *, at_once: bool = False) -> None:
-        """Bring the record, the store and this peer's notice up to date. `at_once`: also with the
-        rounds since the last statement."""
-        local, posted, tally = self._local, self._posted, self._local.contribution.tally
+        """Collect the others' statements, renew this peer's if that is due, and store the record.
+
+        With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
+        local = self._local
+        posted = self._posted
+        tally = local.contribution.tally
         if posted is None or tally is None:
             return
-        if len(self._kept.signed) >= MOST_SITES and local.others() >= MOST_SITES:
-            local.contribution.add_gaps(MANY)
-        is_open = not tally.model_sha256 or tally.model_sha256 != self._kept.model_sha256
-        state = self._notices.version, tally.has_received, tally.is_taken, tally.model_sha256
-        if state != self._seen:
-            self._seen, self._kept.model_sha256 = state, tally.model_sha256
-            self._makers = self._makers_of_taken(tally)
-            tally.is_left_out = bool(self._makers) and local.overlay.my_id not in self._makers
-            self._take_others(takes_shared=is_open and tally.has_received, is_open=is_open)
-        self._state_own(tally, posted, at_once=at_once or local.progress.state != "training")
-        self._store({tally_key(posted.run): tally, kept_key(posted.run): self._kept})
+        if len(self._record.signed) >= MOST_SITES and local.others() >= MOST_SITES:
+            local.contribution.add_gaps(MANY)  # a "gap" says why a record may omit sites
+
+        inputs = (self._notices.version, tally.has_received, tally.is_taken, tally.model_sha256)
+        if inputs != self._last_inputs:
+            self._last_inputs = inputs
+            self._collect_statements(tally)
+        is_training = local.progress.state == "training"
+        self._renew_own_statement(tally, posted, at_once=at_once or not is_training)
+        self._store({tally_key(posted.run): tally, kept_key(posted.run): self._record})
 
     def _store(self, values: dict[str, Tally | Kept]) -> None:
-        """Write what has changed. This blocks for about 1 ms."""
-        texts = {key: msgspec.json.encode(value).decode() for key, value in values.items()}
-        if changed := {key: text for key, text in texts.items() if text != self._stored.get(key)}:
+        """Write the values that have changed to the store. This blocks for about 1 ms."""
+        changed = {}
+        for key, value in values.items():
+            text = msgspec.json.encode(value).decode()
+            if text != self._stored.get(key):
+                changed[key] = text
+        if changed:
             with suppress(StoreFailed):  # the store reports it, and the next update tries again
                 self._local.store.put(changed)
                 self._stored |= changed
 
-    def _told(self) -> list[tuple[Signed, Statement]]:
-        """The other members' statements about the current run, without those that are not valid."""
-        if (posted := self._posted) is None:
-            return []
-        is_fresh, found = posted.job.training.start == "fresh", []
-        for notice in self._notices.of_all(STATEMENT, posted.run):
-            with suppress(msgspec.DecodeError):
-                said = (signed := _signed(notice)).read()
-                if notice.peer != self._local.overlay.my_id and not (is_fresh and said.inherited):
-                    found.append((signed, said))
-        return found
+    # Reading records.
 
-    def _makers_of_taken(self, tally: Tally) -> frozenset[str]:
-        """The members in the final model, with their ids of then and now, if this peer has taken it
-        from others and one of them has told."""
+    def current(self) -> Record:
+        """Return the record of the current run."""
+        self.update()
+        return self._record.record(self._current_run)
+
+    async def of_run(self, run: str) -> Record:
+        """Return the record of any run.
+
+        Right after the run's end, this waits briefly for the final statements of the other
+        sites."""
+        if self._local.contribution.tally is None and run == self._current_run:
+            return self.of_others()
+        record = self.current()
+        with trio.move_on_after(LAST_STATEMENTS_S):
+            while record.run == run and self._awaits_final_statements(record):
+                await self._local.news()
+                record = self.current()
+        if record.run == run:
+            return record
+        return read_kept(self._local.store, run).record(run)
+
+    def of_others(self) -> Record:
+        """Build a record from the others' statements, for a peer that has no model of the run."""
+        received = self._received_statements()
+        statements = [statement for _, statement in received]
+        # If sites ended with different models, any fixed choice among them will do.
+        final_hash = max((statement.model_sha256 for statement in statements), default="")
+        contributors = makers(statements, final_hash)  # empty until a site has ended
+        included = []
+        for signed, _ in received:
+            if not contributors or short(signed.peer) in contributors:
+                included.append(signed)
+        return Record(self._current_run, final_hash, tuple(included))
+
+    @property
+    def _current_run(self) -> str:
+        return self._posted.run if self._posted else ""
+
+    def _awaits_final_statements(self, record: Record) -> bool:
+        """Whether the run has ended here, and a site that still trains has no final statement."""
+        if not record.model_sha256:
+            return False
+        for signed in record.signed:
+            is_live = self._local.overlay.members.is_live(signed.peer)
+            takes_part = is_live and signed.peer not in self._local.left_out
+            if takes_part and not _is_final(signed.read()):
+                return True
+        return False
+
+    # The other members' statements.
+
+    def _received_statements(self) -> list[tuple[Signed, Statement]]:
+        """Return the other members' valid statements about the current run, signed and decoded."""
+        if self._posted is None:
+            return []
+        starts_fresh = self._posted.job.training.start == "fresh"
+        received = []
+        for notice in self._notices.of_all(STATEMENT, self._posted.run):
+            if notice.peer == self._local.overlay.my_id:
+                continue
+            signed = _as_signed(notice)
+            try:
+                statement = signed.read()
+            except msgspec.DecodeError:
+                continue
+            if starts_fresh and statement.inherited:
+                continue  # a fresh model cannot inherit sites from an earlier run
+            received.append((signed, statement))
+        return received
+
+    def _collect_statements(self, tally: Tally) -> None:
+        """Bring the record in line with the received statements, by the rules of this module."""
+        record = self._record
+        # The first call with a final model still accepts sites. Later calls find the record frozen.
+        is_frozen = bool(tally.model_sha256) and tally.model_sha256 == record.model_sha256
+        record.model_sha256 = tally.model_sha256
+        self._adopted_contributors = self._find_adopted_contributors(tally)
+        tally.is_left_out = self._is_missing_from_adopted_model(self._local.overlay.my_id)
+
+        for signed, statement in self._received_statements():
+            if self._accepts(signed.peer, statement, tally, is_frozen=is_frozen):
+                record.signed[signed.peer] = signed
+
+        for peer in list(record.signed):
+            # A member with a new key goes on counting, so its new statement includes the old one.
+            revocation = self._local.overlay.members.revocations.get(peer)
+            has_new_key = revocation is not None and revocation.successor in record.signed
+            if has_new_key or self._is_missing_from_adopted_model(peer):
+                del record.signed[peer]
+
+    def _accepts(self, peer: str, statement: Statement, tally: Tally, *, is_frozen: bool) -> bool:
+        """Whether another member's statement belongs in the record."""
+        if statement.is_empty:
+            return False
+        record = self._record
+        has_same_model = _is_final(statement) and statement.model_sha256 == record.model_sha256
+        previous = record.signed.get(peer)
+        if previous is not None:
+            return not is_frozen or has_same_model or not _is_final(previous.read())
+        if len(record.signed) >= MOST_SITES:
+            return False
+        may_be_mixed_in = not is_frozen and tally.has_received and statement.is_shared
+        return has_same_model or may_be_mixed_in or peer in self._adopted_contributors
+
+    def _find_adopted_contributors(self, tally: Tally) -> frozenset[str]:
+        """Return the contributors to this peer's final model, if it adopted that from others.
+
+        The set is empty until a final statement lists them. It has each contributor's short id and,
+        where known, its full id and its id after a change of key."""
         if not (tally.is_taken and tally.model_sha256):
             return frozenset()
-        me, revocations = self._local.overlay.my_id, self._local.overlay.members.revocations
-        others = [(one, one.read()) for one in self._kept.signed.values() if one.peer != me]
-        others += self._told()
-        listed = makers((said for _, said in others), tally.model_sha256)
-        found = {peer for peer in (me, *(one.peer for one, _ in others)) if short(peer) in listed}
-        return frozenset({*listed, *found, *map(revocations.successor, found)})
+        my_id = self._local.overlay.my_id
+        others = self._received_statements()
+        for signed in self._record.signed.values():
+            if signed.peer != my_id:
+                others.append((signed, signed.read()))
+        short_ids = makers((statement for _, statement in others), tally.model_sha256)
 
-    def _take_others(self, *, takes_shared: bool, is_open: bool) -> None:
-        kept, revocations = self._kept, self._local.overlay.members.revocations
-        for signed, said in self._told():
-            known = kept.signed.get(signed.peer)
-            is_same = bool(said.model_sha256) and said.model_sha256 == kept.model_sha256
-            if known is not None:
-                is_taken = is_open or is_same or not known.read().model_sha256
-            else:
-                belongs = (
-                    is_same or (takes_shared and said.is_shared) or signed.peer in self._makers
-                )
-                is_taken = belongs and len(kept.signed) < MOST_SITES
-            if is_taken and not said.is_empty:
-                kept.signed[signed.peer] = signed
-        # A member with a new key goes on with its count, which is in the new statement.
-        for peer in [*kept.signed]:
-            has_new_key = (ended := revocations.get(peer)) and ended.successor in kept.signed
-            if has_new_key or (self._makers and peer not in self._makers):
-                del kept.signed[peer]
+        contributors = set(short_ids)
+        known_peers = [my_id] + [signed.peer for signed, _ in others]
+        for peer in known_peers:
+            if short(peer) in short_ids:
+                contributors.add(peer)
+                contributors.add(self._local.overlay.members.revocations.successor(peer))
+        return frozenset(contributors)
 
-    def _state_own(self, tally: Tally, posted: PostedJob, *, at_once: bool) -> None:
-        """Sign this peer's statement if it has changed enough, and tell it if others need it."""
-        local, kept = self._local, self._kept
-        me, said = local.overlay.my_id, self._statement(tally, posted)
-        if said.is_empty or tally.is_left_out:
-            kept.signed.pop(me, None)
+    def _is_missing_from_adopted_model(self, peer: str) -> bool:
+        """Whether the final model was adopted, and its known contributors do not include `peer`."""
+        return bool(self._adopted_contributors) and peer not in self._adopted_contributors
+
+    # This peer's statement.
+
+    def _renew_own_statement(self, tally: Tally, posted: PostedJob, *, at_once: bool) -> None:
+        """Sign this peer's statement if it has changed enough, and send it if others need it."""
+        my_id = self._local.overlay.my_id
+        statement = self._build_statement(tally, posted)
+        if statement.is_empty or tally.is_left_out:
+            self._record.signed.pop(my_id, None)
             return
-        if (known := kept.signed.get(me)) is not None:
-            last = known.read()
-            is_frozen = last.model_sha256 == said.model_sha256 != ""
-            is_due = at_once or said.rounds >= 2 * last.rounds > 0 or said.gaps != last.gaps
-            if said == last or (is_frozen and last.is_shared == said.is_shared):
-                return
-            if not (is_due or said.model_sha256):
-                return
-        elif self._has_signed_with_old_key(said):
+        previous = self._record.signed.get(my_id)
+        if previous is None:
+            is_due = not self._has_signed_with_old_key(statement)
+        else:
+            is_due = _is_renewal_due(previous.read(), statement, at_once=at_once)
+        if not is_due:
             return
-        text = msgspec.json.encode(said).decode()
+
+        text = msgspec.json.encode(statement).decode()
         notice = self._notices.signed(STATEMENT, text, run=posted.run)
-        kept.signed[me] = _signed(notice)
-        has_room = self._notices.own(STATEMENT) is not None or len(self._told()) < MOST_SITES
-        if (said.is_shared or said.model_sha256) and has_room:
+        self._record.signed[my_id] = _as_signed(notice)
+        has_sent_before = self._notices.own(STATEMENT) is not None
+        has_room = has_sent_before or len(self._received_statements()) < MOST_SITES
+        if has_room and (statement.is_shared or _is_final(statement)):
             self._notices.send(notice, at_once=True)
 
-    def _has_signed_with_old_key(self, said: Statement) -> bool:
-        """Whether the frozen record has this peer already, under an earlier id."""
-        return bool(said.model_sha256) and any(
-            (last := one.read()).model_sha256 == said.model_sha256
-            and (last.data_digest, last.began_at) == (said.data_digest, said.began_at)
-            and last.name == said.name
-            for one in self._kept.signed.values()
-        )
+    def _has_signed_with_old_key(self, statement: Statement) -> bool:
+        """Whether the record has this peer's final statement already, under an earlier id."""
+        if not _is_final(statement):
+            return False
+        for signed in self._record.signed.values():
+            recorded = signed.read()
+            if (
+                recorded.model_sha256 == statement.model_sha256
+                and recorded.data_digest == statement.data_digest
+                and recorded.began_at == statement.began_at
+                and recorded.name == statement.name
+            ):
+                return True
+        return False
 
-    def _statement(self, tally: Tally, posted: PostedJob) -> Statement:
-        """Of its records it tells what the job's approval says (`learner.job.sizes`)."""
+    def _build_statement(self, tally: Tally, posted: PostedJob) -> Statement:
+        """Turn this peer's tally into the statement that others may see."""
         job = posted.job
-        # 1 stands for a training script that does not say.
-        tells = tally.records > job.trains_script and not job.privacy.active
-        is_exact = tells and sizes.are_recorded_exactly(job)
-        # Earlier releases never tell who is in their model.
-        is_known = not tally.is_taken or self._makers or OLDER in tally.gaps
-        final, me = tally.model_sha256 if is_known else "", self._local.overlay.members.me
+        me = self._local.overlay.members.me
+
+        # The job decides whether the number of training records is exact, rounded or withheld.
+        # A training script that does not report its number has the placeholder 1.
+        is_count_known = tally.records > (1 if job.trains_script else 0)
+        records = None
+        is_exact = False
+        if is_count_known and not job.privacy.active:
+            is_exact = sizes.are_recorded_exactly(job)
+            records = tally.records if is_exact else sizes.about(tally.records)
+
+        # With an adopted model, the statement becomes final once the contributors are known.
+        # Earlier releases (the gap OLDER) never list them, so waiting would be in vain.
+        awaits_contributors = (
+            tally.is_taken and not self._adopted_contributors and OLDER not in tally.gaps
+        )
+        final_hash = "" if awaits_contributors else tally.model_sha256
+        contributors = {*self._record.signed, me.peer_id} if final_hash else set()
+
         return Statement(
             name=self._local.sites.name_in(me),
             gossipd=VERSION,
             job_sha256=posted.sha256,
-            model_sha256=final,
+            model_sha256=final_hash,
             is_shared=tally.is_shared,
-            records=(tally.records if is_exact else sizes.about(tally.records)) if tells else None,
+            records=records,
             held_out=tally.held_out if is_exact and not job.trains_script else None,
             is_exact=is_exact,
             data_digest=tally.data_digest,
@@ -254,10 +354,26 @@ class RecordKeeper:
             continues=tally.continues,
             inherited=tally.inherited,
             gaps=tally.gaps,
-            members=tuple(sorted(map(short, {*self._kept.signed, me.peer_id}))) if final else (),
+            members=tuple(sorted(short(peer) for peer in contributors)),
         )
 
 
-def _signed(notice: Notice) -> Signed:
+def _is_renewal_due(previous: Statement, current: Statement, *, at_once: bool) -> bool:
+    """Whether this peer's statement has changed enough to be signed again."""
+    if current == previous:
+        return False
+    if _is_final(current):
+        return (
+            current.model_sha256 != previous.model_sha256 or current.is_shared != previous.is_shared
+        )
+    have_rounds_doubled = previous.rounds > 0 and current.rounds >= 2 * previous.rounds
+    return at_once or have_rounds_doubled or current.gaps != previous.gaps
+
+
+def _is_final(statement: Statement) -> bool:
+    return bool(statement.model_sha256)
+
+
+def _as_signed(notice: Notice) -> Signed:
     proof = notice.proof
     return Signed(notice.peer, notice.text, proof.at, proof.chain, proof.signature)

@@ -1,15 +1,19 @@
-"""Each site tells all members how many training records it has, if the job needs that.
+"""Shares the sites' numbers of training records, if the job needs them.
+
+A job needs them, for example, to weight each site's model by its records. Each site claims its
+number in a notice on the topic RECORDS. `learner.job.sizes` decides how a claim is rounded, and how
+much of it counts.
 
 Rules kept here:
 - a site counts from its first notice to the end of the run, also while it is away and after a
   restart of this peer. So what follows from the total does not jump when a site crashes;
 - blocked and revoked members do not count, nor does a claim that is no possible number;
-- a private job tells nothing.
+- a job with differential privacy shares no numbers.
 """
 
 from __future__ import annotations
 
-from daemon.job.posting.board import JobBoard
+from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.site_sizes import SiteSizes
@@ -18,27 +22,43 @@ from learner.job import sizes
 
 
 async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> None:
-    """Tell this peer's records, and keep `local.sizes` up to date, until cancelled."""
+    """Announce this peer's number of records, and keep `local.sizes` current, until cancelled."""
     while True:
-        found, progress = SiteSizes(), local.progress
-        if (posted := board.posted) is not None and sizes.are_told(posted.job):
-            tally = local.contribution.tally  # data that change after the end are in no model
-            records = tally.records if tally and tally.model_sha256 else 0
-            text = str(sizes.told(posted.job, records or progress.samples))
-            last = notices.own(RECORDS)
-            is_new = last is None or (last.run, last.text) != (posted.run, text)
-            if progress.is_ready and progress.samples and is_new:
-                notices.post(RECORDS, text, run=posted.run)
-            told = {one.peer: _number(one.text) for one in notices.about(RECORDS, posted.run)}
-            claims = {peer: number for peer, number in told.items() if number}
-            found = SiteSizes(local.overlay.my_id, claims, sizes.counted(posted.job, claims))
-        if found != local.sizes:
-            local.sizes = found
+        site_sizes = SiteSizes()
+        posted = board.posted
+        if posted is not None and sizes.are_told(posted.job):
+            _announce_own_size(local, notices, posted)
+            claims = _valid_claims(notices, posted.run)
+            site_sizes = SiteSizes(local.overlay.my_id, claims, sizes.counted(posted.job, claims))
+        if site_sizes != local.sizes:
+            local.sizes = site_sizes
             local.touch()
         await local.news()
 
 
-def _number(text: str) -> int:
-    """The records that a notice claims, 0 if no site can have them."""
-    is_number = text.isascii() and text.isdecimal() and len(text) <= len(str(sizes.MOST_RECORDS))
-    return int(text) if is_number and int(text) <= sizes.MOST_RECORDS else 0
+def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) -> None:
+    """Post this peer's number of records once its data are loaded, and whenever it changes."""
+    progress = local.progress
+    if not (progress.is_ready and progress.samples):
+        return
+    records = progress.samples
+    tally = local.contribution.tally
+    if tally is not None and tally.model_sha256 and tally.records:
+        # The run has ended. Keep the number that it trained on, even if the data change.
+        records = tally.records
+    text = str(sizes.told(posted.job, records))
+    last = notices.own(RECORDS)
+    if last is None or last.run != posted.run or last.text != text:
+        notices.post(RECORDS, text, run=posted.run)
+
+
+def _valid_claims(notices: Notices, run: str) -> dict[str, int]:
+    """Return the numbers of records that members claim, by id, without impossible numbers."""
+    max_digits = len(str(sizes.MOST_RECORDS))
+    claims = {}
+    for notice in notices.about(RECORDS, run):
+        text = notice.text
+        is_number = text.isascii() and text.isdecimal() and len(text) <= max_digits
+        if is_number and 0 < int(text) <= sizes.MOST_RECORDS:
+            claims[notice.peer] = int(text)
+    return claims

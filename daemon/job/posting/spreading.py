@@ -1,4 +1,9 @@
-"""Spread the network's job: store it, and send it to the neighbours.
+"""Spreads the network's job from neighbour to neighbour, and stores it with the owner's decisions.
+
+On a new link, each side sends the rank (version and digest) of its job in a `JobState`. The side
+with the lower rank replies with a `JobRequest`, and gets the signed job in a `JobOffer`. A peer
+that submits or accepts a new job offers it to its other neighbours at once. `board.JobBoard` holds
+the current job and judges it; this module does the storing and sending.
 
 Rules kept here:
 - a job is stored before it becomes the current one, and is current before it is sent on;
@@ -27,7 +32,7 @@ from learner.job.wires import Choice, chosen, with_wire
 from overlay.identity.ids import short
 
 # Keys in the store: the owner's last approval, and what jobs may use besides learner.allow.
-APPROVED = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
+APPROVAL_KEYS = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
 PERMITTED = "permitted"
 SECRET_AUGMENTATION_SINCE = 19  # the protocol version; see `daemon.job.training.failed_epsilon`
 
@@ -45,7 +50,8 @@ class JobSpreader:
         allowed: tuple[str, ...] = (),
         first: LocalPeer | None = None,
     ) -> None:
-        """`allowed`: the setting learner.allow. `first` as in LocalJob."""
+        """`allowed` is the setting learner.allow. If this job was added to a network later, `first`
+        is this peer's state in the network's first job."""
         self.board = board
         self.approval_keeper = ApprovalKeeper(local, board, first or local)
         self._attachments = attachments
@@ -54,25 +60,28 @@ class JobSpreader:
         self._store = local.store
         self._on_posted = on_posted
         self._deferred: Job | None = None
+        # The local code and files that jobs may use: from the settings, and from `permit`.
         self._configured = allowed
         self._permitted: set[str] = set()
 
     # The owner's commands.
 
     def wire_for(self, job: Job) -> Choice:
-        """The wire format of a new job. If the job says "auto", it is chosen here."""
+        """Return the format in which a new job sends tensors; choose one if the job says "auto"."""
         if job.gossip.wire != "auto":
             return Choice(job.gossip.wire)
-        choice, overlay = chosen(job, self._transfer_s(job)), self._local.overlay
-        taken = with_wire(job, choice.wire)
-        if any(unknown_to(overlay.version_of(peer), taken) for peer in overlay.links):
+        choice = chosen(job, self._transfer_s(job))
+        overlay = self._local.overlay
+        with_choice = with_wire(job, choice.wire)
+        if any(unknown_to(overlay.version_of(peer), with_choice) for peer in overlay.links):
             return Choice("fp32", "a neighbour speaks an older protocol version")
         return choice
 
     def _transfer_s(self, job: Job) -> float | None:
-        """How long a whole model of `job` takes over the slowest link. None unless the current job
-        has the same model and a speed was measured."""
-        posted, size_bytes = self.board.posted, self._local.progress.model_bytes
+        """Return how long a whole model of `job` takes over the slowest link. None unless the
+        current job has the same model and a speed was measured."""
+        posted = self.board.posted
+        size_bytes = self._local.progress.model_bytes
         sent = [link.speeds.sent for link in self._local.overlay.links.values()]
         speeds = [speed for speed in sent if speed]
         if posted is None or posted.job.model != job.model or not (speeds and size_bytes):
@@ -91,7 +100,7 @@ class JobSpreader:
             raise StoreFailed(reason) from None
         self.check_author()
         self._check_neighbours(job)
-        job = self.approval_keeper.settled(job)
+        job = self.approval_keeper.with_smallest_group(job)
         posted = await self._sign_and_store(job)
         while not self.board.post(posted):  # a neighbour's job arrived meanwhile
             posted = await self._sign_and_store(job)
@@ -103,8 +112,7 @@ class JobSpreader:
         return posted
 
     def _check_neighbours(self, job: Job) -> None:
-        """Raises JobRejected if a neighbour speaks a protocol version without a setting of the
-        job."""
+        """Raise JobRejected if a neighbour's protocol version is too old for the job."""
         overlay = self._local.overlay
         for peer in overlay.links:
             version = overlay.version_of(peer)
@@ -113,7 +121,8 @@ class JobSpreader:
                     f"with data.augment, ε does not hold at {self._local.name_of(peer)}: upgrade"
                     " gossipd there first, or leave that out"
                 )
-            if not (unknown := unknown_to(version, job)):
+            unknown = unknown_to(version, job)
+            if not unknown:
                 continue
             name = self._local.name_of(peer)
             raise JobRejected(
@@ -122,30 +131,36 @@ class JobSpreader:
             )
 
     async def _sign_and_store(self, job: Job) -> PostedJob:
+        """Give a job the next version, sign it, and store it as this owner's."""
         unsigned = self.board.proposal(job)
         proof = self._authors.sign(unsigned.version, unsigned.text)
         posted = replace(unsigned, proof=proof)
-        values = _stored(posted, own=True) | self.approval_keeper.of_submission(posted)
+        values = _job_entries(posted, own=True) | self.approval_keeper.entries_for_submission(
+            posted
+        )
         await self._store.in_thread(self._store.put, values)
         return posted
 
     async def approve(
         self, posted: PostedJob, *, later: bool = False, members: Collection[str] | None = ()
     ) -> None:
-        """The owner approves a job; `later`: also later ones with the same model, data and privacy.
-        `members` count in a job with secure aggregation; None leaves the approval open. Raises
-        StoreFailed."""
+        """Store the owner's approval of a job. Raises StoreFailed.
+
+        With `later`, it also covers later jobs with the same model, data and privacy. `members` are
+        the approved partners in secure sums; None also admits those that have yet to arrive."""
         approval = Approval(posted.run, posted.text, kind_of(posted.job) if later else "")
-        values = _approved(approval) | self.approval_keeper.of_approval(posted, members)
+        values = _approval_entries(approval) | self.approval_keeper.entries_for_approval(
+            posted, members
+        )
         await self._store.in_thread(self._store.put, values)
         self.board.approval = approval
         self.approval_keeper.load()
         self._local.report("job.approved", {"run": posted.run, "later": later})
 
     async def approve_members(self, posted: PostedJob, members: Collection[str] | None) -> None:
-        """The same for a job that needs no approval, or has one, which stays as it is."""
+        """Store the approved partners in secure sums, and leave the job's own approval as it is."""
         await self._store.in_thread(
-            self._store.put, self.approval_keeper.of_approval(posted, members)
+            self._store.put, self.approval_keeper.entries_for_approval(posted, members)
         )
         self.approval_keeper.load()
         self._local.report("circle.approved", {"run": posted.run, "peers": sorted(members or ())})
@@ -156,7 +171,7 @@ class JobSpreader:
         wanted = self._permitted | {*names} if allowed else self._permitted - {*names}
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(wanted))})
         self._permitted = wanted
-        self._allow()
+        self._apply_allowed_names()
         return sorted({*self._configured, *wanted})
 
     def defer(self, job: Job) -> None:
@@ -164,8 +179,9 @@ class JobSpreader:
         self._deferred = job
 
     def take_deferred(self) -> Job | None:
-        """The deferred job, to be posted now; None if the network has a job."""
-        deferred, self._deferred = self._deferred, None
+        """Return the deferred job, to be posted now; None if the network has a job."""
+        deferred = self._deferred
+        self._deferred = None
         if deferred is not None and self.board.posted is not None:
             self.report_ignored(deferred)
             return None
@@ -174,11 +190,14 @@ class JobSpreader:
     def report_ignored(self, job: Job) -> None:
         """Report that the command line's job is not posted, unless it is the current one."""
         posted = self.board.posted
-        if posted is not None and job.gossip.wire == "auto":
+        if posted is None:
+            return
+        # Before comparing, fill in the settings that a submission would have chosen.
+        if job.gossip.wire == "auto":
             job = with_wire(job, posted.job.gossip.wire)
-        if posted is not None and job.privacy.secure_aggregation and job.training.min_peers == 1:
+        if job.privacy.secure_aggregation and job.training.min_peers == 1:
             job = replace(job, training=replace(job.training, min_peers=posted.job.peers_needed))
-        if posted is not None and posted.job != job:
+        if posted.job != job:
             reason = (
                 "the network has a job already; replace it with: gossipctl job submit FILE;"
                 " for a new network, start with another --data-dir"
@@ -187,7 +206,7 @@ class JobSpreader:
 
     async def restore(self) -> None:
         """Restore the current job after a restart."""
-        keys = ("job_offer", "job_own", *APPROVED)
+        keys = ("job_offer", "job_own", *APPROVAL_KEYS)
         offer, own, *approved = await self._store.in_thread(
             lambda: [self._store.get(key) for key in keys]
         )
@@ -210,8 +229,9 @@ class JobSpreader:
         except NotAnAuthor as error:
             self._local.report("job.unauthorised", {"from": "this peer", "reason": str(error)})
             return
-        self.board.posted = posted = replace(posted, proof=proof)
-        await self._store.in_thread(self._store.put, _stored(posted, own=True))
+        posted = replace(posted, proof=proof)
+        self.board.posted = posted
+        await self._store.in_thread(self._store.put, _job_entries(posted, own=True))
 
     def check_author(self) -> None:
         """Check whether the author of the current job was revoked; if so, ask the neighbours for
@@ -219,7 +239,8 @@ class JobSpreader:
         board = self.board
         if board.posted is None:
             return
-        was_void, board.is_void = board.is_void, bool(self._authors.objection(board.posted.offer))
+        was_void = board.is_void
+        board.is_void = bool(self._authors.objection(board.posted.offer))
         if board.is_void and not was_void:
             self._request_jobs()
 
@@ -230,12 +251,14 @@ class JobSpreader:
     def allow(self, names: tuple[str, ...], jobs_from: str) -> None:
         """Change what jobs may use here, and from which roles they are accepted."""
         self._configured = names
-        self._allow()
+        self._apply_allowed_names()
         self._authors.take_from(jobs_from)
         self.check_author()
         self._request_jobs()
 
-    def _allow(self) -> None:
+    def _apply_allowed_names(self) -> None:
+        """Give the board the names that jobs may use, which may permit or forbid the current
+        job."""
         before = self.board.posted
         self.board.allow((*self._configured, *self._permitted))
         if self.board.posted != before:
@@ -255,12 +278,15 @@ class JobSpreader:
                 if (note.version, note.digest) > self.board.rank:
                     self._local.send(peer, JobRequest())
             case JobRequest():
-                if (posted := self.board.posted) is not None and not self.board.is_void:
+                posted = self.board.posted
+                if posted is not None and not self.board.is_void:
                     self._offer(peer, posted)
             case JobOffer():
                 self._accept(peer, note)
 
     def _accept(self, peer: str, offer: JobOffer) -> None:
+        """Make a neighbour's job the current one, if it is valid, ranks higher and is
+        authorised."""
         self.check_author()
         try:
             posted = self.board.candidate(offer)
@@ -277,27 +303,30 @@ class JobSpreader:
         if previous is not None and previous.run == posted.run:
             # The same job, signed with another key.
             self.board.posted = replace(posted, refused=previous.refused)
-            self._local.remember({"job_offer": _encoded(posted.offer)})
+            self._local.remember({"job_offer": _encode_offer(posted.offer)})
             self._send_on(posted, but=peer)
             return
         data = {"from": short(peer), "run": posted.run, "refused": posted.refused}
         self._local.report("job.received", data)
-        self._local.remember(_stored(posted, own=False) | self._move_approval(posted))
+        self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
         self._on_posted()
         self._send_on(posted, but=peer)
 
     def _move_approval(self, posted: PostedJob) -> dict[str, str]:
-        """Let the approval of a private job that has spent nothing hold for the same job again.
-        Returns what is to be stored."""
-        board, last = self.board, self.board.approval
+        """Carry an approval over to a resubmitted job with differential privacy, if no ε was spent.
+
+        Returns the entries to write to the store."""
+        board = self.board
+        last = self.board.approval
         if not (posted.job.privacy.active and board.is_approved_job(posted)):
             return {}
         if has_spent(self._store, (last.run, last.moved_to or last.run)):
             return {}
         board.approval = replace(last, moved_to=posted.run)
-        return _approved(board.approval)
+        return _approval_entries(board.approval)
 
     def _send_on(self, posted: PostedJob, *, but: str) -> None:
+        """Offer a job to all neighbours except `but`."""
         for peer in self._local.overlay.links:
             if peer != but:
                 self._offer(peer, posted)
@@ -307,16 +336,19 @@ class JobSpreader:
         self._local.send(peer, offer_to(version, posted.job, posted.offer))
 
 
-def _stored(posted: PostedJob, *, own: bool) -> dict[str, str]:
-    values = {"job_offer": _encoded(posted.offer), "job_own": "yes" if own else ""}
-    return values | (_approved(Approval(posted.run, posted.text)) if own else {})
+def _job_entries(posted: PostedJob, *, own: bool) -> dict[str, str]:
+    """Return the store's entries for a job. A job of this peer's owner is approved at once."""
+    entries = {"job_offer": _encode_offer(posted.offer), "job_own": "yes" if own else ""}
+    if own:
+        entries |= _approval_entries(Approval(posted.run, posted.text))
+    return entries
 
 
-def _approved(approval: Approval) -> dict[str, str]:
-    return dict(zip(APPROVED, astuple(approval), strict=True))
+def _approval_entries(approval: Approval) -> dict[str, str]:
+    return dict(zip(APPROVAL_KEYS, astuple(approval), strict=True))
 
 
-def _encoded(offer: JobOffer) -> str:
+def _encode_offer(offer: JobOffer) -> str:
     return base64.b64encode(NOTES.encode(offer)).decode()
 
 
