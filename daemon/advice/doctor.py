@@ -84,9 +84,9 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
         yield _router(node)
         yield certificate(node)
     yield _port(node)
-    if proxy.last_failure() and not node.overlay.links:
-        cause, _, remedy = proxy.last_failure().partition("; ")
-        yield Finding("proxy", "problem", cause, remedy or "check HTTPS_PROXY and NO_PROXY")
+    if (failure := proxy.last_failure()) and not node.overlay.links:
+        remedy = failure.remedy or "check HTTPS_PROXY and NO_PROXY"
+        yield Finding("proxy", "problem", failure.cause, remedy)
     yield from _slow_starts(node)
     yield _clock(node)
     yield _disk(node)

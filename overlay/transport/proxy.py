@@ -1,8 +1,9 @@
 """Connections through an HTTP proxy (CONNECT: RFC 9110, section 9.3.6), where a firewall lets
 nothing else out.
 
-The usual variables name the proxy: HTTPS_PROXY or ALL_PROXY, with exceptions in NO_PROXY. The proxy
-only passes on bytes: TLS runs between the two peers.
+The usual variables name the proxy: HTTPS_PROXY or ALL_PROXY, with exceptions in NO_PROXY: domains,
+addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes: TLS runs between the two
+peers.
 
 Rules kept here:
 - an error has the proxy's answer and a remedy, but never the password;
@@ -15,6 +16,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import functools
+import ipaddress
 import logging
 import math
 import os
@@ -38,26 +40,60 @@ REFUSED_S = 3600.0  # directories usually count wrong passwords for half an hour
 FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
 PORTS = {"http": 80, "https": 443}
 FORM = "set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT, with special characters as in URLs"
-UNUSABLE = f"the proxy is not used, because its address is no valid http:// or https:// URL; {FORM}"
 NO_TLS = "write http:// if it has no TLS, or name its certificate authority in SSL_CERT_FILE"
 REMEDIES = {
     "407": f"it wants another user or password (Basic authentication): {FORM}, and start again",
     "403": "ask its administrator to allow CONNECT to this host and port",
 }
+NO_BASIC = (
+    "run a local proxy that signs in for you, such as Px, and name that one in HTTPS_PROXY, or ask"
+    " the proxy's administrator to allow this host and port without authentication"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """Why there is no connection through the proxy, and what to do, if that is known."""
+
+    cause: str
+    remedy: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.cause}; {self.remedy}" if self.remedy else self.cause
+
+
+UNUSABLE = Failure(
+    "the proxy is not used, because its address is no valid http:// or https:// URL", FORM
+)
 
 
 class ProxyFailed(OSError):
     """No connection through the proxy. `direct`: the error without it, unless that took long."""
 
-    direct: OSError | None = None
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(str(failure))
+        self.failure = failure
+        self.direct: OSError | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    """The proxy's answer to CONNECT."""
+
+    status: str  # such as `403 Forbidden`
+    schemes: tuple[str, ...]  # the kinds of authentication that it offers, such as `NTLM`
+
+    @property
+    def wants_authentication(self) -> bool:
+        return self.status.startswith("407")
 
 
 @dataclass(slots=True)
 class _Experience:
     """With the proxy. `failure`: the last one since a success. `reaches`: hosts and ports."""
 
-    failure: str = ""
-    refusal: str = ""
+    failure: Failure | None = None
+    refusal: Failure | None = None  # of the password
     refused_at: float = -math.inf
     accepts_password: bool = False
     turn: trio.Lock = field(default_factory=trio.Lock)
@@ -68,12 +104,13 @@ _experience = trio.lowlevel.RunVar[_Experience]("proxy")
 
 
 def _known() -> _Experience:
-    _experience.set(found := _experience.get(_Experience()))
-    return found
+    experience = _experience.get(_Experience())
+    _experience.set(experience)
+    return experience
 
 
-def last_failure() -> str:
-    """Why the last connection through the proxy has failed, '' if it has not."""
+def last_failure() -> Failure | None:
+    """Return why the last connection through the proxy has failed, None if it has not."""
     return _known().failure
 
 
@@ -82,7 +119,8 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
     the last time. Raises ProxyFailed, or OSError like trio.open_tcp_stream."""
     if not (proxy := proxy_for(host)):
         return await trio.open_tcp_stream(host, port)
-    known, direct = _known(), None
+    known = _known()
+    direct = None
     if (host, port) not in known.reaches:
         with trio.move_on_after(DIRECT_S if _parts(proxy) else math.inf):
             try:
@@ -93,9 +131,10 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
     try:
         stream = await connect_through(proxy, host, port)
     except ProxyFailed as error:
-        known.failure, error.direct = str(error), direct
+        known.failure = error.failure
+        error.direct = direct
         raise
-    known.failure = ""
+    known.failure = None
     known.reaches.add((host, port))
     return stream
 
@@ -109,10 +148,22 @@ def proxy_for(host: str) -> str:
 
     proxies = getproxies()
     url = proxies.get("https") or proxies.get("all") or ""
-    exceptions = {"no": ",".join(re.split(r"[\s,]+", proxies.get("no", "").strip()))}
-    if not url or proxy_bypass_environment(host, exceptions):
+    exceptions = re.split(r"[\s,]+", proxies.get("no", "").strip())
+    if not url or proxy_bypass_environment(host, {"no": ",".join(exceptions)}):
+        return ""
+    if any(_is_in_range(host, exception) for exception in exceptions):
         return ""
     return url if "://" in url else f"http://{url}"  # curl takes HTTPS_PROXY=proxy:3128 as well
+
+
+def _is_in_range(host: str, exception: str) -> bool:
+    """Check whether `host` is an IP address in a range such as 10.0.0.0/8 or fd00::/8.
+
+    As in curl, a name is not resolved for this, and the bits after the prefix do not count."""
+    try:
+        return ipaddress.ip_address(host) in ipaddress.ip_network(exception, strict=False)
+    except ValueError:
+        return False
 
 
 def _parts(proxy: str) -> SplitResult | None:
@@ -123,7 +174,7 @@ def _parts(proxy: str) -> SplitResult | None:
             return parts
     if _known().failure != UNUSABLE:
         _known().failure = UNUSABLE
-        log.warning(UNUSABLE)
+        log.warning("%s", UNUSABLE)
     return None
 
 
@@ -133,7 +184,7 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
         raise ProxyFailed(UNUSABLE)
     known = _known()
     async with known.turn:
-        if trio.current_time() < known.refused_at + REFUSED_S:
+        if known.refusal and trio.current_time() < known.refused_at + REFUSED_S:
             raise ProxyFailed(known.refusal)
         if parts.username and not known.accepts_password:
             # A dial that gave up earlier would miss the refusal.
@@ -144,7 +195,8 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
 
 
 async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
-    known, name = _known(), parts.hostname or ""
+    known = _known()
+    name = parts.hostname or ""
     async with contextlib.AsyncExitStack() as unless_open:
         try:
             stream: trio.abc.Stream = await trio.open_tcp_stream(
@@ -155,33 +207,47 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
                 context = await trio.to_thread.run_sync(_system_authorities)
                 stream = secure = TlsStream(stream, context, server_side=False, host=name)
                 await secure.do_handshake()
-            status = await _ask(stream, joined_address(host, port), parts)
+            answer = await _ask(stream, joined_address(host, port), parts)
         except OSError as error:
-            raise ProxyFailed(f"the proxy {name} is not reached: {attempts(error)[0]}") from None
+            cause = f"the proxy {name} is not reached: {attempts(error)[0]}"
+            raise ProxyFailed(Failure(cause)) from None
         except trio.BrokenResourceError as error:
-            why = (
-                f"{error.__cause__}; {NO_TLS}"
-                if isinstance(error.__cause__, ssl.SSLError)
-                else "it has closed"
-            )
-            raise ProxyFailed(f"the connection to the proxy {name} has failed: {why}") from None
-        known.accepts_password = not status.startswith("407")
-        if status.startswith("2"):
+            broken = f"the connection to the proxy {name} has failed"
+            if isinstance(error.__cause__, ssl.SSLError):
+                raise ProxyFailed(Failure(f"{broken}: {error.__cause__}", NO_TLS)) from None
+            raise ProxyFailed(Failure(f"{broken}: it has closed")) from None
+        known.accepts_password = not answer.wants_authentication
+        if answer.status.startswith("2"):
             unless_open.pop_all()
             return stream
-        said = f"the proxy {name} refused the connection: {status}"
-        said += f"; {REMEDIES[status[:3]]}" if status[:3] in REMEDIES else ""
-        if status.startswith("407") and parts.username:
-            known.refusal, known.refused_at = said, trio.current_time()
-            log.warning("%s. This password is not sent again for an hour", said)
-        raise ProxyFailed(said)
+        refusal = _explain_refusal(name, answer)
+        if answer.wants_authentication and parts.username:
+            known.refusal = refusal
+            known.refused_at = trio.current_time()
+            log.warning("%s. The proxy is not asked again for an hour", refusal)
+        raise ProxyFailed(refusal)
+
+
+def _explain_refusal(proxy_name: str, answer: _Answer) -> Failure:
+    offers_basic = any(scheme.lower() == "basic" for scheme in answer.schemes)
+    if answer.wants_authentication and answer.schemes and not offers_basic:
+        offered = " or ".join(answer.schemes)[:80]
+        return Failure(
+            f"the proxy {proxy_name} offers only {offered} authentication, and gossipd has only"
+            " Basic",
+            NO_BASIC,
+        )
+    return Failure(
+        f"the proxy {proxy_name} refused the connection: {answer.status}",
+        REMEDIES.get(answer.status[:3], ""),
+    )
 
 
 _system_authorities = functools.cache(ssl.create_default_context)
 
 
-async def _ask(stream: trio.abc.Stream, target: str, proxy: SplitResult) -> str:
-    """The status of the answer, such as `403 Forbidden`. Raises trio.BrokenResourceError."""
+async def _ask(stream: trio.abc.Stream, target: str, proxy: SplitResult) -> _Answer:
+    """Send the CONNECT request, and read the answer. Raises trio.BrokenResourceError."""
     lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
     if proxy.username:
         secret = f"{unquote(proxy.username)}:{unquote(proxy.password or '')}"
@@ -193,4 +259,22 @@ async def _ask(stream: trio.abc.Stream, target: str, proxy: SplitResult) -> str:
         if not (byte := await stream.receive_some(1)) or len(answer) > MAX_ANSWER_BYTES:
             raise trio.BrokenResourceError
         answer += byte
-    return answer.split(b"\r\n")[0].partition(b" ")[2][:80].decode("ascii", "replace")
+    status_line, *headers = answer.decode("ascii", "replace").split("\r\n")
+    return _Answer(status_line.partition(" ")[2][:80], _offered_schemes(headers))
+
+
+def _offered_schemes(headers: list[str]) -> tuple[str, ...]:
+    """List the schemes of all Proxy-Authenticate headers (RFC 9110, section 11.7.1).
+
+    Commas separate both schemes and their parameters: `Digest realm="a, b", qop=auth, NTLM`."""
+    schemes = []
+    for header in headers:
+        name, _, value = header.partition(":")
+        if name.lower() != "proxy-authenticate":
+            continue
+        without_quoted = re.sub(r'"(?:\\.|[^"\\])*"?', "", value)
+        for item in without_quoted.split(","):
+            # After the name of a parameter, `=` follows.
+            if scheme := re.match(r"([\w-]+)(?:$|\s+[^=\s])", item.strip()):
+                schemes.append(scheme[1])
+    return tuple(dict.fromkeys(schemes))

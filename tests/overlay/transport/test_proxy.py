@@ -168,3 +168,50 @@ def test_a_wrong_password_is_named_and_sent_once(run, environment, direct, monke
 
     run(main, jump=False)
     assert len(asked) == 1
+
+
+@pytest.mark.parametrize(
+    ("exception", "inside", "outside"),
+    [
+        ("10.0.0.0/8", "10.255.0.1", "11.0.0.1"),
+        ("172.16.5.5/12", "172.31.0.1", "172.32.0.1"),
+        ("10.0.0.7/32", "10.0.0.7", "10.0.0.8"),
+        ("10.0.0.0/8", "10.0.0.1", "10.example"),
+        ("fd00::/8", "fd12:3456::1", "fe00::1"),
+        ("2001:db8::/33", "2001:DB8:7fff::1", "2001:db8:8000::1"),
+        ("2001:db8:0:0::7", "2001:db8::7", "2001:db8::8"),
+        ("::/8", "::10.0.0.1", "10.0.0.1"),
+        ("11.0.0.0/33, 11.0.0.0/x 10.0.0.0/8", "10.0.0.1", "11.0.0.0"),
+    ],
+)
+def test_an_exception_may_be_a_range(environment, exception, inside, outside):
+    environment(HTTPS_PROXY="proxy:3128", NO_PROXY=f"hospital.example,{exception}")
+    assert proxy.proxy_for(inside) == ""
+    assert proxy.proxy_for(outside) == "http://proxy:3128"
+
+
+def asking_for(challenges):
+    headers = "".join(f"Proxy-authenticate: {challenge}\r\n" for challenge in challenges)
+    return f"HTTP/1.1 407 Who are you\r\n{headers}\r\n".encode()
+
+
+@pytest.mark.parametrize(
+    ("challenges", "named"),
+    [
+        (["NTLM"], "NTLM"),
+        (["Negotiate", "NTLM"], "Negotiate or NTLM"),
+        (["Negotiate YWI=, NTLM"], "Negotiate or NTLM"),
+        (['Digest realm="a, Basic b", qop = auth'], "Digest"),
+    ],
+)
+def test_a_proxy_without_basic_authentication_is_named(through, challenges, named):
+    with pytest.raises(OSError, match=f"offers only {named} authentication") as raised:
+        through(asking_for(challenges))
+    assert "run a local proxy" in str(raised.value)
+    assert "password" not in str(raised.value)
+
+
+@pytest.mark.parametrize("challenges", [["NTLM", 'BASIC realm="a"'], ["Negotiate, Basic"]])
+def test_a_proxy_that_offers_basic_too_has_refused_the_password(through, challenges):
+    with pytest.raises(OSError, match="another user or password"):
+        through(asking_for(challenges))
