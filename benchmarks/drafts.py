@@ -179,7 +179,8 @@ def main(arguments: list[str] | None = None) -> int:
             runs = [astuple(trained(setting, way, given.stop_after)) for setting in settings]
             found[way] = mean = Result(*map(fmean, zip(*runs, strict=True)))
             figures = f"{mean.sent:6.0f}{mean.before:8.1f}{mean.accuracy:10.1f}{mean.loss:8.3f}"
-            print(f"{name:<10}{way:<14}{figures}{'  drafted' * (way == chosen)}", flush=True)
+            mark = "  drafted" if way == chosen else ""
+            print(f"{name:<10}{way:<14}{figures}{mark}", flush=True)
         plain, own = found[PLAIN], found[chosen]
         if own.accuracy < plain.accuracy - MOST_BEHIND or own.sent > MOST_SENT * plain.sent:
             missed.append(name)

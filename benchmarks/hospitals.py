@@ -199,7 +199,8 @@ def gossipctl(peer: LocalPeer, *words: str, quiet: bool = False, may_refuse: boo
     Raises CalledProcessError."""
     command = [sys.executable, "-m", "cli.gossipctl", "--data-dir", str(peer.data_dir), *words]
     done = subprocess.run(command, capture_output=True, text=True, timeout=2 * LIMIT_S)
-    if said := (done.stdout * (not quiet) + done.stderr).rstrip():
+    output = done.stderr if quiet else done.stdout + done.stderr
+    if said := output.rstrip():
         print(f"\n{peer.name}$ gossipctl {' '.join(words)}\n{said}", flush=True)
     if not (may_refuse and done.returncode == 1):
         done.check_returncode()

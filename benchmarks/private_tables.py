@@ -104,7 +104,8 @@ def misses(results: Sequence[Result]) -> Iterator[str]:
         if reference := REFERENCE.get(one.name, {}).get(one.epsilon):
             found, case = mean_of(one.seeds), f"{one.name} at ε = {one.epsilon:g}"
             gaps.append(reference - found["AUROC"])
-            worse += [case] * (not found[LOG_LOSS] < one.constant[LOG_LOSS])
+            if not found[LOG_LOSS] < one.constant[LOG_LOSS]:
+                worse.append(case)
             if gaps[-1] > MOST_BELOW:
                 yield f"{case}: AUROC {found['AUROC']:.3f} is far below {reference}"
     if gaps and (gap := statistics.fmean(gaps)) > MOST_BELOW_ON_AVERAGE:

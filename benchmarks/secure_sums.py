@@ -93,7 +93,8 @@ def main(arguments: list[str] | None = None) -> int:
         with torch_threads(1):
             for part in parts:
                 for line, is_within in results(part, given):
-                    print(f"{part}: {line}" + "  MISSED" * (not is_within), flush=True)
+                    mark = "" if is_within else "  MISSED"
+                    print(f"{part}: {line}{mark}", flush=True)
                     holds &= is_within
     except (LearnerError, PeerFailed, ControlError, TimeoutError) as error:
         print(f"secure_sums: {error}", file=sys.stderr)

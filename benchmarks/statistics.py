@@ -133,7 +133,7 @@ def through_daemons(study: Study, folder: Path) -> tuple[list[Json], list[float]
         trains=study.trains,
     )
     job.write_text(text if study.has_table_one else text.replace("table_one = true\n", ""))
-    config.write_text(f"[data.missing]\n{study.unmeasured} = [0]\n" * bool(study.unmeasured))
+    config.write_text(f"[data.missing]\n{study.unmeasured} = [0]\n" if study.unmeasured else "")
     peers: list[LocalPeer] = []
     starts_s = 0.0
     with ExitStack() as stack:

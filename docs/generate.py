@@ -179,20 +179,17 @@ def _options(parser: argparse.ArgumentParser) -> str:
         )
         names = [*action.option_strings[-1:]] or [str(action.metavar or value)]
         takes_value = action.option_strings and action.nargs != 0
-        rows.append((_code(" ".join(names + [str(value)] * bool(takes_value))), action.help or ""))
+        words = [*names, str(value)] if takes_value else names
+        rows.append((_code(" ".join(words)), action.help or ""))
     return _table(("argument", "meaning"), rows) if rows else ""
 
 
 def _metrics() -> str:
-    rows = [
-        (
-            _code(figure.full_name),
-            "counter" if figure.is_counter else "gauge",
-            ", ".join(map(_code, (*figure.labels, *[JOB_LABEL] * (figure in OF_JOB)))),
-            figure.text,
-        )
-        for figure in FIGURES
-    ]
+    rows = []
+    for figure in FIGURES:
+        kind = "counter" if figure.is_counter else "gauge"
+        labels = [*figure.labels, JOB_LABEL] if figure in OF_JOB else figure.labels
+        rows.append((_code(figure.full_name), kind, ", ".join(map(_code, labels)), figure.text))
     text = (
         "`GET /metrics` of the [control API](../control-api.md), for Prometheus. Figures that are"
         " not known have a name, but no value. The daemon's CPU time, memory and open files have"

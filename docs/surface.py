@@ -103,14 +103,15 @@ def _commands(parser: argparse.ArgumentParser) -> Iterator[str]:
             names = [f"argument {position}"]
         for name in names:
             has_default = action.default not in (None, False, "", argparse.SUPPRESS)
-            yield f"command {parser.prog} {name}" + f" = {action.default}" * has_default
+            line = f"command {parser.prog} {name}"
+            yield f"{line} = {action.default}" if has_default else line
             for choice in action.choices or ():
                 yield f"command {parser.prog} {name} {choice}"
 
 
 def _methods() -> Iterator[str]:
     for name, method in methods.declared().items():
-        yield f"method {name}" + " read-only" * method.read_only
+        yield f"method {name} read-only" if method.read_only else f"method {name}"
         for key, parameter in method.parameters.items():
             default = "" if parameter.default is parameter.empty else f" = {parameter.default!r}"
             yield f"method {name} {key}{default}"

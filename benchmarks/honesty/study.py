@@ -110,4 +110,5 @@ def _as_comparison(found: StudyEvaluation) -> dict[str, object]:
         "last": {"figures": shown["figures"], "over_alone": shown["joint_minus"][ALONE]},
         "alone": {"figures": shown["within_sites"][ALONE]},
     }
-    return {"main": main, "records": found.records, "models": models, "verdict": "paid" * has_paid}
+    verdict = "paid" if has_paid else ""
+    return {"main": main, "records": found.records, "models": models, "verdict": verdict}

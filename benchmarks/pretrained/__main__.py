@@ -122,13 +122,18 @@ def measure(
 ) -> Result:
     """Train and score all models of a case, with its files in `folder`. `count`: of the owners."""
     data = _flattened(data, folder / "flat") if case.is_flat else data
-    ending = ".csv" * (case.data == TEXTS or case.is_flat)
+    ending = ".csv" if case.data == TEXTS or case.is_flat else ""
     owners = [data / f"owner{number}{ending}" for number in range(count)]
     (folder / "classes.txt").write_text("\n".join(sorted({*_classes(owners)})))
     flags = ["--owners", str(count), "--classes", str(folder / "classes.txt")]
-    flags += ["--predict", TOPIC] * bool(ending) + ["--base", case.base] * bool(case.base)
+    if ending:
+        flags += ["--predict", TOPIC]
+    if case.base:
+        flags += ["--base", case.base]
     job = network.draft(folder, owners[0], flags, rounds)
-    files = [folder / "joint.safetensors", *[folder / "private.safetensors"] * with_privacy]
+    files = [folder / "joint.safetensors"]
+    if with_privacy:
+        files.append(folder / "private.safetensors")
     with ExitStack() as stack:
         peers = network.start(folder, owners, stack)
         network.finish(peers, files[0])
@@ -266,7 +271,8 @@ def main(arguments: list[str] | None = None) -> int:
                 photos = _unpacked(given.data, PHOTOS, Path(temporary)) / "test"
                 grown = growth.measure(photos, given.counts, given.base or FAST, given.rounds)
                 shown += growth.lines(grown)
-                misses += [f"{GROWTH}: CPU time or memory"] * (not grown["holds"])
+                if not grown["holds"]:
+                    misses.append(f"{GROWTH}: CPU time or memory")
             except (OSError, PeerFailed, LearnerError) as error:
                 misses.append(f"{GROWTH}: {error}")
     print(*shown, *(f"MISSED {miss}" for miss in misses), sep="\n")

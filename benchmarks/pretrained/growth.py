@@ -62,6 +62,7 @@ def measure(photos: Path, counts: Sequence[int], base: str, rounds: int = 0) -> 
 def lines(result: dict[str, Any]) -> list[str]:
     """A result for people."""
     times = result["times"]
+    mark = "" if result["holds"] else " (MISSED)"
     return [
         *(
             f"{row['pictures']:,} pictures: {row['cpu_s']:.1f} CPU s, {row['memory_mb']:.0f} MB of"
@@ -69,7 +70,7 @@ def lines(result: dict[str, Any]) -> list[str]:
             for row in result["rows"]
         ),
         f"{times['pictures']:g} times the pictures: {times['cpu_s']:.1f} times the CPU time,"
-        f" {times['memory_mb']:.2f} times the memory" + " (MISSED)" * (not result["holds"]),
+        f" {times['memory_mb']:.2f} times the memory{mark}",
     ]
 
 

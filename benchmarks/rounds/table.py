@@ -82,7 +82,7 @@ def report(waits: Sequence[Wait], costs: Sequence[Cost], rows: Sequence[Row]) ->
 
 def judged(rows: Sequence[Row]) -> str:
     """The rows as a table."""
-    lines = [[r.what, cell(r.value), cell(r.bound), "MISSED" * r.is_missed] for r in rows]
+    lines = [[r.what, cell(r.value), cell(r.bound), "MISSED" if r.is_missed else ""] for r in rows]
     return table(["", "result", "bound", ""], lines)
 
 

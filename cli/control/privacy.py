@@ -13,6 +13,7 @@ from cli.tables import pairs, size, table
 from cli.without_daemon import also_without_daemon
 from daemon.advice.consent import on_sums
 from gossipd.client import USAGE, ControlError, Target, call
+from gossipd.quantities import counted
 
 NOT_YET = (
     "What neighbours can learn about single records was not measured yet. This happens every\n"
@@ -141,7 +142,7 @@ def _meter(meter: dict[str, Any] | None, is_summed: bool) -> str:
     return (
         f"{who} sees one of your training records beside another record, it guesses\n"
         f"which one you trained on, and is right in {right:.0f} (± {error:.0f}) of 100 pairs; 50 is"
-        f" blind guessing.\nMeasured on {seen} message{'s' * (seen != 1)} of this peer up to round"
+        f" blind guessing.\nMeasured on {counted(seen, 'message')} of this peer up to round"
         f" {meter['round']}, with\n{meter['members']} training records and {others} others."
         f"\n{LIMITS}"
     )
@@ -171,7 +172,8 @@ def _limits(answer: dict[str, Any]) -> list[tuple[str, Any]]:
         limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
         spent = None if answer["spent"] is None else answer["spent"] + answer["declared"]
         is_over = spent is not None and spent > owner["epsilon"]
-        lines.append(("all jobs", f"{limit}; {_spent(spent)}{', more than this limit' * is_over}"))
+        over = ", more than this limit" if is_over else ""
+        lines.append(("all jobs", f"{limit}; {_spent(spent)}{over}"))
     elif answer["taken"]:
         lines.append(("all jobs", f"no limit (privacy.epsilon); {_spent(answer['spent'])}"))
     return lines
@@ -193,7 +195,7 @@ def _sent(target: Target, arguments: Arguments) -> None:
     period = f" in the last {arguments.days:g} days; --days looks further back"
     present(
         lambda: call(target, "privacy.sent", ask),
-        lambda answer: sent(answer) + period * (not answer["sent"]),
+        lambda answer: sent(answer) if answer["sent"] else sent(answer) + period,
         arguments,
     )
 
@@ -216,7 +218,11 @@ def sent(answer: dict[str, Any]) -> str:
         return "nothing was sent"
     text = table(("HOUR", "TO", "JOB", "WHAT", "ROUNDS", "MESSAGES", "SIZE"), rows)
     kinds = {row["what"] for row in answer["sent"]}
-    notes = [WHAT] * ("model" in kinds) + [WHAT_IS_SUMMED] * bool(kinds & {"share", "joint"})
+    notes = []
+    if "model" in kinds:
+        notes.append(WHAT)
+    if kinds & {"share", "joint"}:
+        notes.append(WHAT_IS_SUMMED)
     notes += [f"{kind}: {meaning}." for kind, meaning in KINDS.items() if kind in kinds]
     return "\n\n".join([text, *notes])
 

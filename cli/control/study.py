@@ -53,7 +53,8 @@ def begun(answer: dict[str, Any]) -> str:
     """`gossipctl job begin`."""
     first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
     again = f"it goes on with only {answer['min_peers']} sites, so their owners approve it again"
-    return "\n".join([first, *[again] * answer["asks_again"], *_next(answer)])
+    lines = [first, again] if answer["asks_again"] else [first]
+    return "\n".join([*lines, *_next(answer)])
 
 
 def repeated(answer: dict[str, Any]) -> str:
@@ -64,7 +65,7 @@ def repeated(answer: dict[str, Any]) -> str:
     lines += [STILL_MEMBER.format(site, shlex.quote(site)) for site in answer["still_members"]]
     is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
     if is_enough and (away := ",".join(answer["away"])):
-        again = "gossipctl job repeat" + " --continue" * answer["continues"]
+        again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
         lines.append(f"away: {away}; to drop them: {again} --without {shlex.quote(away)}")
     return "\n".join([*lines, *_next(answer)])
 
@@ -82,11 +83,12 @@ def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:
     """The lines of a status: the sites that are ready, and each other one with its reason."""
     sites = found["sites"] if found else []
     ready = ", ".join(site["name"] for site in sites if site["state"] == "ready")
-    return [("sites ready", ready)] * bool(ready) + [
-        (
-            "missing" if site["expected"] else "begins without",
-            f"{site['name']}: {site['state']}" + (f" ({site['detail']})" if site["detail"] else ""),
-        )
-        for site in sites
-        if site["state"] != "ready"
-    ]
+    rows = [("sites ready", ready)] if ready else []
+    for site in sites:
+        if site["state"] == "ready":
+            continue
+        text = f"{site['name']}: {site['state']}"
+        if site["detail"]:
+            text += f" ({site['detail']})"
+        rows.append(("missing" if site["expected"] else "begins without", text))
+    return rows

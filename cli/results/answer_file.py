@@ -71,7 +71,8 @@ def write_csv(found: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) ->
 def _columns(some: Answered, truth: Any, *, is_class: bool) -> list[tuple[str, Iterable[Any]]]:
     """The names and cells. `truth`: any record's right answer, None if no record has one."""
     texts: list[tuple[str, Any]] = [("record", some.record), *some.kept.items()]
-    texts += [("answer", some.answer)] * is_class
+    if is_class:
+        texts.append(("answer", some.answer))
     columns = [(name, _as_texts(cells)) for name, cells in texts]
     for name, values in some.values.items():
         rounded = map(round, values, repeat(DIGITS))

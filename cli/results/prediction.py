@@ -212,8 +212,10 @@ def answers(found: dict[str, Any]) -> str:
     else:
         units = found["units"]
         head += [f"{name} ({units[name]})" if units.get(name) else name for name in first["values"]]
-    head += ["LABELS"] * _has_labels(first)
-    head += ["OBSERVED"] if has_right else []
+    if _has_labels(first):
+        head.append("LABELS")
+    if has_right:
+        head.append("OBSERVED")
     lines = [_line(row, task, event, labels, has_right=has_right) for row in rows[:SHOWN]]
     text = table(head, lines)
     if count > SHOWN:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from cli.tables import duration, number, percent, table
+from gossipd.quantities import counted
 from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
 
 Answer = Mapping[str, Any]
@@ -57,7 +58,7 @@ def comparison(answer: Answer) -> str:
     has_intervals = any(
         one["low"] is not None for m in same.values() for one in m["figures"].values()
     )
-    brackets = "in brackets: 95 % intervals; " * has_intervals
+    brackets = "in brackets: 95 % intervals; " if has_intervals else ""
     records = _records(models["constant"]["counts"], answer)
     end = [f"{records}; {brackets}{duration(answer['seconds'])}"]
     if answer["training"] is not None and "last" in models and not answer.get("private"):
@@ -116,7 +117,7 @@ def picked(name: str, answer: Answer) -> str:
     choice = answer["models"].get(name, {}).get("picked")
     if choice is None:
         return ""
-    rounds = f"{choice['rounds']} round{'s' * (choice['rounds'] != 1)}"
+    rounds = counted(choice["rounds"], "round")
     settings = f"{rounds} at the rate {number(choice['rate'], 2)}"
     if name == "alone":
         settings = f"{choice['model']}, {settings}, penalty {number(choice['penalty'], 2)}"
@@ -201,7 +202,8 @@ def _records(counts: Mapping[str, Any], answer: Answer) -> str:
     if counts["events"] is not None:
         which = f"of the class {answer['event']}" if answer["event"] else "with the event"
         details.append(f"{counts['events']} {which}")
-    return f"{counts['records']} held-out records" + (f" ({', '.join(details)})" * bool(details))
+    text = f"{counts['records']} held-out records"
+    return f"{text} ({', '.join(details)})" if details else text
 
 
 def _of_numbers(answer: Answer) -> str:
