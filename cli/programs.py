@@ -9,6 +9,7 @@ import json
 from pathlib import Path
 
 from gossipd.client import REFUSED, ControlError
+from gossipd.messages import Message
 from learner import programs
 from learner.questions import Answer, Question
 from learner.sandbox.confinement import Reach, not_prevented
@@ -21,8 +22,10 @@ def ask(
     try:
         return programs.ask(question, reach=reach, nice=nice)
     except programs.ProgramFailed as error:
-        printed = error.output * ("\n" in error.output)  # such as a traceback; there is no log
-        raise ControlError(REFUSED, f"{error}\n{printed}".strip()) from None
+        message = Message.of(error)
+        if "\n" in error.output:  # such as a traceback; there is no log
+            message = Message(f"{message}\n{error.output}", page=message.page)
+        raise ControlError(REFUSED, message) from None
 
 
 def ask_about(folder: Path, question: Question[Answer]) -> Answer:

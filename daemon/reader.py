@@ -57,6 +57,7 @@ from daemon.results.stored_runs import StoredRuns
 from daemon.storage.backup import DATABASE
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
+from gossipd.messages import Message
 from learner.job.data_sources import DOWNLOAD
 from learner.metadata.checkpoint_facts import read_meaning
 from learner.schema import SchemaError
@@ -246,7 +247,8 @@ def _idle_node(
 async def _restore_progress(job: LocalJob) -> None:
     """Set how far a job's run has come, which otherwise its learner tells."""
     progress = job.local.progress
-    progress.state, progress.reason = "stopped", NO_DAEMON
+    progress.state = "stopped"
+    progress.reason = Message(NO_DAEMON)
     if job.posted is None:
         return
     if not job.posted.job.trains:

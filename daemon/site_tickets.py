@@ -26,6 +26,7 @@ from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import InvitationRefused
 from daemon.job.state.topics import SITES
 from daemon.storage.store import Store
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.sections.study import MAX_SITES, why_no_sites
 from overlay.enrolment.messages import Denied
 from overlay.identity.certificates import read_chain
@@ -69,30 +70,41 @@ class SiteTickets:
 
     # Tickets.
 
-    def check(self, site: str) -> str:
-        """What the issuer has to know about a ticket for this site, or ''. Raises
+    def check(self, site: str) -> Message:
+        """Return what the issuer has to know about a ticket for this site, if anything. Raises
         InvitationRefused."""
         if wrong := why_no_sites([site]):
             raise InvitationRefused(wrong)
-        listed, members = self.listed(), self._sites.members_of(site)
+        listed = self.listed()
+        members = self._sites.members_of(site)
         if site not in listed and not members and (meant := self._meant(site, listed)):
+            remedy = Remedy(
+                "If it is another site, add it to study.sites first, and submit the job again",
+                page="If it is another site, give it a name that differs more",
+            )
             raise InvitationRefused(
-                f"{site!r} is not on the roster; did you mean {meant!r}? If it is another site, add"
-                " it to study.sites first, and submit the job again"
+                Message(f"{site!r} is not on the roster; did you mean {meant!r}?", remedy)
             )
         if reason := self._why_not_replaced(members):
-            raise InvitationRefused(f"{site} has a member already: {reason}")
+            raise InvitationRefused(reason.prefixed(f"{site} has a member already: "))
         if members:
-            return (
+            return Message(
                 f"{site} has a member already ({short(members[0])}). It is revoked when another"
-                " peer uses this ticket; if you do not want that: gossipctl tickets cancel"
+                " peer uses this ticket",
+                Remedy(
+                    "if you do not want that: gossipctl tickets cancel",
+                    page="if you do not want that, do not send the invitation",
+                ),
             )
         if listed and site not in listed:
-            return (
-                f"{site} is not on the roster ({', '.join(listed)}), so no job waits for it. Once"
-                " it has joined, gossipctl job repeat adds it"
+            return Message(
+                f"{site} is not on the roster ({', '.join(listed)}), so no job waits for it.",
+                Remedy(
+                    "Once it has joined, gossipctl job repeat adds it",
+                    page="Once it has joined, repeat the study to add it",
+                ),
             )
-        return ""
+        return NO_MESSAGE
 
     def _meant(self, site: str, listed: list[str]) -> str:
         """The site of which this is a misspelling, or ''. 'Site 5' is none while 'Site 4' is
@@ -103,20 +115,21 @@ class SiteTickets:
         near = difflib.get_close_matches(site, absent, n=1, cutoff=0.75)
         return next(iter(same + near), "")
 
-    def _why_not_replaced(self, members: list[str]) -> str:
+    def _why_not_replaced(self, members: list[str]) -> Message:
         """Revoking an issuer or an author has consequences that its owner should see."""
         authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
         for peer in members:
             record = self._overlay.members.get(peer)
             if peer == self._overlay.my_id:
-                return "this peer"
+                return Message("this peer", page="this computer")
             if not self._credentials.is_founder:
-                return "only the founder invites a replacement"
+                return Message("only the founder invites a replacement")
             if peer in authors or (record and read_chain(record.chain).role != "member"):
-                return (
-                    f"it may invite others or has submitted a job; first: gossipctl revoke {peer}"
+                return Message(
+                    "it may invite others or has submitted a job",
+                    Remedy(f"first: gossipctl revoke {peer}", page=f"{ASK_OPERATOR} to revoke it"),
                 )
-        return ""
+        return NO_MESSAGE
 
     async def bind(self, ticket: str, site: str, expires_at: int) -> None:
         """The ticket with this hash is for a site. Raises StoreFailed."""

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     import ssl
     from http.client import HTTPResponse
 
+    from gossipd.messages import Message
+
 REFUSED, USAGE, UNREACHABLE, NOT_ALLOWED, TIMED_OUT = 1, 2, 3, 4, 5
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
 WHY_CLOSED = (
@@ -36,7 +38,7 @@ WHY_CLOSED = (
 class ControlError(Exception):
     """A call failed. `exit_code` is for gossipctl; `data` comes from the daemon, if it answered."""
 
-    def __init__(self, exit_code: int, message: str, data: Any = None) -> None:
+    def __init__(self, exit_code: int, message: Message | str, data: Any = None) -> None:
         super().__init__(message)
         self.exit_code = exit_code
         self.data = data

@@ -100,6 +100,8 @@ class Message:
 
 
 NO_MESSAGE = Message()
+# For the page, if the remedy needs a terminal or a file of settings.
+ASK_OPERATOR = "ask the person who runs gossipd at your site"
 
 
 def _joined(parts: Iterable[str]) -> str:

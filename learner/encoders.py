@@ -9,6 +9,7 @@ from pathlib import Path
 from gossipd.bases import storage
 from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import Base, BaseError
+from gossipd.messages import Message
 from learner.errors import Kind, LearnerError
 
 
@@ -20,7 +21,9 @@ def new_encoder(base: Base, bases_dir: str) -> Encoder:
         return Encoder.of(storage.find(base, [own], may_download=not bases_dir))
     except (BaseError, OSError) as error:
         kind: Kind = "disk" if isinstance(error, OSError) else "model"
-        raise LearnerError(kind, f"model.base {base.name}: {error}") from error
+        raise LearnerError(
+            kind, Message.of(error).prefixed(f"model.base {base.name}: ", page=f"{base.name}: ")
+        ) from error
 
 
 @functools.lru_cache(maxsize=1)

@@ -7,6 +7,7 @@ from types import ModuleType
 import torch
 
 from gossipd.bases import libraries
+from gossipd.messages import Message
 from learner.errors import LearnerError
 
 
@@ -17,6 +18,9 @@ def torchvision() -> ModuleType:
     except ImportError as error:
         raise LearnerError(
             "model",
-            f"torchvision cannot be imported ({error}); install the torchvision that pairs with "
-            f"torch {torch.__version__} in gossipd's environment",
+            Message(
+                f"torchvision cannot be imported ({error})",
+                f"install the torchvision that pairs with torch {torch.__version__} in gossipd's"
+                " environment",
+            ),
         ) from error

@@ -23,7 +23,6 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from gossipd.messages import Message
 from learner.protocol.channel import Channel, ChannelClosed
 from learner.protocol.libraries import NO_TORCH, lacks_torch
 from learner.protocol.messages import Failed, GoOn, ReadRows, Working
@@ -48,7 +47,7 @@ def main() -> int:
         if Channel(sock).next_is(ReadRows):
             _serve_statistics(sock)
         elif lacks_torch():
-            _refuse_all(sock, Failed("library", Message(NO_TORCH)))
+            _refuse_all(sock, Failed("library", NO_TORCH))
         else:
             serve(sock, _new_learner())
     return 0

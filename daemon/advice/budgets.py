@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd.quantities import counted
 
 LIMIT = "to limit all jobs together, write epsilon under [privacy] in {file}, and restart gossipd"
 
@@ -13,16 +15,21 @@ def of_new_run(job: LocalJob) -> str:
     if posted is None or not posted.job.privacy.active:
         return ""
     count = len({one.run for one in job.local.store.private_steps()} - {posted.run})
-    earlier = (
-        f"this is a new budget, which adds to that of {count} earlier run{'s' * (count != 1)} on"
-        " your records; gossipctl privacy shows the total"
-    )
-    own = f"your limit for all jobs is ε = {limit:g}: beyond it, this site takes no steps"
-    return "; ".join([earlier] * bool(count) + [own] * bool(limit))
+    clauses = []
+    if count:
+        clauses.append(
+            f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
+            " records; gossipctl privacy shows the total"
+        )
+    if limit:
+        clauses.append(
+            f"your limit for all jobs is ε = {limit:g}: beyond it, this site takes no steps"
+        )
+    return "; ".join(clauses)
 
 
-def unlimited(job: LocalJob) -> tuple[str, str] | None:
-    """What was found and the remedy, if later versions of a private job would train unasked."""
+def unlimited(job: LocalJob) -> Message | None:
+    """Warn if later versions of a private job would train unasked."""
     board, posted = job.board, job.posted
     if posted is None or not posted.job.privacy.active or job.config.privacy.epsilon:
         return None
@@ -34,4 +41,4 @@ def unlimited(job: LocalJob) -> tuple[str, str] | None:
         f"each later version of this job spends another ε = {posted.job.privacy.epsilon:g} on your"
         " records without a question, and you have set no limit"
     )
-    return found, LIMIT.format(file=board.file)
+    return Message(found, Remedy(LIMIT.format(file=board.file), page=f"{ASK_OPERATOR} to set one"))

@@ -18,20 +18,23 @@ from collections.abc import Iterator
 
 import trio
 
-from daemon.advice.doctor import (
-    Finding,
-    certificate,
-    duplicate,
-    exclusion,
+from daemon.advice.finding import Finding
+from daemon.advice.job_checks import (
     in_job,
     no_better,
     training,
     unapproved_members,
 )
-from daemon.advice.headline import cut_off
+from daemon.advice.network_checks import (
+    certificate,
+    duplicate,
+    exclusion,
+)
+from daemon.advice.partner_headlines import cut_off
 from daemon.config.settings import OCCASIONS
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.messages import Message
 from learner.job.reasons import APPROVAL
 
 LOOK_S, LASTS_S, LIMIT_S = 10.0, 60.0, 60.0
@@ -50,7 +53,7 @@ def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
         for occasion, finding in _of_job(job):
             yield (occasion, job.name), in_job(finding, job) if len(jobs) > 1 else finding
     if (separated := next(filter(None, map(cut_off, jobs)), None)) is not None:
-        yield (CUT_OFF, ""), Finding("network", "problem", separated.sentence, separated.advice)
+        yield (CUT_OFF, ""), Finding("network", "problem", separated.message)
     if node.signer is not None and (found := certificate(node)).state == "problem":
         yield (CERTIFICATE, ""), found
 
@@ -63,7 +66,7 @@ def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     if progress.standing == "behind":
         yield WORSE, next(no_better(job))
     elif progress.worse:
-        yield WORSE, Finding("training", "problem", progress.worse)
+        yield WORSE, Finding("training", "problem", Message(str(progress.worse)))
 
 
 async def call_owner(node: Node) -> None:

@@ -23,16 +23,25 @@ from overlay.membership.clocks import TOLERATED_S
 CHECK_S = 10.0
 # After this time NTP has set the clock of a machine that has just started.
 SETTLED_S = 120.0
-ADVICE = "set it, or have the network set it (timedatectl set-ntp true)"
+SET_CLOCK = "set it, or have the network set it (timedatectl set-ntp true)"
 
 
 @dataclass(frozen=True, slots=True)
 class ClockState:
-    """How many seconds this machine's clock is ahead (None if unknown), and a description of the
-    problem with advice, '' if there is none."""
+    """How many seconds this machine's clock is ahead (None if unknown), and that `difference` in
+    words if it is too large."""
 
     ahead_s: float | None
-    problem: str = ""
+    difference: str = ""
+
+    @property
+    def problem(self) -> str:
+        """The difference with its remedy, '' if the clock is right."""
+        return f"{self.difference}: {SET_CLOCK}" if self.difference else ""
+
+    def to_json(self) -> dict[str, float | str | None]:
+        """Return the state as the control API has it."""
+        return {"ahead_s": self.ahead_s, "problem": self.problem}
 
 
 def look_at_clock(node: Node) -> ClockState:
@@ -42,12 +51,12 @@ def look_at_clock(node: Node) -> ClockState:
         early_s = node.signer.certified.begins_at - time.time()
         if early_s > 0:
             text = f"more than {_duration(early_s)} behind, when this peer had no certificate yet"
-            return ClockState(-early_s, f"{text}: {ADVICE}")
+            return ClockState(-early_s, text)
     if ahead_s is None or abs(ahead_s) <= TOLERATED_S:
         return ClockState(ahead_s)
     where = "ahead of" if ahead_s > 0 else "behind"
     text = f"{_duration(abs(ahead_s))} {where} the clocks of its neighbours"
-    return ClockState(ahead_s, f"{text}: {ADVICE}")
+    return ClockState(ahead_s, text)
 
 
 async def watch_clock(node: Node) -> None:

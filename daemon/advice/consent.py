@@ -5,12 +5,14 @@ The functions take an answer of `job.show`, which may be that of an earlier rele
 
 from __future__ import annotations
 
+import sys
 from difflib import unified_diff
 from typing import Any
 
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
 from gossipd.printable import printable
+from gossipd.quantities import counted
 from learner.job.analysis import KINDS, without_complete_rows
 from learner.job.columns import group_column
 
@@ -44,7 +46,7 @@ BASE_RATE = (
     "your site's base rate (how frequent or high the outcome is) to the other members and to all"
     " who get the model, because each site has its own intercept"
 )
-OPEN = "none: neighbours can learn about single records from the models (gossipd manual privacy)"
+OPEN = "none: neighbours can learn about single records from the models"
 SUM_ONLY = "no differential privacy: nothing limits what the sums tell about single records"
 
 
@@ -93,18 +95,18 @@ def _limits(brought: dict[str, Any]) -> list[str]:
     return [CAN_READ, *places, gaps if free else f"{CLOSED} {UNCHANGED}", STILL_OPEN]
 
 
-def terms(
-    answer: dict[str, Any], neighbours: int, most_columns: int = MOST_COLUMNS
-) -> dict[str, Lines]:
+def terms(answer: dict[str, Any], neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
     """What the owner of the data is asked to approve, by the titles of its parts."""
     job = answer["job"]
     training, privacy = job["training"], job["privacy"]
-    work = f"{training['local_epochs']} passes" if training["local_epochs"] else (
-        f"{training['local_steps']} step{'s' * (training['local_steps'] != 1)}"
-        f"{' or more' if training.get('passes') else ''}"
-    )  # fmt: skip
     if training.get("round_s"):
         work = f"{training['round_s']:g} s"
+    elif training["local_epochs"]:
+        work = f"{training['local_epochs']} passes"
+    else:
+        work = counted(training["local_steps"], "step")
+        if training.get("passes"):
+            work += " or more"
     author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
     limit = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
     if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
@@ -116,7 +118,10 @@ def terms(
     trains = f"{model}, {training['rounds']} rounds of {work}"
     if has_no_model := job.get("statistics", {}).get("only"):
         trains, sends = "no model", "your part of the totals, to the study's sites"
-    unlimited = SUM_ONLY if sums or has_no_model else OPEN
+    unlimited = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
+    if sums or has_no_model:
+        unlimited = SUM_ONLY
+    most_columns = sys.maxsize if on_page else MOST_COLUMNS
     totals = enumerate(answer.get("totals", ()))
     return {
         "Who asks, and why": [
@@ -198,8 +203,10 @@ def lacking(answer: dict[str, Any]) -> str | None:
     if not (names := [n for n in answer.get("unmeasured", ()) if n in inputs or n in terms]):
         return None
     is_out = asked.get("regression", "none") != "none" and not {*names}.isdisjoint(terms)
-    follows = f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}" * is_out
-    return f"{', '.join(names)}: not measured here{follows}"
+    text = f"{', '.join(names)}: not measured here"
+    if is_out:
+        text += f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}"
+    return text
 
 
 def _changed(changes: list[str] | None) -> str | None:
@@ -207,7 +214,9 @@ def _changed(changes: list[str] | None) -> str | None:
     if changes is None:
         return None
     more = len(changes) - MOST_CHANGES
-    shown = changes[:MOST_CHANGES] + [f"and {more} more settings"] * (more > 0)
+    shown = changes[:MOST_CHANGES]
+    if more > 0:
+        shown.append(f"and {more} more settings")
     return "since the last job that you approved: " + ("; ".join(shown) or "nothing")
 
 

@@ -68,7 +68,9 @@ def _wanted(data: dict[str, Any]) -> tuple[str, str]:
     """What stands for the receiver's data in the commands, and what they have to be."""
     if columns := data.get("columns"):
         names = [name for name, column in columns.items() if column.get("kind") != "left out"]
-        shown = ", ".join(names[:MOST_NAMES]) + " and more" * (len(names) > MOST_NAMES)
+        shown = ", ".join(names[:MOST_NAMES])
+        if len(names) > MOST_NAMES:
+            shown += " and more"
         return "FILE", f"a table with the columns {shown}; yours may have other names and units"
     if classes := data.get("classes"):
         return "FOLDER", f"a folder with a sub-folder of images for each of: {', '.join(classes)}"

@@ -5,13 +5,13 @@ from __future__ import annotations
 from daemon.job.local_job import LocalJob
 from daemon.job.record.statements import Record, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
+from gossipd.messages import Message, Remedy
 
 NAMED = 3
-REPEAT = "gossipctl job repeat"
-SAVE = "To save this model: gossipctl model export FILE."
+SAVE = Remedy("To save this model: gossipctl model export FILE.", page="")
 
 
-def left_out_of_model(job: LocalJob) -> tuple[str, str] | None:
+def left_out_of_model(job: LocalJob) -> Message | None:
     """A sentence and the next step, if a site is left out of a model that is finished."""
     progress = job.local.progress
     has_model = progress.state.startswith("finished")
@@ -21,25 +21,34 @@ def left_out_of_model(job: LocalJob) -> tuple[str, str] | None:
     if not record.model_sha256:
         return None
     ended = "Training is finished" if has_model else "The others have finished"
-    save = f" {SAVE}" * has_model
     if progress.state != "off" and is_in_model(job, record) is False:
         who = progress.author or "You"
-        return (
+        message = Message(
             f"{ended}, but this site's records are not in the model.",
-            f"{who} can train anew with all sites that are ready: {REPEAT}.{save}",
+            Remedy(
+                f"{who} can train anew with all sites that are ready: gossipctl job repeat.",
+                page=f"{who} can repeat the study with all sites that are ready.",
+            ),
         )
-    if not progress.author and (names := not_in_model(job, record)):
-        more = f" and {len(names) - NAMED} more" * (len(names) > NAMED)
-        return (
-            f"{ended}, but the records of {', '.join(names[:NAMED])}{more} are not in the model.",
-            f"To train anew with all sites: {REPEAT}.{save}",
+    elif not progress.author and (names := not_in_model(job, record)):
+        whose = ", ".join(names[:NAMED])
+        if len(names) > NAMED:
+            whose += f" and {len(names) - NAMED} more"
+        message = Message(
+            f"{ended}, but the records of {whose} are not in the model.",
+            Remedy(
+                "To train anew with all sites: gossipctl job repeat.",
+                page="To train anew with all sites, repeat the study.",
+            ),
         )
-    if idle := _only_inherited(job, record):
-        return (
+    elif idle := _only_inherited(job, record):
+        message = Message(
             f"{ended}, but {', '.join(idle[:NAMED])} took no step in this run.",
-            f"The model has those records only from earlier runs.{save}",
+            "The model has those records only from earlier runs.",
         )
-    return None
+    else:
+        return None
+    return message.with_remedies(SAVE) if has_model else message
 
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:

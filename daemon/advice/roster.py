@@ -6,42 +6,37 @@ import shlex
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Site, Standing, fewest_sites, in_words, missing
+from gossipd.messages import Message, Remedy
 
-# For one site, whose name is {site}, or {word} in a command.
-REMEDIES = {
-    Standing.NOT_INVITED: "The founder invites it: gossipctl invite --site {word}.",
-    Standing.NOT_JOINED: "Ask {site} to use its ticket.",
-    Standing.AWAY: (
-        "Ask {site} to start gossipd again. If its disk is lost, the founder invites it anew."
-    ),
-    Standing.TWICE: "The founder revokes one of them: gossipctl revoke PEER.",
-    Standing.TOO_OLD: "Ask {site} to upgrade gossipd.",
-    Standing.NOT_APPROVED: "The owner at {site} approves in a browser, or: gossipctl job approve.",
-    Standing.MISFIT: "The owner at {site} sees what to correct with: gossipctl status.",
-}
 MOMENTARY = (Standing.NOT_LINKED, Standing.NOT_READY)
-BY_NAME = "Without certificates, a peer stands for a site by its name: gossipd start --name {word}."
-WITHOUT = "To begin with the sites that are ready: gossipctl job begin."
-NO_SITE = (
+WITHOUT = Remedy("To begin with the sites that are ready: gossipctl job begin.", page="")
+NO_SITE = Remedy(
     "This peer is not one of the sites. If it should be, the founder makes it a ticket (gossipctl"
-    " invite --site NAME). Then, here: gossipctl join TICKET."
+    " invite --site NAME). Then, here: gossipctl join TICKET.",
+    page="This computer is not one of the sites. If it should be, ask the founder to invite it.",
 )
 
 
-def awaited_sites(job: LocalJob) -> tuple[str, str] | None:
-    """A sentence and advice while the job waits for sites of its roster; else None."""
-    progress, me = job.local.progress, job.local.overlay.members.me
-    if progress.has_begun or not (sites := missing(progress.roster)):
+def awaited_sites(job: LocalJob) -> Message | None:
+    """Say for which sites of its roster the job waits; None if it waits for none."""
+    progress = job.local.progress
+    me = job.local.overlay.members.me
+    sites = missing(progress.roster)
+    if progress.has_begun or not sites:
         return None
-    # One at which somebody has to act, before one that needs a moment.
-    site = min(sites, key=lambda site: site.state not in REMEDIES)
-    is_outside = me.chain and me.learner and all(one.peer != me.peer_id for one in progress.roster)
-    advice = [_detail(site), _remedy(site, is_certified=bool(me.chain))]
-    if is_outside:
-        advice = [NO_SITE]
-    elif not progress.author and could_begin(job, sites):
-        advice.append(WITHOUT)
-    return f"The study waits for {in_words(sites)}.", " ".join(filter(None, advice))
+    sentence = f"The study waits for {in_words(sites)}."
+    if me.chain and me.learner and all(site.peer != me.peer_id for site in progress.roster):
+        return Message(sentence, NO_SITE)
+    # A site whose owner has to act comes before one that only needs a moment.
+    first = next((site for site in sites if remedy_for(site)), sites[0])
+    remedies: list[Remedy | str] = []
+    if first.detail:
+        detail = first.detail.prefixed(f"{first.name}: ")
+        remedies.append(Remedy(f"{detail}.", page=f"{detail.for_page()}."))
+    remedies.append(remedy_for(first, is_certified=bool(me.chain)))
+    if not progress.author and could_begin(job, sites):
+        remedies.append(WITHOUT)
+    return Message(sentence, *remedies)
 
 
 def could_begin(job: LocalJob, without: list[Site]) -> bool:
@@ -52,11 +47,46 @@ def could_begin(job: LocalJob, without: list[Site]) -> bool:
     return len(posted.job.study.expected) - len(without) >= fewest_sites(posted.job)
 
 
-def _detail(site: Site) -> str:
-    return f"{site.name}: {site.detail}." if site.detail else ""
-
-
-def _remedy(site: Site, *, is_certified: bool) -> str:
-    is_by_name = site.state is Standing.NOT_JOINED and not is_certified
-    remedy = BY_NAME if is_by_name else REMEDIES.get(site.state, "")
-    return remedy.format(site=site.name, word=shlex.quote(site.name))
+def remedy_for(site: Site, *, is_certified: bool = True) -> Remedy | str:
+    """Say what makes a site ready; '' if no owner has to act."""
+    name = site.name
+    match site.state:
+        case Standing.NOT_INVITED:
+            return Remedy(
+                f"The founder invites it: gossipctl invite --site {shlex.quote(name)}.",
+                page=f"{name} needs an invitation from the founder.",
+            )
+        case Standing.NOT_JOINED:
+            terminal = f"Ask {name} to use its ticket."
+            if not is_certified:
+                terminal = (
+                    "Without certificates, a peer stands for a site by its name: gossipd start"
+                    f" --name {shlex.quote(name)}."
+                )
+            return Remedy(
+                terminal, page=f"{name} has not finished the steps in its invitation yet."
+            )
+        case Standing.AWAY:
+            return (
+                f"Ask {name} to start gossipd again. If its disk is lost, the founder invites it"
+                " anew."
+            )
+        case Standing.TWICE:
+            return Remedy(
+                "The founder revokes one of them: gossipctl revoke PEER.",
+                page=f"Two machines stand for {name}; the founder has to revoke one.",
+            )
+        case Standing.TOO_OLD:
+            return f"Ask {name} to upgrade gossipd."
+        case Standing.NOT_APPROVED:
+            return Remedy(
+                f"The owner at {name} approves in a browser, or: gossipctl job approve.",
+                page=f"Ask {name} to open its page and approve the study.",
+            )
+        case Standing.MISFIT:
+            return Remedy(
+                f"The owner at {name} sees what to correct with: gossipctl status.",
+                page=f"{name} sees on its page what to correct.",
+            )
+        case _:
+            return ""

@@ -11,6 +11,7 @@ from typing import Any
 
 from daemon.job.local_job import LocalJob
 from daemon.job.state.approved_members import APPROVED
+from gossipd.messages import Message, Remedy
 from learner.job.secure_sums import MOST_MEMBERS, MOST_RECORDS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
@@ -18,9 +19,17 @@ from overlay.identity.ids import short
 
 HIDE_WELL = 5  # members; of fewer, a sum shows much of each update (docs/measurements.md)
 OPEN = "open"  # the origin of an approval that is not closed yet
-APPROVE = "if you know who runs them: gossipctl job approve"
-ANEW = "the author can train anew from fresh weights: gossipctl job repeat"
-GO_ON = "; to go on all the same: gossipctl job approve"
+APPROVE = Remedy(
+    "if you know who runs them: gossipctl job approve",
+    page="approve them if you know who runs them",
+)
+ANEW = Remedy(
+    "the author can train anew from fresh weights: gossipctl job repeat",
+    page="the founder can repeat the study",
+)
+GO_ON = Remedy(
+    "to go on all the same: gossipctl job approve", page="to go on all the same, approve it"
+)
 REVEALS = (
     "The sum can still reveal records, most when a member is away, and values that only you change,"
     " such as a rare word's embedding."
@@ -41,7 +50,7 @@ REPEATS = (
     " update, also when it is added later or in a new job. Noise prevents this, or fewer records in"
     " a round."
 )
-HALTS = "So one absent member halts the job, and a member that joins or leaves needs your approval."
+HALTS = "one absent member halts the job, and a member that joins or leaves needs your approval."
 MAY_REPEAT = (
     "If you have at most {records:,} training records, each round covers about all of them, and"
     " sums with and without a member can reveal its update."
@@ -79,20 +88,29 @@ def promises(
     members that count, by name, as far as they are known; `me` is this peer's name.
     `repeats_among`: the number of these members if this peer's update repeats, 0 if it does not,
     and None before its first round. `trains`: this peer has a learner."""
-    smallest, seen = job.peers_needed, "yours" if trains else "another member's update"
-    expected, repeats_among = _may_repeat(job) if repeats_among is None else [], repeats_among or 0
-    return [
+    smallest = job.peers_needed
+    seen = "yours" if trains else "another member's update"
+    sentences = [
         f"Others see only the sum of at least {smallest} members' updates.",
         f"{smallest - 1} members together could see {seen}.",
-        *[FEW] * (smallest < HIDE_WELL),
-        REVEALS,
-        *(_heaviest(records, me, smallest) if weighs_records(job) else ()),
-        *([REPEATS, HALTS] if repeats_among else expected),
-        *[NEED_ALL.format(members=repeats_among)] * (smallest < repeats_among <= MOST_MEMBERS),
-        *[FIRST_WEIGHTS] * job.trains_script,
-        *[BATCHES] * (job.trains_script and not job.privacy.active and not repeats_among),
-        UNFILTERED,
     ]
+    if smallest < HIDE_WELL:
+        sentences.append(FEW)
+    sentences.append(REVEALS)
+    if weighs_records(job):
+        sentences += _heaviest(records, me, smallest)
+    if repeats_among is None:
+        sentences += _may_repeat(job)
+    elif repeats_among:
+        sentences += [REPEATS, f"So {HALTS}"]
+        if smallest < repeats_among <= MOST_MEMBERS:
+            sentences.append(NEED_ALL.format(members=repeats_among))
+    if job.trains_script:
+        sentences.append(FIRST_WEIGHTS)
+        if not job.privacy.active and not repeats_among:
+            sentences.append(BATCHES)
+    sentences.append(UNFILTERED)
+    return sentences
 
 
 def _may_repeat(job: Job) -> list[str]:
@@ -101,9 +119,9 @@ def _may_repeat(job: Job) -> list[str]:
     if job.privacy.active or job.trains_script or training.round_s:
         return []
     if training.local_epochs or training.passes >= MOST_RECORDS * training.rounds:
-        return [REPEATS, HALTS]
+        return [REPEATS, f"So {HALTS}"]
     records = int(training.local_steps * training.batch_size / MOST_RECORDS)
-    return [MAY_REPEAT.format(records=records), HALTS.replace("So", "Then", 1)]
+    return [MAY_REPEAT.format(records=records), f"Then {HALTS}"]
 
 
 def _heaviest(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
@@ -140,7 +158,7 @@ def described(job: LocalJob) -> dict[str, Any] | None:
     origin = OPEN if approvals.is_open else approvals.origin
     whom = "" if waits else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
     if uncounted := job.approval_keeper.uncounted():
-        whom += f" Later members do not count: {_names(job, uncounted)}; {APPROVE}."
+        whom += f" Later members do not count: {_names(job, uncounted)}; {APPROVE.terminal}."
     keeper = job.approval_keeper
     new = shown - (approvals.named or counting) if not waits else shown
     if summed := keeper.summed():
@@ -214,24 +232,28 @@ def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> st
     local, me = job.local, job.local.overlay.my_id
     others = sorted((local.name_of(peer), short(peer)) for peer in peers if peer != me)
     names = [f"{name} ({id})" if with_ids and name != id else name for name, id in others]
-    return ", ".join(["you"] * (me in peers) + names)
+    if me in peers:
+        names.insert(0, "you")
+    return ", ".join(names)
 
 
-def obstacles(job: LocalJob) -> Iterator[tuple[bool, str, str]]:
+def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
     """Members that do not count for a job with secure aggregation: whether training waits for this
-    peer's owner, what was found, and the remedy."""
+    peer's owner, and the message."""
     posted, local = job.posted, job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
     if not job.board.unapproved and (departed := job.approval_keeper.departed()):
         found = f"training waits, because sums without {_names(job, departed)} can reveal an update"
-        yield True, found, ANEW + GO_ON * _can_go_on(job, departed)
+        remedies = [ANEW, GO_ON] if _can_go_on(job, departed) else [ANEW]
+        yield True, Message(found, *remedies)
     if needed := job.approval_keeper.needed():
         found = f"training waits for members that you have not approved: {_names(job, needed)}"
-        yield True, found, APPROVE
+        yield True, Message(found, APPROVE)
     elif uncounted := job.approval_keeper.uncounted():
         found = f"these members came later, and do not count: {_names(job, uncounted)}"
-        yield False, found, APPROVE
+        yield False, Message(found, APPROVE)
     if (count := len(local.able_to_sum())) > MOST_MEMBERS:
         found = f"{count} members train the job, and only {MOST_MEMBERS} of them add updates"
-        yield False, found, "some can leave it: gossipctl job leave NAME"
+        remedy = Remedy("some can leave it: gossipctl job leave NAME", page="some can leave it")
+        yield False, Message(found, remedy)

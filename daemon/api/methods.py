@@ -36,7 +36,10 @@ def table(
         return found
     meant = f"{job.name} {job.run}" if job.posted else ""
     of_job = {name for name, one in declared().items() if LocalJob in subjects_of(one.handler)}
-    return {name: auditor.around(one, meant * (name in of_job)) for name, one in found.items()}
+    return {
+        name: auditor.around(handler, meant if name in of_job else "")
+        for name, handler in found.items()
+    }
 
 
 @method("rpc.discover", read_only=True)

@@ -15,7 +15,7 @@ from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
 from overlay.identity.certificates import read_chain, site_of
-from overlay.identity.ids import read_id, spelled
+from overlay.identity.ids import Mistyped, read_id, spelled
 from overlay.membership.revocations import MAX_REVOCATIONS
 from overlay.membership.signatures import seal
 from overlay.wire.revocation import MAX_REASON
@@ -164,9 +164,10 @@ def peer_named(node: Node, word: str, *, besides: Iterable[str] = ()) -> str:
     known = dict.fromkeys(besides, "") | {r.peer_id: r.name for r in records}
     try:
         word = read_id(word)
-    except ValueError as error:
-        if "mistyped" in str(error):
-            raise RpcError(Code.UNKNOWN_PEER, str(error)) from None
+    except Mistyped as error:
+        raise RpcError(Code.UNKNOWN_PEER, str(error)) from None
+    except ValueError:
+        pass  # a name, or the beginning of an id
     # An id has priority over a name, because any peer can choose any name.
     named = [p for p, name in known.items() if word and word in (name, name.rpartition(":")[0])]
     begun = [peer for peer in known if word and peer.startswith(word) and peer not in named]

@@ -13,9 +13,11 @@ import trio
 
 from daemon.advice import secure_sums
 from daemon.advice.clock_watch import look_at_clock
-from daemon.advice.doctor import Finding, examine, reach
+from daemon.advice.doctor import examine
+from daemon.advice.finding import Finding
 from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
+from daemon.advice.network_checks import reach
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
@@ -23,6 +25,7 @@ from daemon.job.training import failed_epsilon
 from daemon.job.training.checkpoint_folders import disk_usage
 from daemon.node import Node
 from daemon.version import VERSION
+from gossipd.messages import Message, Remedy
 from overlay.runtime import Overlay
 
 
@@ -75,13 +78,13 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         **await info(node),
         "data_dir": str(job.config.data_dir),
         "learner": job.config.learner.enabled,
-        "headline": asdict(headline(node, job)),
+        "headline": headline(node, job).to_json(),
         "uptime_s": time.monotonic() - node.started_at,
-        "clock": asdict(look_at_clock(node)),
-        "duplicate": other_daemon(node),
+        "clock": look_at_clock(node).to_json(),
+        "duplicate": str(other_daemon(node)),
         "members": len(live),
         "join_error": _join_error(node),
-        "reach": asdict(reach(node)) if node.signer is not None else None,
+        "reach": reach(node).to_json() if node.signer is not None else None,
         "neighbours": sorted(node.overlay.links),
         "wanted": sorted(node.overlay.graph.wanted),
         "connections": connections(node.overlay),
@@ -109,8 +112,10 @@ async def doctor(node: Node, job: LocalJob, /) -> dict[str, Any]:
     failed = await node.store.in_thread(failed_epsilon.failed_runs, node.store, job.config.data_dir)
     findings = [*examine(node, job)]
     if found := failed_epsilon.notice(failed):
-        findings.append(Finding("privacy", "problem", found, failed_epsilon.REMEDY))
-    return {"findings": [asdict(finding) for finding in findings]}
+        findings.append(
+            Finding("privacy", "problem", Message(found, Remedy(failed_epsilon.REMEDY, page="")))
+        )
+    return {"findings": [finding.to_json() for finding in findings]}
 
 
 @method("node.stop", on_page=True)

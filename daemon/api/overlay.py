@@ -19,6 +19,7 @@ from daemon.identity.joining import needs_ticket, take_ticket
 from daemon.job.exchange.mixing_graph import Rows, rows_of
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.byzantine.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
@@ -60,7 +61,7 @@ def _certificate(record: Record) -> dict[str, Any]:
     return {"role": certified.role, "expires_at": certified.expires_at}
 
 
-def _not_joined(message: str, *, outcome: str = "declined", why: str = "") -> RpcError:
+def _not_joined(message: Message | str, *, outcome: str = "declined", why: str = "") -> RpcError:
     return RpcError(Code.JOIN_FAILED, message, outcome=outcome, why=why)
 
 
@@ -264,11 +265,20 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
             return await _join_as_site(node, ticket)
         return await _join_at_any(node, ticket.addresses)
     if node.signer is None:
-        raise _not_joined("this daemon has plain links (--insecure); start another without")
+        raise _not_joined(
+            Message(
+                "this daemon has plain links (--insecure)",
+                Remedy("start another without", page=f"{ASK_OPERATOR} to change that"),
+                page="gossipd was started without encryption",
+            )
+        )
     if not is_back and not node.catalogue.may_change_network():
         raise _not_joined(
-            f"this daemon belongs to network {short(node.credentials.network)} already; start"
-            " another with another --data-dir"
+            Message(
+                f"this daemon belongs to network {short(node.credentials.network)} already",
+                Remedy("start another with another --data-dir", page=""),
+                page="this site is in a study already, and cannot join another",
+            )
         )
     try:
         tcp = Tcp(loopback_only=bool(node.config.lie.attack))

@@ -61,7 +61,8 @@ class Figure(Generic[Subject]):
     @property
     def full_name(self) -> str:
         """The name that is served."""
-        return PREFIX + self.name + "_total" * self.is_counter
+        suffix = "_total" if self.is_counter else ""
+        return PREFIX + self.name + suffix
 
 
 def _of_round(key: str) -> Callable[[LocalJob], Value]:

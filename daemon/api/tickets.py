@@ -8,20 +8,20 @@ from daemon.control.declaring import method
 from daemon.control.errors import refused
 from daemon.identity.invitations import InvitationRefused, Registrar
 from daemon.node import Node
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.sections.study import site_name
 from overlay.addresses import MAX_ADDRESSES, NOWHERE, is_loopback, is_private, split_address
 from overlay.identity.certificates import Role
 
 PLAIN = "this network has plain links (--insecure), which anybody on this machine can join"
-LOCAL_TICKET = (
-    "only peers on this machine can use this ticket, because this daemon listens for them only; for"
-    " another machine: gossipctl invite --remote"
-)
-HOME_TICKET = (
-    "only peers in your local network can use this ticket, because no router forwards a port to"
-    " this daemon: forward TCP port {port} to this machine, and start it with --advertise"
-    " wss://YOUR-ADDRESS:{port}; or invite from a peer that others can reach"
-    " (gossipd manual operations)"
+LOCAL_TICKET = Message(
+    "only peers on this machine can use this ticket, because this daemon listens for them only",
+    Remedy(
+        "for another machine: gossipctl invite --remote",
+        page="For a site elsewhere, press “New invitation”, and enter the address at which it"
+        " reaches this computer; your IT department knows it.",
+    ),
+    page="This invitation works only on this computer.",
 )
 HERE_ONLY = (
     "this daemon was told to listen on {listen} (--listen, or overlay.listen in {file}),"
@@ -51,6 +51,22 @@ async def invite(
 
     With `site`, the one peer that uses it is certified for this institution, and takes the place of
     its former member. `ttl_s` is an hour by default, and two weeks for a site."""
+    answer, warnings = await make_ticket(
+        node, ttl_s=ttl_s, uses=uses, role=role, remote=remote, site=site
+    )
+    return answer | {"warning": "\n".join(map(str, warnings))}
+
+
+async def make_ticket(
+    node: Node,
+    *,
+    site: str | None,
+    ttl_s: float = TTL_S,
+    uses: int = 1,
+    role: str = "member",
+    remote: bool = False,
+) -> tuple[dict[str, Any], list[Message]]:
+    """Make a ticket as `invite` describes. Returns it and its warnings. Raises RpcError."""
     if site is not None and node.registrar is None:
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
     registrar, notes = _registrar(node), []
@@ -67,7 +83,7 @@ async def invite(
             registrar.check(ttl_s, uses, role)
             notes.append(node.site_tickets.check(site))
         except InvitationRefused as error:
-            raise refused(str(error)) from None
+            raise refused(Message.of(error)) from None
     if node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
         await node.listen_for_others("*" if remote else "127.0.0.1")  # after `gossipd open`
         node = await node.successor()
@@ -85,8 +101,8 @@ async def invite(
             addresses, ttl_s=ttl_s, uses=uses, role=wanted, site=site or ""
         )
     except InvitationRefused as error:
-        raise refused(str(error)) from None
-    return {
+        raise refused(Message.of(error)) from None
+    answer = {
         "ticket": text,
         "network": ticket.network,
         "addresses": list(ticket.addresses),
@@ -94,8 +110,8 @@ async def invite(
         "uses": uses,
         "role": wanted,
         "site": site,
-        "warning": "\n".join(filter(None, [*notes, warning])),
     }
+    return answer, [note for note in (*notes, warning) if note]
 
 
 @method("network.tickets", read_only=True)
@@ -122,7 +138,7 @@ async def cancel(node: Node, /, ticket: str) -> dict[str, Any]:
     try:
         cancelled = await _registrar(node).cancel(ticket)
     except InvitationRefused as error:
-        raise refused(str(error)) from None
+        raise refused(Message.of(error)) from None
     return {"cancelled": cancelled}
 
 
@@ -142,15 +158,20 @@ async def _listen_for_others(node: Node) -> Node:
     return await node.successor()
 
 
-async def _addresses(node: Node) -> tuple[tuple[str, ...], str]:
+async def _addresses(node: Node) -> tuple[tuple[str, ...], Message]:
     """Where strangers can reach this peer, the best first, and a warning if only some can."""
     if not (found := _found(node)):
         raise refused(
-            "this peer is outbound only, and has no link to a member that others can reach; one"
-            " member has to listen: start it with --no-outbound-only"
+            Message(
+                "this peer is outbound only, and has no link to a member that others can reach",
+                Remedy(
+                    "one member has to listen: start it with --no-outbound-only",
+                    page=f"{ASK_OPERATOR} to open a port",
+                ),
+            )
         )
     if node.overlay.address == NOWHERE:
-        return found, ""
+        return found, NO_MESSAGE
     is_here_only, is_home_only = min(map(_public_first, found))
     if is_here_only:
         return found, LOCAL_TICKET
@@ -159,8 +180,23 @@ async def _addresses(node: Node) -> tuple[tuple[str, ...], str]:
         found = _found(node)
         if min(map(_public_first, found))[1]:
             port = split_address(node.overlay.address)[1]
-            return found, HOME_TICKET.format(port=port)
-    return found, ""
+            return found, _home_ticket(port)
+    return found, NO_MESSAGE
+
+
+def _home_ticket(port: int) -> Message:
+    """Warn that a ticket has only addresses of the local network."""
+    return Message(
+        "only peers in your local network can use this ticket, because no router forwards a port to"
+        f" this daemon: forward TCP port {port} to this machine, and start it with --advertise"
+        f" wss://YOUR-ADDRESS:{port}",
+        Remedy(
+            "or invite from a peer that others can reach (gossipd manual operations)",
+            page=f"For other sites, ask your IT department to forward TCP port {port} to this"
+            " machine, and enter the address that it names.",
+        ),
+        page="This invitation works only inside your own network or VPN.",
+    )
 
 
 def _found(node: Node) -> tuple[str, ...]:

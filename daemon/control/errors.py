@@ -66,12 +66,17 @@ MEANINGS = {
 
 
 class RpcError(Exception):
-    """An error for the client, with a message for the user, and `data` for programs."""
+    """An error for the client, with a message for the user, and `data` for programs.
+
+    If the page words the message differently, `data.page` has that wording."""
 
     def __init__(self, code: Code, message: Message | str, **data: Any) -> None:
         super().__init__(message)
         self.code = code
         self.data = {"kind": code.name.lower(), **data}
+        page = str(Message.of(message).for_page())
+        if page != str(message):
+            self.data["page"] = page
 
 
 def refused(message: Message | str) -> RpcError:

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from daemon.identity.credentials import Credentials
 from daemon.identity.renewal import issuers
 from daemon.storage.store import Invitation, Store
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from overlay.enrolment.dialling import PASS_ON_S
 from overlay.enrolment.messages import Apply, Ask, Denied, Unreachable
 from overlay.enrolment.preview import Accept, Preview, pass_question_on
@@ -264,13 +265,21 @@ class Registrar:
             raise InvitationRefused("this peer was excluded from the network")
         if not mine.may_enrol and mine.deputy_key is not None:
             raise InvitationRefused(
-                "the founder invites others; if its machine is lost, this deputy can take over:"
-                " gossipctl takeover"
+                Message(
+                    "the founder invites others",
+                    Remedy(
+                        "if its machine is lost, this deputy can take over: gossipctl takeover",
+                        page=f"if its machine is lost, {ASK_OPERATOR} to take over",
+                    ),
+                )
             )
         if not mine.may_enrol:
             raise InvitationRefused(
-                "this peer is no issuer: ask the founder, or a member whose role is issuer"
-                " (gossipctl members)"
+                Message(
+                    "this peer is no issuer: ask the founder, or a member whose role is issuer"
+                    " (gossipctl members)",
+                    page="this site cannot invite others: ask the founder",
+                )
             )
         if role not in ("member", "issuer"):
             raise InvitationRefused(f"{role!r} is no role: member or issuer")

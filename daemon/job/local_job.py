@@ -52,6 +52,7 @@ from daemon.job.training.extension import Extension, MakeExtension
 from daemon.job.training.places import Places
 from daemon.job.training.run import Exchanges, Run
 from daemon.job.training.supervisor import StartLearner, Supervisor
+from gossipd.messages import Message, Remedy
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -274,10 +275,13 @@ class LocalJob:
             progress = self.local.progress
             no_reason = "no learner is ready"
             if self.posted is not None and not self.posted.job.trains:
-                raise NotTraining("this job has no model; see: gossipctl results")
+                raise NotTraining(
+                    Message("this job has no model", Remedy("see: gossipctl results", page=""))
+                )
             if progress.state == "starting":
                 no_reason = "the learner is loading its data and its model; try again in a minute"
-            raise NotTraining(f"{progress.state}: {progress.reason or no_reason}")
+            reason = progress.reason or Message(no_reason)
+            raise NotTraining(reason.prefixed(f"{progress.state}: "))
         return run
 
     # What the overlay reports.

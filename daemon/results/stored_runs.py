@@ -20,6 +20,7 @@ from daemon.job.state.contribution import data_digest, read_tally
 from daemon.job.training import preparation
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir, saved_runs
 from daemon.study.totals.study_run import job_key
+from gossipd.messages import Message
 from learner.job.reading import job_from_json
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
@@ -123,7 +124,7 @@ class StoredRuns:
             folder=str(saved.folder),
             job=await trio.to_thread.run_sync(job.to_json),
             export=export,
-            unknown_preparation="" if version else preparation.QUESTION.format(run=saved.run),
+            unknown_preparation="" if version else str(preparation.question(saved.run)),
             source=config.data.source,
             data_dir=str(config.datasets),
             own=config.own_table(job.name),
@@ -137,7 +138,7 @@ class StoredRuns:
             try:
                 return await ask(question, reach=reach, nice=self._job.config.learner.nice)
             except ProgramFailed as error:
-                raise RpcError(Code.LEARNER_FAILED, str(error), cause=error.kind) from None
+                raise RpcError(Code.LEARNER_FAILED, Message.of(error), cause=error.kind) from None
 
 
 def _readable(saved: SavedRun) -> Path:

@@ -102,7 +102,11 @@ def _is_too_good(site: Mapping[str, Any]) -> bool:
 
 
 def _row(site: Mapping[str, Any], own: str, *, is_narrow: bool) -> list[Cell]:
-    name = site["name"] + f" ({own})" * site["self"] + " *" * _is_too_good(site)
+    name = site["name"]
+    if site["self"]:
+        name += f" ({own})"
+    if _is_too_good(site):
+        name += " *"
     start = [name, str(site["records"]) if site["records"] else None, str(site["round"])]
     if main := site.get("main"):
         return [*start, *_cells(main, is_narrow=is_narrow)]
@@ -151,7 +155,8 @@ def _meaning(total: Mapping[str, Any], answer: Mapping[str, Any]) -> str:
     left_out = [site["name"] for site in answer["sites"] if site["peer"] not in total["peers"]]
     everyone = max(answer.get("trainers") or 0, len(answer["sites"]))
     text += f". It covers {counted} of {everyone} sites"
-    text += f" (not {', '.join(left_out)})" * bool(left_out)
+    if left_out:
+        text += f" (not {', '.join(left_out)})"
     text += ", and says nothing about the others." if counted < everyone else "."
     if total["is_common"]:
         text += " Sites that split one data set hold out the same records, which count once."

@@ -77,7 +77,9 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
     for file in TEXT_SETTINGS:
         _refuse_outside(settings(folder, file), file)
     config = settings(folder, "config.json")
-    needed = ["config.json", *weights, *[INDEX] * (WEIGHTS not in weights)]
+    needed = ["config.json", *weights]
+    if WEIGHTS not in weights:
+        needed.append(INDEX)
     if "architecture" in config and config.get("model_type", "timm_wrapper") == "timm_wrapper":
         return Contents(PICTURES, "timm", tuple(sorted(needed)), weights)
     if _kind(folder, config, names) == PICTURES:

@@ -95,7 +95,8 @@ class Base:
 
     def __str__(self) -> str:
         licence = f"licence {self.licence}" if self.licence else "no licence named"
-        return f"{self.name} ({megabytes(self.size)}, {licence}{', gated' * self.gated})"
+        gated = ", gated" if self.gated else ""
+        return f"{self.name} ({megabytes(self.size)}, {licence}{gated})"
 
     def as_table(self) -> dict[str, Any]:
         """The pin as a job and a model file have it."""

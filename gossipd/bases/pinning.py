@@ -28,6 +28,7 @@ from gossipd.bases.pin import (
     name_of,
 )
 from gossipd.bases.storage import Say, find, pin_in, sha256_of, take, wrong_files
+from gossipd.messages import Message, Remedy
 from gossipd.printable import printable
 
 # The E5 models were trained with a prefix, and their authors ask for this one to get features.
@@ -98,8 +99,14 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
             if any(one.endswith(".safetensors") for one in names_in(folder)):
                 return folder, None
         raise hub.Unreachable(
-            f"{error}. On another machine, run `hf download {name} --local-dir FOLDER`; copy the"
-            " folder here, and name ./FOLDER as the base"
+            Message(
+                f"{error}.",
+                Remedy(
+                    f"On another machine, run `hf download {name} --local-dir FOLDER`; copy the"
+                    " folder here, and name ./FOLDER as the base",
+                    page="Check this machine's connection",
+                ),
+            )
         ) from error
     # The settings come first: they may show that the weights are of no use.
     small = [one for one in listed.files if FILE_NAME.fullmatch(one) and one.endswith(".json")]

@@ -90,6 +90,7 @@ def _starts(columns: rules.Columns) -> list[int]:
     """Where each text begins in a row."""
     wide, found, place = rules.with_features(columns, TOKENS), [], 0
     for name in rules.read_columns(wide):
-        found += [place] * (name in rules.text_columns(columns))
+        if name in rules.text_columns(columns):
+            found.append(place)
         place += rules.inputs_of(wide[name])
     return found

@@ -82,7 +82,8 @@ class ModelWithBase(Model):
             )
         x, damaged = self.picture_inputs(pictures)
         for place, error in damaged.items():
-            raise PictureDamaged(f"picture {place + 1}: " * (len(pictures) > 1) + str(error))
+            which = f"picture {place + 1}: " if len(pictures) > 1 else ""
+            raise PictureDamaged(f"{which}{error}")
         return x
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:

@@ -22,6 +22,7 @@ from itertools import islice
 import torch
 from torch import Tensor
 
+from gossipd.messages import Message
 from learner.aggregation.aggregator import Aggregator
 from learner.aggregation.distances import gram, mean_of, norms
 from learner.errors import LearnerError
@@ -99,7 +100,9 @@ class MDA(Aggregator):
         if self.f > MOST_LEFT_OUT:
             raise LearnerError(
                 "job",
-                f"MDA: f = {self.f} takes too long; use f ≤ {MOST_LEFT_OUT}, or MultiKrum",
+                Message(
+                    f"MDA: f = {self.f} takes too long", f"use f ≤ {MOST_LEFT_OUT}, or MultiKrum"
+                ),
             )
         return mean_of(least_diameter(gram(vectors).squares, self.f), vectors)
 
@@ -122,8 +125,11 @@ class SMEA(Aggregator):
         if subsets > MOST_SUBSETS:
             raise LearnerError(
                 "job",
-                f"SMEA: {len(vectors)} vectors have {subsets} subsets without f = {self.f} of "
-                f"them, and at most {MOST_SUBSETS} are tried; lower f, or use MDA or MultiKrum",
+                Message(
+                    f"SMEA: {len(vectors)} vectors have {subsets} subsets without f = {self.f} of"
+                    f" them, and at most {MOST_SUBSETS} are tried",
+                    "lower f, or use MDA or MultiKrum",
+                ),
             )
         found = gram(vectors)
         return mean_of(least_spread(found.products, found.squares, self.f), vectors)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict, replace
 
+from gossipd.messages import Message
 from learner.algorithms.averaging import ADPSGD, DGD, DPSGD, ClassicDGD, Consensus, GradientGossip
 from learner.algorithms.base import Algorithm
 from learner.algorithms.momentum import DSquared, ExactDiffusion, QGDSGDm
@@ -74,6 +75,9 @@ def _check(found: object, settings: job.Job) -> None:
             if value != usual[trait]
         ]
         raise LearnerError(
-            "job", f"{name} has other traits than the job states; write algorithm.traits ="
-            f" {{{', '.join(unusual)}}}",
-        )  # fmt: skip
+            "job",
+            Message(
+                f"{name} has other traits than the job states",
+                f"write algorithm.traits = {{{', '.join(unusual)}}}",
+            ),
+        )

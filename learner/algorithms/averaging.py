@@ -5,6 +5,7 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
+from gossipd.messages import Message
 from learner.algorithms.base import Algorithm, is_built_in
 from learner.errors import LearnerError
 from learner.job import settings as job
@@ -28,7 +29,7 @@ class Consensus(Algorithm):
         # The job's checks cannot know that a class from outside is derived from this one.
         if settings.algorithm.contraction and settings.gossip.sends_changes:
             reason = "algorithm.contraction needs every round's whole message"
-            raise LearnerError("job", f'{reason}; leave it out, or set gossip.wire = "int8"')
+            raise LearnerError("job", Message(reason, 'leave it out, or set gossip.wire = "int8"'))
         if is_built_in(self):
             self.only_averages, self._trains = not settings.algorithm.contraction, False
 

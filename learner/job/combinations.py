@@ -330,6 +330,6 @@ def refused_in_17(job: Job) -> list[str]:
     if (is_own and gossip.sends_changes) or (job.traits.pairs and is_short):
         return [f"gossip.wire with algorithm {algorithm.name}"]
     is_part = gossip.sends_changes or gossip.fragments > 1 or bool(job.model.personal)
-    return [f"algorithm.contraction with {algorithm.name}"] * (
-        is_part and algorithm.contraction > 0
-    )
+    if is_part and algorithm.contraction > 0:
+        return [f"algorithm.contraction with {algorithm.name}"]
+    return []

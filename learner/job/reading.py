@@ -181,9 +181,9 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
         problems.append(
             Problem(source, "robust.aggregator_info", "is required for rule byzfl", hint)
         )
-    parts = [("aggregator_info", robust.aggregator_info, AGGREGATORS)] * bool(
-        robust.aggregator_info
-    )
+    parts = []
+    if robust.aggregator_info:
+        parts.append(("aggregator_info", robust.aggregator_info, AGGREGATORS))
     parts += [("pre_agg_list", info, PRE_AGGREGATORS) for info in robust.pre_agg_list]
     return problems + [
         Problem(source, "robust", wrong)

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import ModuleType
 from typing import Any
 
+from gossipd.messages import Message, Remedy
 from learner.errors import Kind, LearnerError
 from learner.job.brought_code import sandbox_hint
 from learner.questions import CheckCode
@@ -97,14 +98,13 @@ def call(reference: str, options: Mapping[str, Any], *given: Any) -> Any:
     except LearnerError:
         raise
     except (Exception, SystemExit) as error:
-        advice = (
-            "; gossipd manual algorithms shows how it is called"
-            if isinstance(error, TypeError)
-            else ""
-        )
-        raise LearnerError(
-            "job", f"{reference} failed: {type(error).__name__}: {error}{advice}"
-        ) from error
+        message = Message(f"{reference} failed: {type(error).__name__}: {error}")
+        if isinstance(error, TypeError):
+            manual = Remedy(
+                "gossipd manual algorithms shows how it is called", page="tell its author"
+            )
+            message = message.with_remedies(manual)
+        raise LearnerError("job", message) from error
 
 
 def check_tensor(given: Any, shape: Iterable[int], who: str, wanted: str = "torch.float32") -> None:
@@ -126,8 +126,8 @@ def check_code(question: CheckCode) -> None:
             load(reference, kind="job")
 
 
-def _not_found(reference: str, module_name: str, missing: str) -> str:
+def _not_found(reference: str, module_name: str, missing: str) -> Message:
     advice = "install it in gossipd's environment, or put its folder on PYTHONPATH"
     if module_name == missing or module_name.startswith(f"{missing}."):
-        return f"{reference}: there is no module {missing!r}; {advice}"
-    return f"{reference}: {module_name} imports {missing!r}, which is not there; {advice}"
+        return Message(f"{reference}: there is no module {missing!r}", advice)
+    return Message(f"{reference}: {module_name} imports {missing!r}, which is not there", advice)

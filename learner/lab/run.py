@@ -257,7 +257,7 @@ def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
     assert scores is not None
     outcome.constant, outcome.main = scores.constant, scores.main
     if not is_ahead(scores):
-        outcome.warning = shortfall(scores, peers.losses[median], outcome.job)
+        outcome.warning = str(shortfall(scores, peers.losses[median], outcome.job))
 
 
 def build(

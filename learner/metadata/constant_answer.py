@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from gossipd.messages import Message, Remedy
 from gossipd.tasks.metrics import is_larger_better, shown, title_of
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ FEW = 35
 FEW_EVENTS = 15  # the same for a C-index of 0.75
 STEP = 4  # by which a change of optimizer.penalty or privacy.clip shows
 MOSTLY_ONE_CLASS = 0.8  # the constant answer's accuracy, if the other classes are rare
+NO_SIGNAL = "the inputs may say nothing about the target"
+LESS_NOISE = "the study needs more records, or a larger ε"
 
 
 def is_ahead(scores: Scores) -> bool:
@@ -40,30 +43,41 @@ def is_ahead(scores: Scores) -> bool:
 
 def shortfall(
     scores: Scores, training_loss: float | None, job: Job, *, mixing_cost: float = 0.0
-) -> str:
-    """'what was found; the likely cause: what to change' for a model that is not ahead.
+) -> Message:
+    """Say that a model is not ahead, with the likely cause and what to change.
+
     `mixing_cost`: how much accuracy it has lately lost in each mixing."""
+    verdict = "the model is no better than"
+    if is_unclear(scores) or LIKELY <= scores.lead < LEAD:
+        verdict = "the model is not shown to be better than"
     name = "loss" if scores.lead >= LEAD else scores.main
-    found = "the model is no better than the constant answer"
-    is_likely = LIKELY <= scores.lead < LEAD
-    if is_unclear(scores) or is_likely:
-        found = "the model is not shown to be better than the constant answer"
+    figures = ""
     if name in scores.all and name in scores.constant:
-        model, constant = (
-            shown(name, of[name], scores.unit) for of in (scores.all, scores.constant)
-        )
+        model = shown(name, scores.all[name], scores.unit)
+        constant = shown(name, scores.constant[name], scores.unit)
         is_higher = is_larger_better(name) and scores.all[name] > scores.constant[name]
-        chance = ", which may be chance" * (is_higher and scores.lead < LEAD)
-        found += f" ({title_of(name)} {model} against {constant}{chance})"
+        chance = ", which may be chance" if is_higher and scores.lead < LEAD else ""
+        figures = f" ({title_of(name)} {model} against {constant}{chance})"
     if mixing_cost > FAR and scores.groups >= FEW:
-        remedy = "see who harms it with gossipctl train status, or set robust.liars = 1"
+        change = "see who harms it with gossipctl train status, or set robust.liars = 1"
         if job.privacy.secure_aggregation:
-            remedy = "secure aggregation hides who harms it, so ask the owners to check their data"
-        return (
-            f"{found}; each mixing with the neighbours costs it {100 * mixing_cost:.0f} points of"
-            f" accuracy: {remedy}"
+            change = "secure aggregation hides who harms it, so ask the owners to check their data"
+        cause = (
+            f"each mixing with the neighbours costs it {100 * mixing_cost:.0f} points of accuracy"
         )
-    return f"{found}; {_cause(scores, training_loss, job)}"
+        remedy = _because(cause, change, page="ask the sites to check their data")
+    else:
+        remedy = _cause(scores, training_loss, job)
+    return Message(
+        f"{verdict} the constant answer{figures}",
+        remedy,
+        page=f"{verdict} a guess that is the same for all{figures}",
+    )
+
+
+def _because(cause: str, change: str, *, page: str = "tell the study's founder") -> Remedy:
+    """Join a cause and what to change. The page cannot change the settings of training."""
+    return Remedy(f"{cause}: {change}", page=f"{cause}: {page}")
 
 
 def is_unclear(scores: Scores) -> bool:
@@ -74,54 +88,66 @@ def is_unclear(scores: Scores) -> bool:
     return scores.dead < DEAD and "loss" in scores.all and (scores.groups < FEW or is_lower)
 
 
-def _cause(scores: Scores, training_loss: float | None, job: Job) -> str:
-    held_out, training = _over(scores.all.get("loss"), scores), _over(training_loss, scores)
+def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
+    """Find the most likely reason why the model is not ahead."""
+    held_out = _over(scores.all.get("loss"), scores)
+    training = _over(training_loss, scores)
     rate, decay, more = _lines(job)
+    more_on_page = "add records"
     if job.study.evaluation != "none":
-        more = "the study's answer, after training, rests on the records of all sites"
+        more = more_on_page = (
+            "the study's answer, after training, rests on the records of all sites"
+        )
     if not job.data.task.has_own_losses:  # the loss of a batch is not that of all records
         training = math.nan
     if job.data.task.has_events and (events := scores.counts["all"][-1]) < FEW_EVENTS:
-        return f"{events} held-out records or groups with an event are too few to tell: {more}"
+        cause = f"{events} held-out records or groups with an event are too few to tell"
+        return _because(cause, more, page=more_on_page)
     if not job.trains_script and not job.optimizer.lr:
-        return "its learning rate is 0: set optimizer.lr"
+        return _because("its learning rate is 0", "set optimizer.lr")
     if scores.dead >= DEAD:
-        return (
+        return _because(
             f"{100 * scores.dead:.0f} % of a layer's units are dead, which mostly comes from a"
-            f" learning rate that is too high: {rate}"
+            " learning rate that is too high",
+            rate,
         )
     is_rare = scores.constant.get("accuracy", 0.0) >= MOSTLY_ONE_CLASS
     if job.privacy.active and is_rare and "loss" in scores.all and not is_unclear(scores):
         # Records of a rare class have the largest gradients, so clipping weakens them alone.
-        return (
-            f"clipping weakens the records of a rare class: set privacy.clip ="
-            f" {STEP * job.privacy.clip:g}. If that does not help, the noise outweighs the records:"
-            " raise privacy.epsilon"
+        return _because(
+            "clipping weakens the records of a rare class",
+            f"set privacy.clip = {STEP * job.privacy.clip:g}. If that does not help, the noise"
+            " outweighs the records: raise privacy.epsilon",
+            page=LESS_NOISE,
         )
     if "loss" not in scores.all or (training > FAR and held_out > FAR and scores.groups >= FEW):
         if job.privacy.active:
-            return f"the noise of privacy outweighs the records: {rate}, or raise privacy.epsilon"
+            cause = "the noise of privacy outweighs the records"
+            return _because(cause, f"{rate}, or raise privacy.epsilon", page=LESS_NOISE)
         if not job.trains_script or "loss" not in scores.all:  # its training loss may be any other
-            return f"its training loss is higher too, so the learning rate is too high: {rate}"
+            return _because(
+                "its training loss is higher too, so the learning rate is too high", rate
+            )
     if is_unclear(scores):
         kind = "records" if scores.groups == scores.all.get("records") else "groups"
-        return f"{scores.groups} held-out {kind} are too few to tell: {more}"
+        cause = f"{scores.groups} held-out {kind} are too few to tell"
+        return _because(cause, more, page=more_on_page)
     if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
-        return f"all held-out records have the same target: {more}"
+        return _because("all held-out records have the same target", more, page=more_on_page)
     if (training < -FAR or not job.data.task.has_own_losses) and held_out > 0:
-        return (
-            f"it learns its training records by heart (overfitting): {decay}, or take a smaller"
-            " model. If that does not help, the inputs may say nothing about the target"
+        return _because(
+            "it learns its training records by heart (overfitting)",
+            f"{decay}, or take a smaller model. If that does not help, {NO_SIGNAL}",
+            page=f"add records. If that does not help, {NO_SIGNAL}",
         )
     if job.privacy.active:
-        return "it learns too little under the noise of privacy: raise privacy.epsilon"
+        cause = "it learns too little under the noise of privacy"
+        return _because(cause, "raise privacy.epsilon", page=LESS_NOISE)
     other = "try ten times the rate"
     if job.optimizer.penalty and not job.trains_script:
         other = f"set optimizer.penalty = {job.optimizer.penalty / STEP:g}"
-    return (
-        f"it has learnt hardly anything: {rate}, or {other}. If neither helps, the"
-        " inputs may say nothing about the target"
-    )
+    change = f"{rate}, or {other}. If neither helps, {NO_SIGNAL}"
+    return _because("it has learnt hardly anything", change, page=NO_SIGNAL)
 
 
 def _lines(job: Job) -> tuple[str, str, str]:

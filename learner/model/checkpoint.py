@@ -30,6 +30,7 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.inputs.model_file import METADATA
+from gossipd.messages import Message, Remedy
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_facts import (
     MEANING,
@@ -73,9 +74,13 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
         _write(path, tensors, metadata, mode=0o600)
     except OSError as error:
         raise LearnerError(
-            "disk", f"checkpoint not written to {directory}: {_reason(error)}; training goes on,"
-            " the last checkpoint is kept; those of earlier runs can go: gossipctl model list",
-        ) from error  # fmt: skip
+            "disk",
+            Message(
+                f"checkpoint not written to {directory}: {_reason(error)}",
+                "training goes on, the last checkpoint is kept",
+                Remedy("those of earlier runs can go: gossipctl model list", page=""),
+            ),
+        ) from error
     # Hidden files are temporaries, ours and safetensors'.
     for old in [*checkpoint_files(directory)[KEPT:], *directory.glob(".*")]:
         # One that cannot be removed costs space, nothing else.

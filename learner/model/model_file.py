@@ -25,6 +25,7 @@ from torch import Tensor, nn
 
 from gossipd.bases.pin import Base
 from gossipd.inputs.model_file import CHECKPOINT, METADATA
+from gossipd.messages import Message, Remedy
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_facts import (
     MAX_HEADER_BYTES,
@@ -182,9 +183,12 @@ def load_checkpoint(
     if facts is None or facts.layout != layout:
         found = "no checkpoint" if facts is None else f"a checkpoint of layout {facts.layout}"
         raise LearnerError(
-            "layout", f"{path} is {found}, the job's model has layout {layout}; submit the job that"
-            " the checkpoint is of, or import a model of this one",
-        )  # fmt: skip
+            "layout",
+            Message(
+                f"{path} is {found}, the job's model has layout {layout}",
+                "submit the job that the checkpoint is of, or import a model of this one",
+            ),
+        )
     with _reading(path) as file:
         header = _header(_head(file, path), path)
         forms = {name: _told(header[name]) for name in expected if name in header}
@@ -217,9 +221,12 @@ def _tensor(
 
 def _no_checkpoint(path: Path, reason: str) -> LearnerError:
     return LearnerError(
-        "model", f"{path} is a damaged checkpoint ({reason:.200}); copy it again, or take another:"
-        " gossipctl model list",
-    )  # fmt: skip
+        "model",
+        Message(
+            f"{path} is a damaged checkpoint ({reason:.200})",
+            Remedy("copy it again, or take another: gossipctl model list", page="copy it again"),
+        ),
+    )
 
 
 @contextmanager
@@ -237,12 +244,14 @@ def _opened(path: Path) -> IO[bytes]:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except FileNotFoundError:
-        raise LearnerError("disk", f"{path}: there is no such file; check the path") from None
+        raise LearnerError(
+            "disk", Message(f"{path}: there is no such file", "check the path")
+        ) from None
     except OSError as error:
         if error.errno != errno.ELOOP:
             raise
         raise LearnerError(
-            "disk", f"{path} is a symbolic link; name the file that it points to"
+            "disk", Message(f"{path} is a symbolic link", "name the file that it points to")
         ) from None
     file = os.fdopen(descriptor, "rb") if _is_plain(descriptor) else None
     if file is None:
@@ -355,6 +364,9 @@ def _refuse_values(
 
 def _no_safetensors(path: Path, reason: str) -> LearnerError:
     return LearnerError(
-        "model", f"{path} is no whole safetensors file ({reason:.200}); pickled models (torch.save)"
-        " are never read: write it with safetensors.torch.save_file",
-    )  # fmt: skip
+        "model",
+        Message(
+            f"{path} is no whole safetensors file ({reason:.200})",
+            "pickled models (torch.save) are never read: write it with safetensors.torch.save_file",
+        ),
+    )

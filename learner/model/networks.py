@@ -26,6 +26,7 @@ from gossipd.bases.pin import Base
 from gossipd.inputs.columns import Columns, with_features
 from gossipd.inputs.networks import BUILT_IN, built_in, cnn, linear, mlp, of_torchvision, table
 from gossipd.inputs.site_intercepts import with_intercepts
+from gossipd.messages import Message
 from gossipd.tasks.amounts import KNEE
 from learner import imports, seeds
 from learner.encoders import encoder_of
@@ -148,7 +149,9 @@ def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
 def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Callable[..., Any]:
     """The factory of a job with a base: of the head alone, if the data are features."""
     if not model.pinned:
-        raise LearnerError("job", f"the base {model.base} is not pinned; submit the job's file")
+        raise LearnerError(
+            "job", Message(f"the base {model.base} is not pinned", "submit the job's file")
+        )
     base = Base.read(model.pinned)
     make = _factory(model, columns and with_features(columns, base.width))
     if model.tunes_base:
@@ -165,12 +168,12 @@ def _freeze_base(module: nn.Module, model: job.Model) -> None:
     would be most of a message."""
     if not (body := of_base(module)):
         message = f"{model.name} must put base.body into its module, so that the base is trained"
-        raise LearnerError("model", f'{message}; or set model.trained = "head"')
+        raise LearnerError("model", Message(message, 'or set model.trained = "head"'))
     head = [name for name, _ in module.named_parameters() if name not in body]
     freeze(module, model.trained, head, tuple(one for one in EXTENDED if one is not nn.Embedding))
     if model.trained == "adapters" and not has_base_with_adapters(module):
         message = f"{model.base} has no linear layers or convolutions that adapters could extend"
-        raise LearnerError("model", f'{message}; set model.trained = "head" or "all"')
+        raise LearnerError("model", Message(message, 'set model.trained = "head" or "all"'))
 
 
 def _refuse_random(
@@ -196,9 +199,12 @@ def values(part: int, start: Any = (0.0,)) -> Values:
         return Values([float(v) for v in (chosen if isinstance(chosen, list) else [chosen])])
     except (TypeError, ValueError, LookupError) as error:
         raise LearnerError(
-            "model", f"model.options.start must hold a number, or a list of numbers, for each part;"
-            f" for part {part} it does not ({error})",
-        ) from error  # fmt: skip
+            "model",
+            Message(
+                "model.options.start must hold a number, or a list of numbers, for each part",
+                f"for part {part} it does not ({error})",
+            ),
+        ) from error
 
 
 def _torchvision_factory(name: str) -> Callable[..., nn.Module]:
@@ -237,8 +243,11 @@ def _made(
         options = ", ".join(sorted(model.options)) or "none"
         raise LearnerError(
             "model",
-            f"{model.name} could not be made: {error}; check model.options (given: {options}) "
-            f"against the input shape {input_shape} and {classes} classes",
+            Message(
+                f"{model.name} could not be made: {error}",
+                f"check model.options (given: {options}) against the input shape {input_shape} and"
+                f" {classes} classes",
+            ),
         ) from error
     if not isinstance(module, nn.Module):
         raise LearnerError("model", f"{model.name} must return a torch Module, not {module!r:.80}")

@@ -52,7 +52,8 @@ class Part:
             for piece in pieces
         ]
         size = vectors * length + scalars
-        ranges += [slice(size - scalars, size)] * bool(scalars)
+        if scalars:
+            ranges.append(slice(size - scalars, size))
         exact, lead = vectors * fragments.exact + scalars, fragments.values - fragments.exact
         values = vectors * lead + exact
         momentary = [slice(models * lead, vectors * lead), slice(values - exact, values)]

@@ -23,6 +23,7 @@ from torch.nn.utils import parametrize
 
 from gossipd.bases.adapters import ORIGINALS, LowRank
 from gossipd.bases.bodies import Body
+from gossipd.messages import Message
 from learner.errors import LearnerError
 
 HEAD = "head"
@@ -75,20 +76,29 @@ def personal_tensors(
             chosen = chosen or _below(layers[-1], tensors)
         if not chosen:
             raise LearnerError(
-                "model", f"model.personal: no layer is called {pattern!r}; the layers are"
-                f" {', '.join(layers)}, and {HEAD} is the one that gives the outputs",
-            )  # fmt: skip
+                "model",
+                Message(
+                    f"model.personal: no layer is called {pattern!r}",
+                    f"the layers are {', '.join(layers)}, and {HEAD} is the one that gives the"
+                    " outputs",
+                ),
+            )
         found |= chosen
     shared = {id(tensor): name for name, tensor in tensors if name not in found}
     for name, tensor in tensors:
         if name in found and id(tensor) in shared:
             raise LearnerError(
-                "model", f"model.personal: {name} is the same tensor as {shared[id(tensor)]}, which"
-                " is sent; name both layers, or neither",
-            )  # fmt: skip
+                "model",
+                Message(
+                    f"model.personal: {name} is the same tensor as {shared[id(tensor)]}, which is"
+                    " sent",
+                    "name both layers, or neither",
+                ),
+            )
     if not any(weight.requires_grad for name, weight in weights if name not in found):
         raise LearnerError(
-            "model", "model.personal: no layer that is trained would be sent; name fewer layers"
+            "model",
+            Message("model.personal: no layer that is trained would be sent", "name fewer layers"),
         )
     return frozenset(found)
 

@@ -27,11 +27,13 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
+from gossipd.messages import Message
+from gossipd.quantities import counted
 from learner.errors import LearnerError
 
-ANOTHER_MODEL = (
-    "the saved state belongs to another model than the job's; move the checkpoint folder away to"
-    " start from the beginning"
+ANOTHER_MODEL = Message(
+    "the saved state belongs to another model than the job's",
+    "move the checkpoint folder away to start from the beginning",
 )
 
 
@@ -96,9 +98,13 @@ class Layout:
                 )
             if not tensor.dtype.is_floating_point:
                 raise LearnerError(
-                    "layout", f"{name} is {tensor.dtype}; only floating-point weights can be mixed."
-                    " Make it a buffer (register_buffer)",
-                )  # fmt: skip
+                    "layout",
+                    Message(
+                        f"{name} is {tensor.dtype}",
+                        "only floating-point weights can be mixed. Make it a buffer"
+                        " (register_buffer)",
+                    ),
+                )
         if not any(tensor.numel() for tensor in tensors.values()):
             raise LearnerError("layout", "the model has no weights: there is nothing to train")
         return cls(
@@ -146,7 +152,7 @@ class Layout:
     def text(self) -> str:
         """A description: '6 tensors, 9,098 values'."""
         count = len(self.entries)
-        return f"{count} tensor{'s' * (count != 1)}, {self.dimension:,} values"
+        return f"{counted(count, 'tensor')}, {self.dimension:,} values"
 
     def flatten(self, model: nn.Module) -> Tensor:
         """A copy of the model's values: float32 [dimension] on the model's device."""

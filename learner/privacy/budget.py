@@ -18,6 +18,7 @@ import warnings
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from gossipd.messages import Message
 from learner.errors import LearnerError
 from learner.job.settings import Job, Privacy
 
@@ -29,8 +30,8 @@ PRECISION = 1.005
 # divergences (Mironov, Talwar & Zhang, 2019), which is up to a fifth larger.
 MOST_STEPS, MOST_EPSILON = 20_000, 20.0
 
-NOT_INSTALLED = (
-    "private training needs opacus, which is not installed here; install gossipd[privacy]"
+NOT_INSTALLED = Message(
+    "private training needs opacus, which is not installed here", "install gossipd[privacy]"
 )
 
 

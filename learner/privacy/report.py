@@ -21,7 +21,7 @@ def affordable_rounds(question: AffordableRounds) -> list[tuple[float, int]]:
     """Raises LearnerError (job)."""
     limit = Budget(question.epsilon, question.delta)
     rate = min(1.0, question.batch_size / question.records)
-    noises = NOISES + FOR_ALL_RECORDS * (rate == 1)
+    noises = NOISES + FOR_ALL_RECORDS if rate == 1 else NOISES
     return [(noise, affordable(Steps(noise, rate, question.steps), limit)) for noise in noises]
 
 

@@ -2,9 +2,14 @@
 
 from importlib.util import find_spec
 
-NO_TORCH = (
-    "PyTorch is not installed here; install gossipd again without --no-deps, or only relay with"
-    " gossipd start --no-learner"
+from gossipd.messages import Message, Remedy
+
+NO_TORCH = Message(
+    "PyTorch is not installed here",
+    Remedy(
+        "install gossipd again without --no-deps, or only relay with gossipd start --no-learner",
+        page="install gossipd again, with all its packages",
+    ),
 )
 
 

@@ -17,6 +17,7 @@ from typing import Any, cast, get_args
 import msgpack
 import msgspec
 
+from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply
 
@@ -94,7 +95,7 @@ class Configured:
     trained: int
     continues: str
     device: str = ""
-    device_warning: str = ""
+    device_warning: OwnerMessage = NO_MESSAGE
     facts: str = ""
     notes: tuple[str, ...] = ()
     merge_bytes: int = 0
@@ -430,7 +431,7 @@ class PrivacyPlanned:
     rate: float
     steps: int
     rounds: int
-    reason: str = ""
+    reason: OwnerMessage = NO_MESSAGE
 
 
 @dataclass(frozen=True, slots=True)
@@ -639,6 +640,12 @@ Message = Command | Reply
 LOOKS = (Snapshot, Evaluate, Export, HashModel, SaveCheckpoint, TellScript, DescribeJoint)
 
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
+# The fields that hold an OwnerMessage, which msgpack delivers as a map.
+_OWNER_MESSAGES: dict[type[Any], str] = {
+    Failed: "message",
+    Configured: "device_warning",
+    PrivacyPlanned: "reason",
+}
 
 
 def encode(message: Message) -> bytes:
@@ -661,9 +668,9 @@ def decode(data: bytes) -> Message:
         raise ValueError(f"unknown learner message {kind!r}")
     try:
         message: Message = _KINDS[kind](*fields)
-        if isinstance(message, Failed):
-            worded = msgspec.convert(message.message, OwnerMessage)
-            message = dataclasses.replace(message, message=worded)
+        if name := _OWNER_MESSAGES.get(type(message)):
+            value: Any = msgspec.convert(getattr(message, name), OwnerMessage)
+            message = dataclasses.replace(message, **{name: value})
     except (TypeError, msgspec.ValidationError) as error:
         raise ValueError(f"malformed learner message {kind}: {error}") from None
     return message

@@ -95,7 +95,8 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
         if mine != theirs and name not in told:
             mine, theirs = _different_part(mine, theirs)
             wrong.append(f"{name[:MAX_NAME]} is {mine} here and {theirs} {where}")
-    wrong += [in_values] * bool(in_values)
+    if in_values:
+        wrong.append(in_values)
     more = f"; and {len(wrong) - MAX_LISTED} more" if len(wrong) > MAX_LISTED else ""
     return "; ".join(wrong[:MAX_LISTED]) + more or "the tensors have another order or type"
 
@@ -114,5 +115,6 @@ def _different_part(mine: str, theirs: str) -> tuple[str, str]:
     words = mine.split(", "), theirs.split(", ")
     same = next((n for n, (a, b) in enumerate(zip(*words, strict=False)) if a != b),
                 min(map(len, words)))  # fmt: skip
-    here, there = (", ".join(["…"] * bool(same) + one[same:])[:MAX_NAME] for one in words)
+    skipped = ["…"] if same else []
+    here, there = (", ".join(skipped + names[same:])[:MAX_NAME] for names in words)
     return here or "nothing", there or "nothing"

@@ -14,6 +14,7 @@ from pathlib import Path
 from gossipd import tasks
 from gossipd.inputs.bare_weights import WEIGHTS_ONLY, BareModel
 from gossipd.inputs.columns import plain
+from gossipd.messages import Message
 from learner.data.disk import archives, arrays
 from learner.data.disk.listing import is_picture
 from learner.data.tables.source import opened
@@ -89,8 +90,10 @@ def _take_job(model: BareModel, job: Job) -> None:
     if job.trains_script:
         raise LearnerError(
             "model",
-            "only the training script knows this model's network and inputs; in Python:"
-            " gossipd.load(FILE).network(module)",
+            Message(
+                "only the training script knows this model's network and inputs",
+                "in Python: gossipd.load(FILE).network(module)",
+            ),
         )
     data = job.data
     target = data.options.get("target", [])

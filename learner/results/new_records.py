@@ -14,6 +14,7 @@ from gossipd import Model
 from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.columns import picture_columns, read_columns
 from gossipd.inputs.preparation import AS_SEEN
+from gossipd.messages import Message
 from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.listing import is_picture, listed
@@ -38,11 +39,13 @@ def portions(
     if path.suffix.lower() == ".npz":
         if isinstance(model, ModelWithBase):
             raise LearnerError(
-                "data", f"the model does not read arrays; give {wanted_records(model)}"
+                "data", Message("the model does not read arrays", f"give {wanted_records(model)}")
             )
         return _arrays(model, path)
     if not (model.facts.get("columns") or model.facts.get("inputs")):
-        raise LearnerError("data", f"the model does not read tables; give {wanted_records(model)}")
+        raise LearnerError(
+            "data", Message("the model does not read tables", f"give {wanted_records(model)}")
+        )
     table = opened(records, own, preparation=model.preparation, in_parts=True)
     return table_portions(model, table, records, own, keep, notes)
 
@@ -51,11 +54,11 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Generator[Portion]:
     columns = model.facts.get("columns") or {}
     if not model.facts.get("images"):
         raise LearnerError(
-            "data", f"the model does not read pictures; give {wanted_records(model)}"
+            "data", Message("the model does not read pictures", f"give {wanted_records(model)}")
         )
     if len(read_columns(columns)) > 1:
         raise LearnerError(
-            "data", f"the model needs more than a picture; give {wanted_records(model)}"
+            "data", Message("the model needs more than a picture", f"give {wanted_records(model)}")
         )
     files = _pictures_in(path, model, notes) if path.is_dir() else [path]
     notes += brightness_notes(model, files)
@@ -110,7 +113,9 @@ def _arrays(model: Model, path: Path) -> Generator[Portion]:
     else:
         x = x.prepared_by(model.preparation)
     if [*x.shape[1:]] != [*model.facts["shape"]]:
-        raise LearnerError("data", f"{path}: x is {[*x.shape]}; give {wanted_records(model)}")
+        raise LearnerError(
+            "data", Message(f"{path}: x is {[*x.shape]}", f"give {wanted_records(model)}")
+        )
     y = arrays.targets(found["y"], task, str(path)) if "y" in found else None
     names = [*model.answers(torch.zeros(1, model.facts["outputs"]))[0]]
     for start in range(0, x.shape[0], PORTION):

@@ -48,4 +48,4 @@ def brightness_notes(model: Model, files: Sequence[Path]) -> list[str]:
     look = model.facts["images"]
     found = brightness.survey(files, look.get("white", 0.0), look.get("window", ()))
     why = brightness.difference(found, model.facts.get("brightness", ()))
-    return [f"the answers may be wrong: {why}"] * bool(why)
+    return [f"the answers may be wrong: {why}"] if why else []

@@ -66,7 +66,7 @@ class RightAnswers:
         """What the owner has to know of the metrics."""
         sample = f"{self._kept_count:,} of the {self._count:,} records"
         is_sample = self._has_metrics and self._share < 1
-        return [f"the table of figures is of a random sample: {sample}"] * is_sample
+        return [f"the table of figures is of a random sample: {sample}"] if is_sample else []
 
     def metrics(self) -> dict[str, dict[str, float]]:
         """Each metric of the `model` and of the `constant` answer on the same records. A model's

@@ -19,6 +19,7 @@ from torch import nn
 
 from gossipd.inputs.preparation import AS_STORED
 from gossipd.inputs.site_intercepts import at_site
+from gossipd.messages import Message
 from learner.data import dataset as data
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -125,9 +126,12 @@ def _model(job: Job, found: Checkpoint, meaning: dict[str, Any], bases_dir: str)
     layout = networks.layout_of(model, job.model, shape)
     if layout.digest != found.facts.layout:
         raise LearnerError(
-            "checkpoint", "the checkpoint is of another model than the job's code and this peer's"
-            " data make; put back those with which the run was trained",
-        )  # fmt: skip
+            "checkpoint",
+            Message(
+                "the checkpoint is of another model than the job's code and this peer's data make",
+                "put back those with which the run was trained",
+            ),
+        )
     layout.assign(model, found.tensors["x"][0])
     layout.put_kept(model, model_file.kept_in(found.tensors, model, layout))
     return model

@@ -32,7 +32,12 @@ def privacy_warnings(job: Job, hello: Message) -> list[str]:
         return []
     if not hello["rate"]:
         return [NO_NOISE]
-    return [NO_DELAY] * bool(job.training.delay) + [OLD_COUNT] * ("real_steps" not in hello)
+    warnings = []
+    if job.training.delay:
+        warnings.append(NO_DELAY)
+    if "real_steps" not in hello:
+        warnings.append(OLD_COUNT)
+    return warnings
 
 
 def words_of(given: Mapping[str, Sequence[Any]]) -> dict[str, tuple[str, ...]]:

@@ -20,6 +20,7 @@ from torch import Tensor
 
 from gossipd.exports.archive import FILES, MAX_BYTES, RECIPE, TENSORS, check_files
 from gossipd.inputs.model_file import METADATA
+from gossipd.messages import Message
 from learner.errors import LearnerError
 from learner.model import checkpoint
 from learner.questions import ScriptFolder
@@ -62,7 +63,9 @@ def assemble(file: Path, run: Path, folder: Path) -> list[str]:
             raise LearnerError("disk", f"the folder cannot be written: {error}") from error
         except (zipfile.BadZipFile, ValueError, KeyError, TypeError, AttributeError) as error:
             reason = f"what the script has said of its model cannot be used ({error!s:.200})"
-            raise LearnerError("model", f"{reason}; attach it again, or name a file") from error
+            raise LearnerError(
+                "model", Message(reason, "attach it again, or name a file")
+            ) from error
     raise problems[0] if problems else LearnerError("model", NO_ARCHIVE)
 
 

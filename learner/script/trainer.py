@@ -22,6 +22,7 @@ from typing import Any, NoReturn
 import torch
 from torch import Tensor, nn
 
+from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import VERSION, Message
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
@@ -173,9 +174,13 @@ class ScriptTrainer:
         """See `server.Greet`."""
         if hello["version"] != VERSION:
             raise LearnerError(
-                "script", f"its gossipd speaks version {hello['version']} of the protocol between"
-                f" script and daemon, this daemon {VERSION}; install the same gossipd for both",
-            )  # fmt: skip
+                "script",
+                OwnerMessage(
+                    f"its gossipd speaks version {hello['version']} of the protocol between script"
+                    f" and daemon, this daemon {VERSION}",
+                    "install the same gossipd for both",
+                ),
+            )
         if self._mu and not hello.get("nesterov"):
             raise LearnerError("script", NO_MOMENTUM)
         memory = self.model.admit(hello)
@@ -186,7 +191,9 @@ class ScriptTrainer:
         self._told_problem = ""
         self._batch_size = hello.get("batch_size", 0) if hello["samples"] > 1 else 0
         self._rate, self._has_ended = hello["rate"], False
-        self._warnings = privacy_warnings(self._job, hello) + [GOES_ON] * self.model.has_weights
+        self._warnings = privacy_warnings(self._job, hello)
+        if self.model.has_weights:
+            self._warnings.append(GOES_ON)
         return self._welcome(memory, starts=not self.model.has_weights)
 
     def _welcome(self, memory: SharedModel, *, starts: bool) -> tuple[Message, Sequence[int]]:
@@ -341,9 +348,12 @@ class ScriptTrainer:
     def _needs_gradients(self) -> NoReturn:
         name = self._job.algorithm.name
         raise LearnerError(
-            "job", f"{name} computes gradients itself, but a training script does its own steps;"
-            ' write algorithm = "dpsgd"',
-        )  # fmt: skip
+            "job",
+            OwnerMessage(
+                f"{name} computes gradients itself, but a training script does its own steps",
+                'write algorithm = "dpsgd"',
+            ),
+        )
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
         """Replace the model, or `ranges` of it, by a copy of `x`, float32 [1, …]."""

@@ -14,6 +14,7 @@ from typing import Any
 
 import torch
 
+from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
 from gossipd.script import frozen
 from learner import algorithms
@@ -88,7 +89,7 @@ class Session:
             self._trainer = assembly.one_peer(
                 self._job, self._data, command.part, command.device, Secret()
             )
-        self._device_warning = ""
+        self._device_warning = NO_MESSAGE
         if self._script is None:
             used = self._trainer.x.device
             self._device_warning = missing_gpu(command.device, used, command.last_device)
@@ -409,7 +410,7 @@ def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
         reason = "a peer cannot lie with gossip.wire or gossip.fragments"
     else:
         return Attacker(command.lie, command.accomplices, number=command.part)
-    raise LearnerError("job", f"{reason}; leave lie.attack out")
+    raise LearnerError("job", Message(reason, "leave lie.attack out"))
 
 
 def _job(command: messages.Configure) -> Job:

@@ -12,6 +12,7 @@ import torch
 
 from gossipd.bases.pin import NEEDS_UPGRADE
 from gossipd.inputs.preparation import WHOLE
+from gossipd.messages import Message
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError, on_error
 from learner.job.settings import AS_RELEASED, BY_OUTPUTS, Job
@@ -63,16 +64,19 @@ class ModelFiles:
             reason = (
                 f"{path} was trained on other files of a base ({other}) than this job's ({base})"
             )
-            raise LearnerError("layout", f"{reason}; import a model of this job")
+            raise LearnerError("layout", Message(reason, "import a model of this job"))
         module = model.trainer.module()
         found = model_file.read(Path(path), module, layout)
         fixed = slice(layout.trained - layout.fixed, layout.trained)
         if not torch.equal(found.vector[fixed], model.trainer.x[0, fixed].cpu()):
             raise LearnerError(
                 "layout",
-                f"the frozen weights in {path} are not those of the network, so its trained weights"
-                " do not fit; import a checkpoint of this job (exported models have the adapters in"
-                " their weights)",
+                Message(
+                    f"the frozen weights in {path} are not those of the network, so its trained"
+                    " weights do not fit",
+                    "import a checkpoint of this job (exported models have the adapters in their"
+                    " weights)",
+                ),
             )
         put_back = partial(layout.put_kept, module, layout.kept(module))
         with model.undone_on_error(mixes=False), on_error(put_back):
@@ -111,8 +115,11 @@ class ModelFiles:
             if found.facts.layout != digest:
                 raise LearnerError(
                     "checkpoint",
-                    f"the checkpoint in {self._folder} is of another model than the job's code and"
-                    " data make now; put them back, or move the checkpoints away",
+                    Message(
+                        f"the checkpoint in {self._folder} is of another model than the job's code"
+                        " and data make now",
+                        "put them back, or move the checkpoints away",
+                    ),
                 )
             self._restore(found)
             return ""

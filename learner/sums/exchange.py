@@ -26,6 +26,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from gossipd.messages import Message
 from learner.algorithms.base import Algorithm, Memory
 from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
@@ -143,7 +144,7 @@ class SumExchange:
             round.update = Update(message[0].numpy(), round.joint[0].numpy(), self._words)
         except SumFailed as error:
             self.forget()
-            reason = f"{error}: training diverged; lower the learning rate"
+            reason = Message(f"{error}: training diverged", "lower the learning rate")
             raise LearnerError("model", reason) from None
         return NO_PAYLOAD
 
@@ -299,8 +300,11 @@ class SumExchange:
         if not self.may_start_from(state):
             raise LearnerError(
                 "checkpoint",
-                "the checkpoint has this peer's own model, which a job with secure aggregation"
-                " must not send; move the run's checkpoint folder away",
+                Message(
+                    "the checkpoint has this peer's own model, which a job with secure aggregation"
+                    " must not send",
+                    "move the run's checkpoint folder away",
+                ),
             )
         self._algorithm.restore(state)
         self._trainer.discard_steps()

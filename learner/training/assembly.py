@@ -16,6 +16,7 @@ from gossipd.bases.adapters import ORIGINALS
 from gossipd.inputs.limits import beyond_memory
 from gossipd.inputs.networks import WEIGHT_BYTES
 from gossipd.inputs.site_intercepts import at_site
+from gossipd.messages import Message
 from gossipd.script.frozen import mark
 from learner import seeds
 from learner.aggregation.distances import exact_norm
@@ -84,7 +85,7 @@ def one_peer_on(
         model.to(device)
     except TypeError as error:  # Apple's GPU has no float64
         reason = f"the model cannot be moved to {device}: {error}"
-        raise LearnerError("model", f'{reason}; set learner.device = "cpu"') from error
+        raise LearnerError("model", Message(reason, 'set learner.device = "cpu"')) from error
     layout = models.layout_of(model, job.model, samples.input_shape)
     frozen = layout.frozen(model)
     source = random or Repeatable(seeds.generator(job.seed, part, "noise"))
@@ -93,7 +94,7 @@ def one_peer_on(
     x = samples.x_train
     batch = min(job.training.batch_size, count)
     if lack := beyond_memory(4 * batch * math.prod(samples.input_shape)):
-        message = f"a batch of {batch:,} samples needs {lack}; lower training.batch_size"
+        message = Message(f"a batch of {batch:,} samples needs {lack}", "lower training.batch_size")
         raise LearnerError("job", message)
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
@@ -146,8 +147,10 @@ def many_peers(
     if lack := beyond_memory(len(parts) * weights * WEIGHT_BYTES):
         raise LearnerError(
             "job",
-            f"{len(parts):,} peers with {weights:,} weights each need {lack}; lower"
-            " partition.parts, or take a smaller model",
+            Message(
+                f"{len(parts):,} peers with {weights:,} weights each need {lack}",
+                "lower partition.parts, or take a smaller model",
+            ),
         )
     together = is_plain(model) and not job.training.local_epochs
     if job.privacy.active:
@@ -199,7 +202,7 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     """The digest that peers of all releases compare before they mix: of the layout, of the class
     names, and of the base or the `frozen_mark` of the model x, float32 [d]."""
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
-    head = "another head" * layout.has_other_head
+    head = "another head" if layout.has_other_head else ""
     facts = [part for part in (dataset.class_names, body, head) if part]
     if not facts:
         return layout.digest
@@ -246,7 +249,9 @@ def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) ->
     share = job.optimizer.base_share or settings.BASE_SHARES[job.model.trained]
     if job.algorithm.name == "gtadam" and share != 1:
         reason = "gtadam moves the base as fast as the head"
-        raise LearnerError("job", f"{reason}; take dpsgd, or a low lr and optimizer.base_share = 1")
+        raise LearnerError(
+            "job", Message(reason, "take dpsgd, or a low lr and optimizer.base_share = 1")
+        )
     shares, names = torch.ones(layout.dimension, device=device), of_base(model)
     for entry, part in zip(layout.entries, layout.parts(shares), strict=True):
         if entry.name in names:

@@ -18,6 +18,7 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.errors import LearnerError
 
 CPU = torch.device("cpu")
@@ -45,23 +46,30 @@ def choose(name: str) -> torch.device:
         remedy = f"The names are auto, cpu, {', '.join(ACCELERATORS)}, or such as cuda:1"
     raise LearnerError(
         "model",
-        f"there is no working {name} on this machine (--device or learner.device); it has:"
-        f" {working}. {remedy}",
+        Message(
+            f"there is no working {name} on this machine (--device or learner.device)",
+            Remedy(f"it has: {working}. {remedy}", page=f"{ASK_OPERATOR} to choose another device"),
+            page=f"there is no working {name} on this machine",
+        ),
     )
 
 
-def missing_gpu(setting: str, used: torch.device, last: str) -> str:
-    """What to tell the owner if the CPU trains where a GPU should, '' if all is well. `setting` is
-    `learner.device`, `last` the device on which this peer has trained before, '' for none."""
+def missing_gpu(setting: str, used: torch.device, last: str) -> Message:
+    """What to tell the owner if the CPU trains where a GPU should, empty if all is well. `setting`
+    is `learner.device`, `last` the device on which this peer has trained before, '' for none."""
     if setting != "auto" or used != CPU:
-        return ""
+        return NO_MESSAGE
     if last not in ("", "cpu"):
         reason = f"its GPU ({last}) is gone"
     elif NVIDIA.is_dir() and any(NVIDIA.iterdir()):
         reason = "PyTorch cannot use the GPU of this machine"
     else:
-        return ""
-    return f'this peer trains on the CPU: {reason}; {CHECK}. Or set learner.device = "cpu"'
+        return NO_MESSAGE
+    return Message(
+        f"this peer trains on the CPU: {reason}",
+        Remedy(f'{CHECK}. Or set learner.device = "cpu"', page=f"{ASK_OPERATOR} to check the GPU"),
+        page=f"this site trains on the CPU: {reason}",
+    )
 
 
 def accelerators() -> list[torch.device]:

@@ -16,6 +16,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from gossipd.messages import Message
 from gossipd.tasks.lead import lead
 from gossipd.tasks.metrics import metrics_of
 from gossipd.tasks.scoring import Predictions, Scoring
@@ -247,8 +248,10 @@ def scoring_of(job: Job, data: Dataset) -> Scoring:
     if len(data.y_train) and by in metrics_of(task).keys() - metrics_of(task, data.classes).keys():
         raise LearnerError(
             "job",
-            f"training.best_by: {by} is for two classes, and the data have {data.classes};"
-            ' write "balanced_accuracy"',
+            Message(
+                f"training.best_by: {by} is for two classes, and the data have {data.classes}",
+                'write "balanced_accuracy"',
+            ),
         )
     return scoring
 

@@ -18,6 +18,7 @@ from torch import Tensor, nn
 from gossipd.bases.bodies import Body
 from gossipd.inputs.site_intercepts import SiteIntercepts
 from gossipd.inputs.table_network import Bends, Beside
+from gossipd.messages import Message
 from learner.data.disk.readers import Inputs
 from learner.data.read_ahead import UpcomingBatches
 from learner.errors import LearnerError, is_out_of_memory
@@ -323,7 +324,7 @@ class ValuesOnly:
         self._model, self._layout = model, layout
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
-        raise LearnerError("job", "values have no gradient; take algorithm consensus")
+        raise LearnerError("job", Message("values have no gradient", "take algorithm consensus"))
 
     def clipped_sums(
         self, x: Tensor, batches: Sequence[Tensor], clip: float

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.settings import Job
 from learner.privacy.budget import MOST_NOISE, Budget, Steps, epsilon, plan
 from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
@@ -32,23 +33,28 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
     if found.steps:
         trainer.use_noise(found.noise)
     wanted = Steps(MOST_NOISE, found.rate, steps * rounds)
-    reason = "" if found.steps else _why_no_step(job, command, wanted)
+    reason = NO_MESSAGE if found.steps else _why_no_step(job, command, wanted)
     return PrivacyPlanned(found.noise, found.rate, steps, found.steps // steps, reason)
 
 
-def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> str:
-    """Why the `wanted` steps do not fit even with the most noise; '' if a budget is spent."""
+def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> Message:
+    """Why the `wanted` steps do not fit even with the most noise, unless a budget is spent."""
     if not wanted.count or command.declared or any(is_mine for is_mine, *_ in command.taken):
-        return ""
+        return NO_MESSAGE
     if epsilon([wanted], job.privacy.delta) > job.privacy.epsilon:
         limit = f"the job's ε = {job.privacy.epsilon:g}"
     elif not command.taken and command.epsilon > LEAST:
         limit = f"the ε = {command.epsilon:g} that your own limit leaves"
     else:
-        return ""
-    return (
-        f"this peer takes no step, and only mixes: it has too few records for {wanted.count:,}"
-        f" steps at {limit}. Each record would be in {wanted.rate:.0%} of them, and the noise would"
-        " leave nothing to learn. The job needs fewer steps or a smaller training.batch_size;"
-        " gossipd init --epsilon drafts one in which small sites train"
+        return NO_MESSAGE
+    too_few = Message(
+        f"takes no step, and only mixes: it has too few records for {wanted.count:,} steps at"
+        f" {limit}. Each record would be in {wanted.rate:.0%} of them, and the noise would leave"
+        " nothing to learn.",
+        Remedy(
+            "The job needs fewer steps or a smaller training.batch_size; gossipd init --epsilon"
+            " drafts one in which small sites train",
+            page="Add records, or ask the founder for a study with a larger ε",
+        ),
     )
+    return too_few.prefixed("this peer ", page="this site ")

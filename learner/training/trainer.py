@@ -26,6 +26,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
+from gossipd.messages import Message, Remedy
 from learner.aggregation.mean import finite_rows
 from learner.data.batches import Batches
 from learner.data.dataset import Dataset
@@ -43,9 +44,12 @@ from learner.training.local_training import Progress, State
 from learner.training.optimizers import Penalty, rate
 from learner.training.private_gradients import PrivateGradients
 
-DIVERGED = (
-    "the loss is not finite: training diverged; lower the learning rate (optimizer.lr) or set"
-    " optimizer.clip_norm"
+DIVERGED = Message(
+    "the loss is not finite: training diverged",
+    Remedy(
+        "lower the learning rate (optimizer.lr) or set optimizer.clip_norm",
+        page="look for extreme numbers in your data, and tell the founder",
+    ),
 )
 
 

@@ -48,6 +48,10 @@ def spelled(identity: str) -> str:
     return "-".join(whole[start : start + _GROUP] for start in range(0, len(whole), _GROUP))
 
 
+class Mistyped(ValueError):
+    """A text has the form of an id, but its check digits do not fit."""
+
+
 def read_id(text: str) -> str:
     """The id in `text`, spelled out or bare. Raises ValueError that says what is wrong."""
     plain = re.sub(r"[\s-]", "", text).lower()
@@ -57,7 +61,7 @@ def read_id(text: str) -> str:
     if not is_id(identity):
         raise ValueError(f"{text[:80]!r} is no peer id: 52 letters and digits, or 54 in groups")
     if digits != _check_digits(identity):
-        raise ValueError(f"{text[:80]!r} was mistyped: its check digits do not fit")
+        raise Mistyped(f"{text[:80]!r} was mistyped: its check digits do not fit")
     return identity
 
 

@@ -275,7 +275,7 @@ class InlineLearner:
 
     async def died(self):
         await self._gone.wait()
-        return self._how
+        return LearnerDied(self._how)
 
 
 def _idle_s():

@@ -105,8 +105,8 @@ async def test_with_a_robust_rule_a_far_slower_site_counts_less_and_is_told(peer
         slow, fast, *_ = await train(start, job, lambda part, round: 16 if part else 1)
         assert of_rounds(slow, "effective_steps")[1:] == [9] * (ROUNDS - 1)
         assert of_rounds(slow, "step_scale")[1:] == [4.0] * (ROUNDS - 1)
-        assert any("records count less" in text for text in slow.progress.warnings)
-        assert not any("records count less" in text for text in fast.progress.warnings)
+        assert any("records count less" in text for text in slow.progress.to_json()["warnings"])
+        assert not any("records count less" in text for text in fast.progress.to_json()["warnings"])
 
 
 @pytest.mark.long

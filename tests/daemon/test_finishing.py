@@ -64,4 +64,4 @@ async def test_the_call_follows_an_early_end(peers):
 async def test_a_call_that_fails_is_told_to_the_owner(peers):
     async with peers() as start:
         for peer in await trained(start, job_of("Overflowing"), "failed"):
-            assert "not finite" in peer.progress.reason
+            assert "not finite" in str(peer.progress.reason)

@@ -29,7 +29,7 @@ async def test_one_other_frozen_value_is_refused_by_name(peers, monkeypatch):
         other = await start("c", learner=ALLOW)
         await other.until_state("failed")
         assert other.progress.layout in ("", first.progress.layout)  # as earlier releases compare
-        assert "the frozen tensor body.1.weight has other values" in other.progress.reason
+        assert "the frozen tensor body.1.weight has other values" in str(other.progress.reason)
 
 
 async def test_a_joiner_follows_a_run_of_an_earlier_release(peers, monkeypatch):

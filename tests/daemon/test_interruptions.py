@@ -47,7 +47,7 @@ async def test_a_temporary_error_does_not_stop_a_peer(peers, endless, error):
         await one.until(lambda: one.progress.round >= 3)
         one.faults[RunLocal] = error
         await one.until_state("failed")
-        assert "it is tried again after 0.5 s" in one.progress.reason
+        assert "it is tried again after 0.5 s" in str(one.progress.reason)
         at = one.progress.round
         await one.until(lambda: one.progress.round > at + 3, 60)
         (told,) = one.saw("train.retry")
@@ -89,7 +89,7 @@ async def test_a_job_that_cannot_start_here_waits_for_the_user(peers, endless, k
         await one.job.spreader.submit(endless)
         await one.until_state("failed")
         await trio.sleep(1000)
-        assert (one.progress.state, one.progress.reason) == ("failed", "it is wrong")
+        assert (one.progress.state, str(one.progress.reason)) == ("failed", "it is wrong")
         assert len(one.learners) == 1
 
 
@@ -182,7 +182,7 @@ async def test_neighbours_wait_for_a_slower_peer_in_a_long_round(peers, endless)
             assert all(row["mixed"] == 1 for row in rows_of(peer))
         (told,) = two[1].saw("train.warning")
         assert told["kind"] == "slow work"
-        assert "local work takes" in two[1].progress.warnings[0]
+        assert "local work takes" in two[1].progress.to_json()["warnings"][0]
 
 
 def rows_of(peer):
@@ -207,10 +207,10 @@ async def test_the_job_of_a_single_peer_ends_as_finished(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
         await one.until(lambda: one.progress.state == "finished")
-        assert (one.progress.reason, one.progress.warnings) == ("", [])
+        assert (str(one.progress.reason), one.progress.to_json()["warnings"]) == ("", [])
         one.learner.die()  # stored rounds give no warning either
         await one.until(lambda: len(one.saw("train.finished")) == 2)
-        assert one.progress.warnings == []
+        assert one.progress.to_json()["warnings"] == []
         assert not one.saw("train.finished_alone")
 
 
@@ -221,14 +221,14 @@ async def test_a_job_ends_as_finished_alone_if_no_other_peer_was_mixed(peers, sm
         other.vanish()
         await one.job.spreader.submit(small_job)
         await one.until(lambda: one.progress.state == "finished alone")
-        assert "ALONE: the last 6 rounds mixed with no other peer" in one.progress.reason
-        assert one.progress.warnings == [one.progress.reason]
+        assert "ALONE: the last 6 rounds mixed with no other peer" in str(one.progress.reason)
+        assert one.progress.to_json()["warnings"] == [str(one.progress.reason)]
         (told,) = one.saw("train.finished_alone")
         assert (told["round"], told["rounds_alone"]) == (6, 6)
         assert not one.saw("train.finished")
         one.learner.die()  # and it is not forgotten by a restart
         await one.until(lambda: len(one.saw("train.finished_alone")) == 2)
-        assert one.progress.warnings
+        assert one.progress.to_json()["warnings"]
 
 
 async def test_a_learner_that_dies_while_saving_does_not_prevent_leaving(peers, endless):

@@ -397,7 +397,7 @@ async def test_a_block_does_not_stop_training_if_min_peers_is_all_peers(peers, s
         await one.until(lambda: one.progress.round >= 2)
         await one.job.block(other.id, True)
         await trio.sleep(1)
-        assert one.progress.state == "training", one.progress.reason
+        assert one.progress.state == "training", str(one.progress.reason)
 
 
 # Addresses that an attacker may dial.

@@ -38,8 +38,8 @@ async def test_a_topology_is_not_called_without_its_owners_permission(peers, sma
         await start("a", job=with_topology(small_job, "ring"))
         stranger = await start("b")
         await stranger.until_state("failed")
-        assert f"{CODE}:ring" in stranger.progress.reason
-        assert "gossipctl allow" in stranger.progress.reason
+        assert f"{CODE}:ring" in str(stranger.progress.reason)
+        assert "gossipctl allow" in str(stranger.progress.reason)
         graph = stranger.overlay.graph
         assert graph.choice.own is None
         stranger.job.spreader.allow((f"{CODE}:ring",), "member")
@@ -57,10 +57,10 @@ async def test_a_topology_without_a_graph_pauses_training_until_it_has_one(peers
         there += [await start(name, learner=allow) for name in "bc"]
         for peer in there:
             await peer.until_state("failed")
-            assert "no graph of 3 peers" in peer.progress.reason
-            assert "it pairs peers" in peer.progress.reason
+            assert "no graph of 3 peers" in str(peer.progress.reason)
+            assert "it pairs peers" in str(peer.progress.reason)
             (told,) = peer.saw("train.failed")
-            assert told == {"kind": "job", "reason": peer.progress.reason}
+            assert told == {"kind": "job", "reason": str(peer.progress.reason)}
         there.append(await start("d", learner=allow))
         for peer in there:
             await peer.until_state("finished")

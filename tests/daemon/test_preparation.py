@@ -88,7 +88,7 @@ async def test_the_owner_is_asked_about_a_run_of_two_releases(peers, job):
     async with peers() as start:
         a = await start("a")
         await a.until_state("failed")
-        assert f"gossipctl train prepare VERSION {run}" in a.progress.reason
+        assert f"gossipctl train prepare VERSION {run}" in str(a.progress.reason)
         preparation.remember(a.store, run, 1)
         await a.job.load_again()
         await a.until_state("finished")
@@ -134,12 +134,16 @@ async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixe
         await b.job.load_again()
         for peer, other, theirs in ((b, "a", 1), (a, "b", 2)):
             text = f"{other} prepares its data by version {theirs}"
-            await peer.until(lambda p=peer, t=text: any(t in w for w in p.progress.warnings))
+            await peer.until(
+                lambda p=peer, t=text: any(t in w for w in p.progress.to_json()["warnings"])
+            )
             assert peer.progress.figures["mixed"] == 0
 
         preparation.remember(b.store, posted.run, 1)
         await b.job.load_again()
-        await a.until(lambda: a.progress.figures["mixed"] == 1 and not a.progress.warnings)
+        await a.until(
+            lambda: a.progress.figures["mixed"] == 1 and not a.progress.to_json()["warnings"]
+        )
 
 
 def state(version, depends, trained=5):

@@ -61,7 +61,7 @@ async def test_a_job_for_private_data_waits_for_the_owner(peers, small_job, own_
     async with peers() as start:
         a = await start("a", job=small_job)
         b = await start("b", data={"source": own_data})
-        await b.until(lambda: "would train on your data" in b.progress.reason)
+        await b.until(lambda: "would train on your data" in str(b.progress.reason))
         assert not b.learners
         assert b.progress.state == "stopped"
         methods = method_table(b.node, b.job)
@@ -138,7 +138,7 @@ async def test_a_restored_directory_trains_nothing_private_until_the_owner_speak
         await start("a", job=private_job)
         b = await start("b", prepare=lambda peer: peer.store.put({RESTORED: "yes"}))
         await b.until_state("failed")
-        assert "gossipctl privacy confirm" in b.progress.reason
+        assert "gossipctl privacy confirm" in str(b.progress.reason)
         assert not steps(b)
         methods = methods_of(b)
         await methods["privacy.confirm"].handler(epsilon=0.5)
@@ -152,7 +152,7 @@ async def test_an_owner_who_requires_privacy_refuses_other_jobs(peers, small_job
         a = await start("a", job=small_job)
         b = await start("b", privacy={"require": True})
         await b.until_state("failed")
-        assert "privacy.require" in b.progress.reason
+        assert "privacy.require" in str(b.progress.reason)
         with pytest.raises(Exception, match=r"privacy\.require"):
             await b.job.spreader.submit(small_job)
         await a.job.spreader.submit(private_job)
@@ -293,7 +293,7 @@ async def test_an_added_job_also_waits_after_a_restore_and_keeps_to_what_is_left
         assert added is not one.job
         await one.until(lambda: steps(one) or added.local.progress.state == "failed")
         assert not steps(one)
-        assert "gossipctl privacy confirm" in added.local.progress.reason
+        assert "gossipctl privacy confirm" in str(added.local.progress.reason)
         await one.call("privacy.confirm", about=one.job, epsilon=2.5)
         await one.until(lambda: added.local.progress.state.startswith("finished"))
         assert 0.49 < budget.epsilon(as_steps(one), 1e-5) <= 0.5

@@ -188,7 +188,7 @@ async def test_neither_a_restart_nor_a_replacement_waits_for_the_roster(peers, j
         await b.until(lambda: b.progress.round >= 2)
         b.vanish(), c.vanish()
         await until_roster([a], Budapest="away", Zurich="away")
-        await a.until(lambda: a.progress.reason == "1 of at least 2 peers are here")
+        await a.until(lambda: str(a.progress.reason) == "1 of at least 2 peers are here")
 
         invited = await a.call("network.invite", site="Zurich")
         assert "has a member already" in invited["warning"]
@@ -372,7 +372,7 @@ async def test_an_added_job_waits_for_its_sites_too(peers, job):
         added = dataclasses.replace(job, name="hearts", study=Study(sites=SITES[:2]))
         at_a = await a.catalogue.add(added, Terms())
         await b.until(lambda: b.catalogue.shown())
-        await a.until(lambda: "Budapest (has not approved)" in at_a.local.progress.reason)
+        await a.until(lambda: "Budapest (has not approved)" in str(at_a.local.progress.reason))
         await b.call("job.join", name="hearts")
         await a.until(lambda: at_a.local.progress.state == "finished")
 
@@ -422,7 +422,7 @@ async def test_no_peer_of_a_sparse_graph_trains_before_the_last_owner_has_approv
         late = await start("late", **ASKS)
         await trio.sleep(35)
         assert any(late.id not in peer.overlay.links for peer in ready)
-        assert {peer.progress.reason for peer in ready} == {"9 of at least 10 peers are here"}
+        assert {str(peer.progress.reason) for peer in ready} == {"9 of at least 10 peers are here"}
         await approve(late)
         await finished([*ready, late])
 

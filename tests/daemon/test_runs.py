@@ -67,8 +67,8 @@ async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_contin
         assert one.model().equal(model)
         assert one.progress.round == 6
         for word in (first, "training.rounds", "--fresh"):
-            assert word in one.progress.reason
-        assert one.saw("train.finished")[-1] == {"round": 6, "reason": one.progress.reason}
+            assert word in str(one.progress.reason)
+        assert one.saw("train.finished")[-1] == {"round": 6, "reason": str(one.progress.reason)}
 
 
 async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_the_older_one_is_used(

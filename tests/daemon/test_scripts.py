@@ -135,7 +135,7 @@ async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers)
         short = script_of(one, 100, steps=5, ends=True)
         long = script_of(two, 100)
         await one.job.spreader.submit(script_job(rounds=20, min_peers=2))
-        await one.until(lambda: "has ended in round 3 of 20" in one.progress.reason)
+        await one.until(lambda: "has ended in round 3 of 20" in str(one.progress.reason))
         left_out = two.job.left_out
         await two.until(lambda: "script has ended" in left_out.members().get(one.id, ""))
         for peer in (one, two):
@@ -154,7 +154,7 @@ async def test_the_job_ends_when_all_scripts_have_ended(peers):
         await one.job.spreader.submit(script_job(rounds=100_000, min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
-            assert "all training scripts have ended" in peer.progress.reason
+            assert "all training scripts have ended" in str(peer.progress.reason)
         assert [script.ended().taken for script in scripts] == [5, 9]
         assert one.model().tolist() == two.model().tolist()
 
@@ -168,7 +168,7 @@ async def test_scripts_that_do_the_same_work_are_told(peers, capsys):
         for peer, other in ((one, "b"), (two, "a")):
             await peer.until_state("finished")
             (warning,) = peer.saw("train.warning")
-            assert warning["reason"] in peer.progress.warnings
+            assert warning["reason"] in peer.progress.to_json()["warnings"]
             assert f"this peer and {other} do the same training" in warning["reason"]
         for script in scripts:
             script.ended()
@@ -238,6 +238,8 @@ async def test_a_script_that_unfreezes_layers_alone_is_told(peers):
         await one.job.spreader.submit(script_job(rounds=50, min_peers=2))
         for peer, other in ((one, "b"), (two, "a")):
             text = f"trains other layers than that of {other}"
-            await peer.until(lambda peer=peer, text=text: text in " ".join(peer.progress.warnings))
+            await peer.until(
+                lambda peer=peer, text=text: text in " ".join(peer.progress.to_json()["warnings"])
+            )
         for script in scripts:
             script.steps = 0

@@ -257,7 +257,7 @@ async def test_below_min_peers_training_waits_and_continues_automatically(peers,
     async with peers() as start:
         one = await start("a", job=training(small_job, min_peers=2))
         await one.until_state("waiting")
-        assert one.progress.reason == "1 of at least 2 peers are here"
+        assert str(one.progress.reason) == "1 of at least 2 peers are here"
         await trio.sleep(60)
         assert one.progress.round == 0
         two = await start("b")
@@ -304,7 +304,7 @@ async def test_pause_keeps_the_state_and_resume_continues(peers, small_job):
         await one.until_state("paused")
         kept = one.progress.round
         await trio.sleep(60)
-        assert (one.progress.round, one.progress.reason) == (kept, "by this peer's owner")
+        assert (one.progress.round, str(one.progress.reason)) == (kept, "by this peer's owner")
         one.job.pause(False)
         await one.until(lambda: one.progress.round > kept)
         assert len(one.learners) == 1
@@ -403,7 +403,7 @@ async def test_with_a_full_disk_a_checkpoint_is_skipped_and_training_continues(p
         await one.until(lambda: one.saw("checkpoint.failed"))
         assert one.saw("checkpoint.failed") == [{"reason": "no space left on device"}]
         await one.until_state("finished")
-        assert (one.progress.checkpoint_round, one.progress.checkpoint_error) == (6, "")
+        assert (one.progress.checkpoint_round, str(one.progress.checkpoint_error)) == (6, "")
 
 
 async def test_with_a_full_database_claiming_a_part_and_training_continue(peers, small_job):
@@ -470,8 +470,8 @@ async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(
         await odd.until_state("failed")
         (told,) = odd.saw("train.failed")
         assert told["kind"] == "layout"
-        assert "1.weight is [4, 64] here and [10, 64] at b" in odd.progress.reason
-        assert "same model code" in odd.progress.reason
+        assert "1.weight is [4, 64] here and [10, 64] at b" in str(odd.progress.reason)
+        assert "same model code" in str(odd.progress.reason)
         at = two[0].progress.round
         await two[0].until(lambda: two[0].progress.round > at + 3)
         assert two[0].progress.figures["neighbours"] == 1
@@ -539,8 +539,8 @@ async def test_a_job_with_code_is_refused_unless_the_owner_allows_it(peers, smal
         await one.job.spreader.submit(job)
         await wary.until(lambda: wary.job.board.posted)
         await wary.until_state("failed")
-        assert code in wary.progress.reason
-        assert "gossipctl allow" in wary.progress.reason
+        assert code in str(wary.progress.reason)
+        assert "gossipctl allow" in str(wary.progress.reason)
         assert not wary.learners
         await open_minded.until(lambda: open_minded.saw("train.failed"))
         assert open_minded.saw("train.failed")[0]["reason"] == "not today"
@@ -658,7 +658,7 @@ async def test_allowing_code_while_running_starts_the_refused_job(peers, small_j
         allowing = dataclasses.replace(two.config.learner, allow=(code,))
         two.job.reconfigure(dataclasses.replace(two.config, learner=allowing))
         await two.until(lambda: two.saw("train.failed"))
-        assert two.progress.reason == "not today"
+        assert str(two.progress.reason) == "not today"
 
 
 async def test_an_invalid_note_is_an_error_of_its_sender(peers):
@@ -727,8 +727,8 @@ async def test_if_all_parts_are_taken_the_reason_says_what_to_do(peers, small_jo
         await one.until_state("training")
         two = await start("b")
         await two.until_state("failed")
-        assert "all 1 parts of the data set are taken" in two.progress.reason
-        assert "partition.parts" in two.progress.reason
+        assert "all 1 parts of the data set are taken" in str(two.progress.reason)
+        assert "partition.parts" in str(two.progress.reason)
         assert two.saw("train.failed")[0]["kind"] == "data"
 
 
@@ -739,7 +739,7 @@ async def test_a_configured_part_is_used_and_an_invalid_one_refused(peers, small
         await one.until_state("finished")
         assert one.progress.part == 2
         await two.until_state("failed")
-        assert "write 1/3" in two.progress.reason
+        assert "write 1/3" in str(two.progress.reason)
 
 
 async def test_a_peers_own_data_set_is_not_partitioned(peers, small_job):

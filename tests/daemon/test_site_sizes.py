@@ -188,7 +188,7 @@ async def test_a_script_counts_by_its_samples_and_is_warned_without_any(peers, s
         for script in (large, small):
             script.ended()
         assert a.model().tolist() == pytest.approx([98 - 2 * share] * 4)
-        assert any("samples=" in text for text in b.progress.warnings) == (not samples)
+        assert any("samples=" in text for text in b.progress.to_json()["warnings"]) == (not samples)
 
 
 async def test_a_blocked_member_no_longer_counts(peers):

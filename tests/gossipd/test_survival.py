@@ -186,5 +186,5 @@ def test_the_unit_is_the_jobs_or_that_in_the_name(name, unit, found):
 
 
 def test_every_figure_is_withheld_with_few_events():
-    assert "9 records or groups with an event" in why_withheld("loss", 10, 500, [9])
-    assert not why_withheld("c_index", 10, 500, [10])
+    assert "9 records or groups with an event" in str(why_withheld("loss", 10, 500, [9]))
+    assert not str(why_withheld("c_index", 10, 500, [10]))

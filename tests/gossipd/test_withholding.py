@@ -19,6 +19,6 @@ from gossipd.tasks.withholding import why_withheld
     ],
 )
 def test_a_figure_is_withheld_if_it_rests_on_too_few(figure, least, groups, of_classes, reason):
-    found = why_withheld(figure, least, groups, of_classes)
+    found = str(why_withheld(figure, least, groups, of_classes))
     assert found.startswith(reason)
     assert bool(found) == bool(reason)

@@ -156,9 +156,11 @@ def test_a_weak_model_is_ahead_on_many_records_and_few_events_are_named():
 
     x, y = records(20_000)
     assert is_ahead(scores((x + 3 * x.flip(0)) / 10, y))
-    assert "with an event are too few" in shortfall(scores(x[:12], y[:12]), 0.3, job_of())
+    assert "with an event are too few" in str(shortfall(scores(x[:12], y[:12]), 0.3, job_of()))
     y[:, 1] = 0
-    assert "0 held-out records or groups with" in shortfall(scores(x[:99], y[:99]), 0.0, job_of())
+    assert "0 held-out records or groups with" in str(
+        shortfall(scores(x[:99], y[:99]), 0.0, job_of())
+    )
 
 
 def test_a_scripts_outputs_and_targets_are_scored():

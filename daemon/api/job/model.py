@@ -32,6 +32,7 @@ from daemon.node import Node
 from daemon.results.contributions import record_for_export
 from daemon.results.stored_runs import StoredRuns
 from daemon.unused_bases import remove_unused_bases
+from gossipd.messages import Message
 from learner.metadata.checkpoint_facts import RECORDS
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
@@ -310,10 +311,10 @@ def _learner_errors() -> Iterator[None]:
     try:
         yield
     except NotTraining as error:
-        raise RpcError(Code.NOT_TRAINING, str(error)) from None
+        raise RpcError(Code.NOT_TRAINING, Message.of(error)) from None
     except (LearnerFailed, LearnerDied) as error:
         kind = error.kind if isinstance(error, LearnerFailed) else "died"
-        raise RpcError(Code.LEARNER_FAILED, str(error), cause=kind) from None
+        raise RpcError(Code.LEARNER_FAILED, Message.of(error), cause=kind) from None
 
 
 @contextlib.contextmanager

@@ -26,6 +26,7 @@ from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
+from gossipd.messages import Message, Remedy
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
 from learner.job.reading import job_from_table, job_from_toml
@@ -63,6 +64,8 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     that it `reads` besides installed software, and what this machine cannot keep it from
     (`not_prevented`).
 
+    `changed_keys`: the setting that each of the `changes` is about.
+
     `budget`: of a private job, what earlier runs and the owner's limit mean for it, or ''.
 
     `totals`: what a study's totals reveal, in sentences.
@@ -83,13 +86,15 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
     author = posted.brief()["author"]
+    changes = board.changes
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],
         "author_name": author and job.local.name_of(author),
-        "changes": board.changes,
+        "changes": None if changes is None else list(changes.values()),
+        "changed_keys": list(changes or ()),
         "code": await _code(job, posted.job, board.approved_job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
@@ -119,6 +124,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "unmeasured": [],
         "author_name": None,
         "changes": None,
+        "changed_keys": [],
         "budget": "",
         "totals": revealed(stored),
         "code": await _code(job, stored, None),
@@ -166,7 +172,10 @@ async def approve(
     all members count that are there at this peer's next sum."""
     job = _with_run(node, run) or job
     if (posted := job.posted) is None or posted.run != run:
-        message = f"{run!r} is not the network's job any more: look at gossipctl job show"
+        message = Message(
+            f"{run!r} is not the network's job any more: look at gossipctl job show",
+            page="The study has changed meanwhile. Reload the page, and read it again.",
+        )
         raise job_invalid(message)
     named = None if unseen else _named(job, members)
     if posted.job.privacy.secure_aggregation and not (job.board.unapproved or later):
@@ -178,7 +187,7 @@ async def approve(
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
     await job.spreader.approve(posted, later=later, members=named)
-    warning = "; ".join(unlimited(job) or ())
+    warning = str(unlimited(job) or "")
     return {"run": run, "approved": True} | ({"warning": warning} if warning else {})
 
 
@@ -189,7 +198,12 @@ def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
         return shown
     for peer in members:  # one that has gone away since it was shown may return
         if peer not in shown and job.local.overlay.members.get(peer) is None:
-            raise job_invalid(f"no member has the id {peer[:64]!r}: look at gossipctl members")
+            raise job_invalid(
+                Message(
+                    f"no member has the id {peer[:64]!r}: look at gossipctl members",
+                    page="The sites have changed meanwhile. Reload the page, and read it again.",
+                )
+            )
     return frozenset(members)
 
 
@@ -221,7 +235,7 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
     try:
         posted = await job.submit(settings)
     except (NotAnAuthor, JobRejected) as error:
-        raise refused(str(error)) from None
+        raise refused(Message.of(error)) from None
     note_run(job.config.peer_dir, settings.name, posted.run)
     answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
     if wire.reason:
@@ -242,11 +256,16 @@ def check_company(job: LocalJob, settings: Job) -> None:
     if (
         count := len(settings.study.expected or keeper.possible() | keeper.older())
     ) < LEAST_MEMBERS:
-        raise job_invalid(
+        message = Message(
             f"secure aggregation needs at least {LEAST_MEMBERS} members, and {count} can train now:"
-            " of two, each could subtract its own update from the sum. Invite more (gossipctl"
-            f" invite), or set training.min_peers = {LEAST_MEMBERS} or more to wait for them"
+            " of two, each could subtract its own update from the sum.",
+            Remedy(
+                f"Invite more (gossipctl invite), or set training.min_peers = {LEAST_MEMBERS} or"
+                " more to wait for them",
+                page="Invite more",
+            ),
         )
+        raise job_invalid(message)
 
 
 async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
@@ -291,7 +310,9 @@ async def _try(question: CheckCode, reach: Reach | None = None) -> None:
         try:
             await ask(question, reach=reach)
         except ProgramFailed as error:
-            message = "its code cannot be imported: " * (error.kind == DIED) + str(error)
+            message = str(error)
+            if error.kind == DIED:
+                message = f"its code cannot be imported: {message}"
             raise job_invalid(f"{message}; the job was not submitted", message) from None
 
 

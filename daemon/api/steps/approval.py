@@ -5,13 +5,11 @@ The functions take an answer of `job.show`.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 from daemon.advice import consent
 from daemon.page.steps.state import View
 from daemon.page.steps.uploads import without_paths
-from daemon.page.steps.wording import for_page
 from gossipd.printable import printable_answer, printable_lines
 from learner.metadata.answer import PLAIN
 
@@ -37,7 +35,7 @@ def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
     """Unless it `is_whole`, only the members are to be approved."""
     shown, code = printable_answer(answer), answer.get("code") if is_whole else None
     shown["private_data"] = without_paths(shown["private_data"])
-    parts = consent.terms(shown, neighbours, sys.maxsize) if is_whole else {}
+    parts = consent.terms(shown, neighbours, on_page=True) if is_whole else {}
     if sums := shown["sums"]:
         whom = sums["question"] or sums["whom"]
         parts["Secure aggregation"] = [*consent.on_sums(sums | {"whom": whom})]
@@ -46,7 +44,10 @@ def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
         "summary": [*_changes(shown), *_risks(shown)] if is_whole else [],
         "warnings": [*_warnings(shown)] if is_whole else [],
         "parts": [
-            {"title": title, "lines": [_line(label, text) for label, text in lines if text]}
+            {
+                "title": title,
+                "lines": [{"label": label, "text": text} for label, text in lines if text],
+            }
             for title, lines in parts.items()
             if lines
         ],
@@ -54,13 +55,8 @@ def view_of(answer: View, neighbours: int, *, is_whole: bool = True) -> View:
     }
 
 
-def _line(label: str, text: str) -> View:
-    """Other lines quote the author or members, who must not be able to hide a part of them."""
-    return {"label": label, "text": for_page(text) if label == "privacy" else text}
-
-
 def _changes(answer: View) -> Iterator[str]:
-    keys = {line.partition(": ")[0] for line in answer.get("changes") or ()}
+    keys = set(answer["changed_keys"]) if answer.get("changes") else set()
     study = answer["job"]["study"]
     if keys - OF_SITES - OF_REPEAT:
         yield "The plan differs from the one that you approved: see “Changed” below."

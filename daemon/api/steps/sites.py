@@ -21,20 +21,13 @@ from daemon.job.local_job import LocalJob
 from daemon.job.state.roster import Standing
 from daemon.node import Node
 from daemon.page.steps.state import View
-from daemon.page.steps.wording import for_page
+from daemon.page.steps.uploads import page_text
+from gossipd.messages import Message
 from learner.schema import as_table
 from overlay.addresses import is_address, is_loopback, joined_address, split_address
 
-HERE_ONLY = (
-    "This invitation works only on this computer. For a site elsewhere, press “New invitation”, and"
-    " enter the address at which it reaches this computer; your IT department knows it."
-)
 NO_PORT = (
     "gossipd was set to open no port here, so it has no address. Ask who runs it to change that."
-)
-HOME_ONLY = (
-    "This invitation works only inside your own network or VPN. For other sites, ask your IT"
-    " department to forward TCP port {port} to this machine, and enter the address that it names."
 )
 FIXED = "gossipd was started with the address {}. Enter that, or ask who runs it to change it."
 
@@ -53,11 +46,12 @@ async def invite(
         steps, table, made = node.steps, as_table(job.posted.job), await unused_invitations(node)
         address = steps.state.address if address is None else address.strip()
         wanted = [site] if site else [name for name in _uninvited(job) if name not in made]
-        wanted += [*made] * (address != steps.state.address)
+        if address != steps.state.address:
+            wanted += made
         node = await _reachable(node, address)
         for name in dict.fromkeys(wanted):
-            answer = await tickets.invite(node, site=name)
-            made[answer["site"]] = _invitation(node, answer, table)
+            answer, warnings = await tickets.make_ticket(node, site=name)
+            made[answer["site"]] = _invitation(answer, warnings, table)
             steps.change(invitations=dict(made))
         steps.change(address=address)
     return await state_of(node)
@@ -114,12 +108,9 @@ def _address(typed: str, port: int) -> str:
     raise wrong("address", f"Write a name or an IP address, as in study.example.org:{port}.")
 
 
-def _invitation(node: Node, answer: View, job: View) -> View:
-    port = split_address(node.overlay.address)[1]
-    warning = answer["warning"].replace(tickets.LOCAL_TICKET, HERE_ONLY)
-    warning = warning.replace(tickets.HOME_TICKET.format(port=port), HOME_ONLY.format(port=port))
+def _invitation(answer: View, warnings: list[Message], job: View) -> View:
     kept = {key: answer[key] for key in ("site", "ticket", "expires_at")}
-    return kept | {"text": mail(answer, job), "warning": for_page(warning)}
+    return kept | {"text": mail(answer, job), "warning": "\n".join(map(page_text, warnings))}
 
 
 @method("steps.begin", on_page=True)

@@ -5,13 +5,13 @@ Only `steps.state` has rows and tickets, so a read-only client cannot call it.
 
 from __future__ import annotations
 
-import re
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from daemon.advice import consent, roster, secure_sums
-from daemon.advice.headline import Headline, headline
+from daemon.advice.finding import Headline
+from daemon.advice.headline import headline
 from daemon.api.job.posting import show
 from daemon.api.steps.approval import view_of
 from daemon.config.settings import DEFAULT_PORT
@@ -23,8 +23,9 @@ from daemon.node import Node
 from daemon.page.steps import doubts
 from daemon.page.steps.answer import beside_answer
 from daemon.page.steps.state import Chosen, View
-from daemon.page.steps.wording import OPTIONS, for_page
+from daemon.page.steps.uploads import page_text, without_paths
 from daemon.study.extension import study_run
+from gossipd.messages import Message
 from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, path_of
 from learner.job.settings import Job
@@ -40,14 +41,26 @@ OWN_TURN = {
     "columns": "Check what the study will use of your data.",
     "study": "Describe the study, and name its sites.",
 }
-# Where `roster.REMEDIES` has a command.
-REMEDIES = roster.REMEDIES | {
-    Standing.NOT_INVITED: "{site} needs an invitation from the founder.",
-    Standing.NOT_JOINED: "{site} has not finished the steps in its invitation yet.",
-    Standing.TWICE: "Two machines stand for {site}; the founder has to revoke one.",
-    Standing.NOT_APPROVED: "Ask {site} to open its page and approve the study.",
-    Standing.MISFIT: "{site} sees on its page what to correct.",
+# What the form's options mean.
+OPTIONS = {
+    "protection": "Records never leave a site, but what a model learns from them does. With three"
+    " or more sites, tick secure aggregation; it hides much only from five on. Differential"
+    " privacy also protects a published model, but costs accuracy, the joint evaluation and the"
+    " statistics."
+    " With neither, the sites have to trust each other.",
+    "secure_aggregation": "The sites see only the sum of all updates, not what a single site has"
+    " learned. It needs 3 to 16 sites, and all must be there while the model trains.",
+    "epsilon": "Noise limits what the model can reveal about one record. A smaller ε protects more"
+    " and needs more records; 1 to 8 are usual. The study then has no joint evaluation and no"
+    " statistics. ε does not cover the rounded figures of your columns, which all sites read.",
+    "statistics": "Adds Table 1, a regression and, for a time to an event, survival curves. They"
+    " are computed from totals, which all sites see.",
+    "pretrained": "Pictures and free text are read by a pretrained model, which is downloaded once."
+    " That needs far fewer records.",
+    "address": "The name or IP address at which the other sites reach this machine; your IT"
+    " department knows it. Leave it empty if all sites are in one network or VPN.",
 }
+# Remedies for the owner who can invite the sites.
 OF_ISSUER = {
     Standing.NOT_INVITED: "Make an invitation for each site that has none.",
     Standing.NOT_JOINED: "Send each site its invitation. It joins once it has chosen its data.",
@@ -68,19 +81,23 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
     study = study_run(job)
     of_totals = study.stage().waits_for if study and step == "train" else ()
     may_post = is_author and posted is not None and not job.board.unapproved
+    top = _headline(node, job, step)
+    message = top.message.for_page()
     return {
         "step": step,
         "role": "" if step == "start" else "founder" if is_author else "partner",
         "busy": node.steps.busy,
         "revision": state.revision,
-        **asdict(_headline(node, job, step)),
+        "tone": top.tone,
+        "sentence": without_paths(message.text),
+        "advice": without_paths(message.advice),
         "study": study_of(posted.job) if posted else invited and invited.study,
         "site": invited.site if invited else job.local.sites.of(me),
         "sites": [
             {
                 "name": site.name,
                 "state": str(site.state),
-                "detail": for_page(site.detail),
+                "detail": page_text(site.detail),
                 "is_own": site.peer == me,
                 "expected": site.expected,
             }
@@ -135,32 +152,44 @@ def _step(node: Node, job: LocalJob) -> str:
 
 
 def _headline(node: Node, job: LocalJob, step: str) -> Headline:
+    """Return the job's headline, or what the page says in its place at this step."""
     state = job.local.progress.state
     if step in OWN_TURN:
-        return Headline("quiet", OWN_TURN[step])
+        return Headline("quiet", Message(OWN_TURN[step]))
     if step == "approve":
-        return Headline("attention", "The study waits for your approval.", _why_again(job))
+        return Headline("attention", Message("The study waits for your approval.", _why_again(job)))
     own = [site.state for site in job.local.progress.roster if site.peer == node.overlay.my_id]
     if state == "stopped" and own == [Standing.NOT_APPROVED] and job.board.approval.run == job.run:
-        return Headline("quiet", "You have approved the study.")  # its session has yet to notice
-    found, awaited = headline(node, job), roster.awaited_sites(job)
-    if job.posted is None and found.tone == "quiet":
-        return Headline("quiet", "This site waits for the study to arrive from the others.")
-    if step == "answer" and found.tone == "quiet" and not state.startswith("finished"):
-        return Headline("good", "The study is finished.")  # its learner is loading again
-    is_idle = found.tone == "quiet" and state not in ("paused", "stopped")
-    if step == "wait" and awaited and (is_idle or found.sentence == awaited[0]):
-        remedies = REMEDIES | (OF_ISSUER if node.registrar and node.credentials.may_enrol else {})
-        absent = missing(job.local.progress.roster)
-        if not (others := [site for site in absent if site.peer != node.overlay.my_id]):
-            detail = for_page(absent[0].detail) if absent else ""
-            return Headline("quiet", "Your site is not ready yet.", detail)
-        sites = [site for site in others if site.state in remedies]
-        advice = remedies[sites[0].state].format(site=sites[0].name) if sites else ""
-        whom = in_words(others, with_states=False)
-        return Headline("quiet", f"The study waits for {whom}.", advice)
-    texts = for_page(found.sentence), for_page(found.advice, may_be_empty=True)
-    return Headline(found.tone, *(re.sub(r"\bpeer(?=s?\b)", "site", text) for text in texts))
+        # The supervisor has yet to notice.
+        return Headline("quiet", Message("You have approved the study."))
+    usual = headline(node, job)
+    if job.posted is None and usual.tone == "quiet":
+        return Headline(
+            "quiet", Message("This site waits for the study to arrive from the others.")
+        )
+    if step == "answer" and usual.tone == "quiet" and not state.startswith("finished"):
+        return Headline("good", Message("The study is finished."))  # its learner is loading again
+    is_idle = usual.tone == "quiet" and state not in ("paused", "stopped")
+    awaited = roster.awaited_sites(job)
+    if step == "wait" and awaited and (is_idle or usual.message == awaited):
+        return Headline("quiet", _awaited(node, job))
+    return usual
+
+
+def _awaited(node: Node, job: LocalJob) -> Message:
+    """Name the sites for which the study waits. The page lists their states below."""
+    absent = missing(job.local.progress.roster)
+    others = [site for site in absent if site.peer != node.overlay.my_id]
+    if not others:
+        return Message("Your site is not ready yet.", page_text(absent[0].detail))
+    sentence = f"The study waits for {in_words(others, with_states=False)}."
+    may_invite = node.registrar and node.credentials.may_enrol
+    for site in others:
+        if may_invite and site.state in OF_ISSUER:
+            return Message(sentence, OF_ISSUER[site.state])
+        if remedy := roster.remedy_for(site):
+            return Message(sentence, remedy)
+    return Message(sentence)
 
 
 def _why_again(job: LocalJob) -> str:
@@ -170,9 +199,9 @@ def _why_again(job: LocalJob) -> str:
             "Sites have joined or left since you last agreed. With secure aggregation, each site"
             " confirms among whom its updates are hidden."
         )
-    return "The study is repeated or changed, so you are asked again." * bool(
-        job.board.approval.run
-    )
+    if job.board.approval.run:
+        return "The study is repeated or changed, so you are asked again."
+    return ""
 
 
 def study_of(job: Job) -> View:
@@ -254,6 +283,6 @@ async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[st
     if not answer["unapproved"]:
         answer["changes"] = None
     return view_of(answer, len(node.overlay.links), is_whole=is_whole) | {
-        "later": f"Also approve {consent.LATER_VERSIONS}" * is_whole,
+        "later": f"Also approve {consent.LATER_VERSIONS}" if is_whole else "",
         "params": {"run": answer["run"], **consent.what_was_read(answer)},
     }

@@ -62,10 +62,12 @@ def errors_at(field: str) -> Iterator[None]:
         raise wrong(message.field or field, page_text(message)) from None
     except RpcError as error:
         text = page_text(Message.of(error))
-        raise RpcError(error.code, text, **{"field": field, **error.data}) from None
+        data = {"field": field, **error.data}
+        data.pop("page", None)  # the text is the page's already
+        raise RpcError(error.code, text, **data) from None
     except OSError as error:
-        message = f"This step cannot be stored: {error.strerror or error}. Check the disk."
-        raise RpcError(Code.STORE_FAILED, message) from None
+        text = f"This step cannot be stored: {error.strerror or error}. Check the disk."
+        raise RpcError(Code.STORE_FAILED, text) from None
 
 
 @asynccontextmanager
@@ -94,7 +96,7 @@ async def working(node: Node, doing: str, field: str = "") -> AsyncIterator[None
 async def look(question: Question[Answer]) -> Answer:
     """Ask a child process about data. Raises RpcError, ProgramFailed, OSError."""
     if lacks_torch():
-        raise wrong("upload", NO_TORCH)
+        raise wrong("upload", page_text(NO_TORCH))
     return await ask(question)
 
 

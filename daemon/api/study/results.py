@@ -15,6 +15,7 @@ from daemon.results.stored_runs import StoredRuns
 from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
 from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer
+from gossipd.messages import Message
 from learner.metadata.in_short import InShort, of_one_site, of_study, question
 from learner.schema import as_table
 
@@ -46,11 +47,16 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         stage = Stage("done")
     else:
         await StoredRuns(job).check(run)
-        stage = Stage("none", "this run has ended without an answer at this site")
+        stage = Stage("none", Message("this run has ended without an answer at this site"))
     empty: dict[str, Any] = {"records": None, "sites": [], "evaluation": None, "regression": []}
-    about = {"run": run, "waits_for": list(stage.waits_for)}
+    about = {
+        "state": stage.state,
+        "reason": str(stage.reason),
+        "waits_for": list(stage.waits_for),
+        "run": run,
+    }
     short = await _in_short(job, study, run, answer)
-    return empty | answer | asdict(stage) | about | {"in_short": short}
+    return empty | answer | about | {"in_short": short}
 
 
 async def _in_short(
@@ -97,7 +103,7 @@ async def total(
             raise refused(str(error)) from None
         sites = list(study.group.sites)
         return {"total": base64.b64encode(found).decode(), "run": study.run, "sites": sites}
-    return {"total": None, "reason": job.obstacle or _of_script(job).stage().reason}
+    return {"total": None, "reason": job.obstacle or str(_of_script(job).stage().reason)}
 
 
 @method("job.end_totals")

@@ -23,6 +23,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
 from daemon.study.extension import study_run
+from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
 from learner.job.settings import Job
@@ -34,7 +35,13 @@ NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
     " continue: leave --continue out"
 )
-HAS_BEGUN = "the study has begun; to train it anew: gossipctl job repeat --without NAME"
+HAS_BEGUN = Message(
+    "the study has begun",
+    Remedy(
+        "to train it anew: gossipctl job repeat --without NAME",
+        page="to train it anew, repeat the study",
+    ),
+)
 
 
 @method("job.begin")
@@ -54,7 +61,11 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
         raise refused(HAS_BEGUN)
     names = _on_roster(without, study) if without else [s.name for s in missing(progress.roster)]
     if not set(names) - set(study.without):
-        raise refused("the study does not wait for these sites; see: gossipctl status")
+        raise refused(
+            Message(
+                "the study does not wait for these sites", Remedy("see: gossipctl status", page="")
+            )
+        )
     left_out = tuple(site for site in study.sites if site in (*names, *study.without))
     changed = _for_sites(settings, replace(study, without=left_out))
     loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
@@ -106,11 +117,16 @@ async def repeat(
 def _posted(job: LocalJob) -> PostedJob:
     """The current job. Raises RpcError unless this peer's owner may post it as its own."""
     if (posted := job.posted) is None:
-        raise job_invalid("there is no job yet; submit one with: gossipctl job submit job.toml")
+        submit = Remedy("submit one with: gossipctl job submit job.toml", page="begin a study")
+        raise job_invalid(Message("there is no job yet", submit))
     if posted.refused:
         raise refused(posted.refused)
     if reason := job.board.unapproved:
-        raise refused(f"{reason}; first look at it and approve it: gossipctl job approve")
+        approve = Remedy(
+            "first look at it and approve it: gossipctl job approve",
+            page="first look at it and approve it",
+        )
+        raise refused(Message(reason, approve))
     return posted
 
 
@@ -127,10 +143,13 @@ def _for_sites(job: Job, study: Study) -> Job:
     """The job with another roster. Raises RpcError if that is too short, or too long."""
     count, before = len(study.expected), len(job.study.expected)
     if count < (least := fewest_sites(job) if before > 1 else 1):
-        raise refused(
-            f"the job needs at least {least} sites, and {count} would be left. Invite another one"
-            " (gossipctl invite --site NAME), or change the job and submit it again"
+        too_few = f"needs at least {least} sites, and {count} would be left."
+        remedy = Remedy(
+            "Invite another one (gossipctl invite --site NAME), or change the job and submit it"
+            " again",
+            page="Keep more sites, or invite another one",
         )
+        raise refused(Message(f"the job {too_few}", remedy, page=f"the study {too_few}"))
     if problems := check_study(study, "job"):
         raise job_invalid(str(problems[0]))
     wanted = job.training.min_peers

@@ -25,6 +25,7 @@ from daemon.job.bases.pieces import COMING
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, BaseError, megabytes
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 
 NEIGHBOURS_S = 15.0
 MACHINE_AGAIN_S, HUB_AGAIN_S = 30.0, 300.0  # the look on this machine may hash gigabytes
@@ -38,8 +39,7 @@ class Arrival:
     """All jobs with this base share it; they hold `lock` during an attempt.
 
     `source` is where bytes come from now, or where the whole base came from; `received` counts
-    them. `problem` says why none come ("what was found; remedy"), and `needs_owner` that
-    waiting will not help."""
+    them. `problem` says why none come, and `needs_owner` that waiting will not help."""
 
     def __init__(self, base: Base, folder: Path) -> None:
         """`folder`: the peer's directory of bases."""
@@ -48,7 +48,7 @@ class Arrival:
         self.neighbours = FromNeighbours(base, storage.partial_of(folder, base))
         self.is_whole = False
         self.source, self.received = "", 0
-        self.problem, self.needs_owner = "", False
+        self.problem, self.needs_owner = NO_MESSAGE, False
         self._marks: deque[tuple[float, int]] = deque()  # times, and `received` then
         self._given_at = trio.current_time()  # when a neighbour last gave or promised something
         self._machine_at = self._hub_at = -math.inf
@@ -75,16 +75,16 @@ class Arrival:
         """Try the sources that are due, with the neighbours and the settings of one job. `is_own`:
         this peer has submitted it, and so does not wait for neighbours."""
         if config.learner.enabled and (lack := libraries.lacking(self.base)):
-            self.problem, self.needs_owner = lack, True
+            self.problem, self.needs_owner = Message(lack), True
             return
         try:
             if await self._from_machine(config) or await self._from_others(local, config, is_own):
                 for leftover in (storage.partial_of, cache_of):
                     path = leftover(self._folder, self.base)
                     await trio.to_thread.run_sync(shutil.rmtree, path, True)
-                self.is_whole, self.received, self.problem = True, self.base.size, ""
+                self.is_whole, self.received, self.problem = True, self.base.size, NO_MESSAGE
             if self.needs_owner:
-                self.problem, self.needs_owner = "", False
+                self.problem, self.needs_owner = NO_MESSAGE, False
         except OSError as error:
             self.problem, self.needs_owner = self._of_disk(error), True
         finally:
@@ -131,7 +131,7 @@ class Arrival:
         self.source, self.received = "", neighbours.received
         self._marks.clear()
         if COMING in neighbours.answers.values():
-            self._given_at, self.problem = trio.current_time(), ""
+            self._given_at, self.problem = trio.current_time(), NO_MESSAGE
         if not is_own and trio.current_time() < self._given_at + NEIGHBOURS_S:
             return False
         return await self._from_last_source(local, config)
@@ -158,7 +158,12 @@ class Arrival:
         now, marks = trio.current_time(), self._marks
         if source != self.source or received < self.received:
             marks.clear()
-        self.source, self.received, self.problem, self.needs_owner = source, received, "", False
+        self.source, self.received, self.problem, self.needs_owner = (
+            source,
+            received,
+            NO_MESSAGE,
+            False,
+        )
         marks.append((now, received))
         while len(marks) > 2 and marks[0][0] < now - SPEED_S:
             marks.popleft()
@@ -167,21 +172,26 @@ class Arrival:
         if needed and shutil.disk_usage(self._folder).free < needed + SPARE_BYTES:
             raise OSError(errno.ENOSPC, "")
 
-    def _of_disk(self, error: OSError) -> str:
+    def _of_disk(self, error: OSError) -> Message:
         base = f"the base {self.base.name} ({megabytes(self.base.size)})"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            return (
-                f"the disk of {self._folder} is too full for {base}; free some space (gossipctl"
-                " model list, model delete), and the download goes on"
+            return Message(
+                f"the disk of {self._folder} is too full for {base}",
+                Remedy(
+                    "free some space (gossipctl model list, model delete), and the download goes"
+                    " on",
+                    page="free some space, and the download goes on",
+                ),
             )
-        return f"{base} cannot be stored: {error}; let gossipd write to {self._folder}"
+        return Message(f"{base} cannot be stored: {error}", f"let gossipd write to {self._folder}")
 
-    def _no_source(self, local: LocalPeer, config: Config) -> str:
+    def _no_source(self, local: LocalPeer, config: Config) -> Message:
         answers = sorted(
             f"{local.name_of(peer)}: {why}" for peer, why in self.neighbours.answers.items()
         )
-        more = [f"and {len(answers) - NAMED} more"] * (len(answers) > NAMED)
-        asked = ", ".join(answers[:NAMED] + more) or "there is none"
+        if len(answers) > NAMED:
+            answers[NAMED:] = [f"and {len(answers) - NAMED} more"]
+        asked = ", ".join(answers) or "there is none"
         if not self.base.revision:
             of_hub = "it is not from a hub"
         elif not config.bases.hub:
@@ -189,14 +199,21 @@ class Arrival:
         else:
             of_hub = f"its download failed ({self._of_hub})"
         if self.base.gated:
-            found = f"the base {self.base.name} is gated, so no peer passes it on, and {of_hub}"
-            user = " as the user that runs gossipd" * bool(self.base.revision)
-            return (
-                f"{found.replace(';', ',')}; {self.base.way_through_gate}{user}, or name the folder"
-                f" of your own copy in bases.folders in {config.file}"
+            way = self.base.way_through_gate
+            if self.base.revision:
+                way += " as the user that runs gossipd"
+            return Message(
+                f"the base {self.base.name} is gated, so no peer passes it on, and {of_hub}",
+                Remedy(
+                    f"{way}, or name the folder of your own copy in bases.folders in {config.file}",
+                    page=f"{ASK_OPERATOR} to get access to it",
+                ),
             )
-        found = f"no neighbour gives the base {self.base.name} ({asked}), and {of_hub}"
-        return (
-            f"{found.replace(';', ',')}; wait for a peer that has it, or copy its files here and"
-            f" name their folder in bases.folders in {config.file}"
+        return Message(
+            f"no neighbour gives the base {self.base.name} ({asked}), and {of_hub}",
+            Remedy(
+                "wait for a peer that has it, or copy its files here and name their folder in"
+                f" bases.folders in {config.file}",
+                page=f"wait for a site that has it, or {ASK_OPERATOR} to copy it here",
+            ),
         )

@@ -23,6 +23,7 @@ from daemon.job.posting.board import JobBoard
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, BaseError, megabytes
+from gossipd.messages import Message
 from learner.job import reasons
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
@@ -71,7 +72,7 @@ class JobBase:
 
     # Getting it.
 
-    def obstacle(self) -> tuple[str, str, str] | None:
+    def obstacle(self) -> tuple[str, Message | str, str] | None:
         """The state, the reason and the reason for others while the base is not here."""
         if (base := self.base) is None:
             return None
@@ -123,7 +124,7 @@ class JobBase:
                 local.report("base.ready", {**about, "source": arrival.source, "seconds": seconds})
                 return
             if arrival.problem and not had_problem:
-                local.report("base.missing", {**about, "reason": arrival.problem})
+                local.report("base.missing", {**about, "reason": str(arrival.problem)})
             had_problem = bool(arrival.problem)
             await trio.sleep(RETRY_S)
 
@@ -139,7 +140,7 @@ class JobBase:
             "received_bytes": arrival.received,
             "source": arrival.source,
             "left_s": arrival.left_s,
-            "problem": arrival.problem,
+            "problem": str(arrival.problem),
             "refused": sorted(map(self._local.name_of, arrival.neighbours.refused)),
         }
 

@@ -14,6 +14,7 @@ from collections import deque
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.progress import Standing
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Job
 from learner.metadata.constant_answer import DEAD, FAR, is_ahead, is_unclear, shortfall
 from learner.protocol.messages import Scores
@@ -26,11 +27,12 @@ LOSSES = 5  # rounds whose training losses are averaged
 
 
 class ConstantAnswer:
-    """The evaluations of one run. `shortfall` is what the owner is told, or ''."""
+    """The evaluations of one run. `shortfall` is what the owner is told, if anything."""
 
     def __init__(self, job: Job, *, has_held_out: bool) -> None:
         self.standing: Standing = "not yet" if has_held_out else ""
-        self.shortfall, self.is_harmed = "", False
+        self.shortfall = NO_MESSAGE
+        self.is_harmed = False
         self.scores: Scores | None = None  # of the last evaluation
         self._job = job
         training = job.training
@@ -58,11 +60,12 @@ class ConstantAnswer:
         return Verdict() if scores is None else self._judge(scores, is_due=True)
 
     def _judge(self, scores: Scores, *, is_due: bool) -> Verdict:
-        self.standing, self.shortfall = "ahead" if is_ahead(scores) else "not yet", ""
+        self.standing = "ahead" if is_ahead(scores) else "not yet"
+        self.shortfall = NO_MESSAGE
         if is_due and not is_ahead(scores):
             loss = statistics.fmean(self._losses) if self._losses else None
             self.standing = "unclear" if is_unclear(scores) else "behind"
             cost = min(self._costs, default=0)
             self.shortfall = shortfall(scores, loss, self._job, mixing_cost=cost)
             self.is_harmed = scores.dead >= DEAD or cost > FAR
-        return Verdict({NO_BETTER: self.shortfall if self.standing == "behind" else ""})
+        return Verdict({NO_BETTER: self.shortfall if self.standing == "behind" else NO_MESSAGE})

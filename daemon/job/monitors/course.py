@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE, Message
 from learner.metadata.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
@@ -63,7 +64,7 @@ class Course:
             self._earlier += 1
         self._last.append(seen)
         if len(self._last) < WINDOW or (not chosen_on and self._earlier < WINDOW):
-            return Verdict({WORSE: ""})
+            return Verdict({WORSE: NO_MESSAGE})
         now = _Seen(
             self._last[WINDOW // 2].round,
             statistics.fmean(one.choosing for one in self._last),
@@ -73,8 +74,8 @@ class Course:
             self._best = now
         return Verdict({WORSE: self._fall(now.reporting, reporting)})
 
-    def _fall(self, now: float, reporting: Mapping[str, float | None]) -> str:
-        """What is worse than before, or ''."""
+    def _fall(self, now: float, reporting: Mapping[str, float | None]) -> Message:
+        """What is worse than before, if anything."""
         before, then = self._best.reporting, f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
             then += ", the best on these records"
@@ -83,15 +84,17 @@ class Course:
         records = "half of the held-out records" if self._chosen_on == OTHER else "held-out records"
         if reporting.get("accuracy") is None:
             if before - now <= abs(before) * LEAST_RISE:
-                return ""
+                return NO_MESSAGE
             then = then.format(f"{-before:.3g}")
-            return f"the last model's loss on {records} has risen to {-now:.3g}; {then}"
+            return Message(f"the last model's loss on {records} has risen to {-now:.3g}", then)
         between, count = (before + now) / 2, reporting.get("groups") or self._samples
         error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
         if before - now <= max(LEAST_FALL, ERRORS * error):
-            return ""
+            return NO_MESSAGE
         then = then.format(f"{100 * before:.1f} %")
-        return f"the last model's accuracy on {records} has fallen to {100 * now:.1f} %; {then}"
+        return Message(
+            f"the last model's accuracy on {records} has fallen to {100 * now:.1f} %", then
+        )
 
 
 def _value(figures: Mapping[str, float | None]) -> float:

@@ -78,7 +78,7 @@ class Patience:
         if choosing.get(self._choice.name, 0.0) is None:
             return f"the records that choose have no {self._choice.name}"
         groups = int(choosing["groups"] or 0)
-        return why_withheld(self._choice.name, self._local.least_records, groups)
+        return str(why_withheld(self._choice.name, self._local.least_records, groups))
 
 
 class EarlyEnd:

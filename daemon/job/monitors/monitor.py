@@ -7,14 +7,15 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import Message
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
     """What a monitor concludes from the rounds so far."""
 
-    # By kind. An empty text ends a warning; a kind that is left out stays as it is.
-    warnings: Mapping[str, str] = field(default_factory=dict)
+    # By kind. An empty message ends a warning; a kind that is left out stays as it is.
+    warnings: Mapping[str, Message] = field(default_factory=dict)
     stop: bool = False  # this peer trains no further round
 
 

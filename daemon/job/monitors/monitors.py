@@ -17,6 +17,7 @@ from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
 from learner.job.settings import Job
 from learner.protocol.messages import Configured, Scores
@@ -36,12 +37,12 @@ class Monitors:
         job: Job,
         ready: Configured,
         history: Sequence[RoundResult],
-        privacy_warning: Callable[[], str],
+        privacy_warning: Callable[[], Message],
     ) -> None:
         """`history`: the run's last stored rounds, oldest first."""
         self._local, self._privacy_warning = local, privacy_warning
         self._trains_script = job.trains_script
-        self._warnings: dict[str, str] = {}  # by kind
+        self._warnings: dict[str, Message] = {}  # by kind
         self.stop = False  # whether a monitor has ended the training
         self._pace = Pace(
             job, ready.message_bytes, local.progress.author, has_partners=local.others() > 0
@@ -95,7 +96,7 @@ class Monitors:
 
     # Warnings that do not come from a round's result. The status has them after the next round.
 
-    def warn(self, kind: str, reason: str) -> bool:
+    def warn(self, kind: str, reason: Message) -> bool:
         """Set a warning, and report it if its text is new. Returns whether it is."""
         if self._warnings.get(kind) == reason:
             return False
@@ -120,9 +121,9 @@ class Monitors:
         return self._pace.alone_rounds
 
     @property
-    def alone_warning(self) -> str:
-        """Why this peer is alone, '' if it is not."""
-        return self._warnings.get(ALONE, "")
+    def alone_warning(self) -> Message:
+        """Why this peer is alone, empty if it is not."""
+        return self._warnings.get(ALONE, NO_MESSAGE)
 
     def forget_rounds_alone(self) -> None:
         """The end of the run has shown that the other peers were there."""
@@ -134,14 +135,14 @@ class Monitors:
         self.end_warning(ALONE)
         self._show()
 
-    def _report(self, kind: str, reason: str, number: int) -> None:
-        self._local.report("train.warning", {"kind": kind, "round": number, "reason": reason})
+    def _report(self, kind: str, reason: Message, number: int) -> None:
+        self._local.report("train.warning", {"kind": kind, "round": number, "reason": str(reason)})
 
     def _show(self) -> None:
         progress = self._local.progress
-        progress.worse = self._warnings.get(WORSE, "")
+        progress.worse = self._warnings.get(WORSE, NO_MESSAGE)
         progress.standing, progress.shortfall = self._constant.standing, self._constant.shortfall
-        first = [self._privacy_warning(), self._warnings.get(NO_BETTER, ""), progress.worse]
+        first = [self._privacy_warning(), self._warnings.get(NO_BETTER, NO_MESSAGE), progress.worse]
         others = [text for kind, text in self._warnings.items() if kind not in (NO_BETTER, WORSE)]
         progress.warnings = [*filter(None, [*first, *others])]
         progress.is_harmed = self._constant.is_harmed

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.pace import MOST_SCALE
 from learner.job.settings import Job
 
@@ -28,6 +29,7 @@ REMEMBERED_ROUNDS = 1000
 LATE_SHARE, LATE_S = 0.5, 2.0
 
 ALONE, LINE, WORK, FEW_STEPS = "alone", "slow line", "slow work", "few steps"
+TELL_FOUNDER = "Tell the founder, who can change how the study trains"
 
 
 @dataclass(slots=True)
@@ -56,7 +58,7 @@ class Pace:
         if result.is_restored:  # the times of the neighbours and the exchanges are not stored
             if result.exchanged:  # it took all rounds since the previous exchange
                 self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
-            return Verdict({ALONE: self._alone_reason(result) if self.is_alone else ""})
+            return Verdict({ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE})
         local_s, early_s = result.local_s or 0.0, result.early_s
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
         # Local work delays a round by at most its own duration; the connection causes the rest.
@@ -65,13 +67,15 @@ class Pace:
         is_capped = (result.step_scale or 0.0) >= MOST_SCALE
         self._capped_rounds = self._capped_rounds + 1 if is_capped else 0
         reasons = {
-            ALONE: self._alone_reason(result) if self.is_alone else "",
+            ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE,
             LINE: self._line_reason(result),
-            WORK: self._work_reason(local_s, early_s) if self._late_rounds >= LATE_ROUNDS else "",
+            WORK: self._work_reason(local_s, early_s)
+            if self._late_rounds >= LATE_ROUNDS
+            else NO_MESSAGE,
         }
         if self.job.training.round_s:
             is_due = self._capped_rounds >= LATE_ROUNDS
-            reasons[FEW_STEPS] = self._steps_reason(result) if is_due else ""
+            reasons[FEW_STEPS] = self._steps_reason(result) if is_due else NO_MESSAGE
         return Verdict(reasons)
 
     def _count_alone(self, result: RoundResult) -> None:
@@ -96,24 +100,37 @@ class Pace:
             return "robust rules"
         return "gossip.fragments" if self._has_fragments else self.job.algorithm.name
 
-    def _alone_reason(self, result: RoundResult) -> str:
-        text = f"ALONE: the last {self.alone_rounds} rounds mixed with no other peer"
-        neighbours, slow = result.neighbours, result.slow
-        if neighbours == 0:
-            return f"{text}; no neighbour trains this job: see gossipctl members and train status"
-        if slow and slow == neighbours and not self.job.exchanges_over_rounds:
-            remedy = "more gossip.fragments" if self._has_fragments else "dpsgd or qg-dsgdm"
-            return (
-                f"{text}; the connections to all neighbours are too slow for a round, and"
-                f" {self._obstacle} cannot exchange over several rounds: use {remedy}, more"
-                " training.local_steps, or a smaller model"
+    def _alone_reason(self, result: RoundResult) -> Message:
+        if result.neighbours == 0:
+            remedy = Remedy(
+                "no neighbour trains this job: see gossipctl members and train status",
+                page="no other site in reach trains: see the members under Operations",
             )
-        return f"{text}; their models do not arrive: see gossipctl events, and check the network"
+        elif (
+            result.slow and result.slow == result.neighbours and not self.job.exchanges_over_rounds
+        ):
+            cause = "the connections to all neighbours are too slow for a round"
+            change = "more gossip.fragments" if self._has_fragments else "dpsgd or qg-dsgdm"
+            remedy = Remedy(
+                f"{cause}, and {self._obstacle} cannot exchange over several rounds: use {change},"
+                " more training.local_steps, or a smaller model",
+                page=f"{cause}. {TELL_FOUNDER}",
+            )
+        else:
+            remedy = Remedy(
+                "their models do not arrive: see gossipctl events, and check the network",
+                page="their models do not arrive: check the network",
+            )
+        return Message(
+            f"ALONE: the last {self.alone_rounds} rounds mixed with no other peer",
+            remedy,
+            page=f"the last {self.alone_rounds} rounds mixed with no other site",
+        )
 
-    def _line_reason(self, result: RoundResult) -> str:
+    def _line_reason(self, result: RoundResult) -> Message:
         slow, neighbours, exchange_s = result.slow or 0, result.neighbours or 0, result.exchange_s
         if not slow or 2 * slow <= neighbours:
-            return ""
+            return NO_MESSAGE
         duration = f" takes {exchange_s:.0f} s" if exchange_s else " takes longer than a round"
         effect = (
             "it exchanges with one neighbour at a time, over several rounds"
@@ -121,26 +138,39 @@ class Pace:
             else f"with {self._obstacle} it does not mix with them"
         )
         remedy = " more gossip.fragments," if self._has_fragments else ""
-        return (
+        return Message(
             f"the connection to {slow} of {neighbours} neighbours is too slow for a round: a"
-            f" message of {self.message_bytes / 1e6:.1f} MB{duration}; {effect}."
-            f" {self._use}{remedy} more training.local_steps per round, or a smaller model"
+            f" message of {self.message_bytes / 1e6:.1f} MB{duration}",
+            Remedy(
+                f"{effect}. {self._use}{remedy} more training.local_steps per round, or a smaller"
+                " model",
+                page=TELL_FOUNDER,
+            ),
         )
 
-    def _work_reason(self, local_s: float, early_s: float) -> str:
+    def _work_reason(self, local_s: float, early_s: float) -> Message:
         remedy = 'fewer training.local_steps, a smaller model, or training.mode = "async"'
         if self.job.privacy.secure_aggregation:  # it refuses the async mode
             remedy = "fewer training.local_steps, a smaller model, or training.round_s"
         if self.job.training.round_s:  # a single step takes longer
             remedy = "a longer training.round_s, or a smaller training.batch_size"
-        return (
-            f"the neighbours wait for this peer: its local work takes {local_s:.1f} s, and they"
-            f" finished theirs {early_s:.1f} s earlier. {self._use} {remedy}"
+        times = (
+            f"its local work takes {local_s:.1f} s, and they finished theirs {early_s:.1f} s"
+            " earlier"
+        )
+        return Message(
+            f"the neighbours wait for this peer: {times}.",
+            Remedy(f"{self._use} {remedy}", page=TELL_FOUNDER),
+            page=f"the others wait for this site: {times}.",
         )
 
-    def _steps_reason(self, result: RoundResult) -> str:
-        return (
-            "this peer's records count less than those of others: it manages too few steps in a"
-            f" round ({result.steps}) to scale them to the common {result.effective_steps}."
-            f" {self._use} fixed training.local_steps in place of training.round_s"
+    def _steps_reason(self, result: RoundResult) -> Message:
+        problem = Message(
+            "records count less than those of others: it manages too few steps in a round"
+            f" ({result.steps}) to scale them to the common {result.effective_steps}.",
+            Remedy(
+                f"{self._use} fixed training.local_steps in place of training.round_s",
+                page=TELL_FOUNDER,
+            ),
         )
+        return problem.prefixed("this peer's ", page="this site's ")

@@ -40,6 +40,7 @@ from typing import Any
 
 from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
 from gossipd.bases.pin import megabytes
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.data_sources import OWN, is_public
 from learner.job.reading import job_from_json
 from learner.job.reasons import CODE, LARGE_BASE, PRIVACY, UNMASKED
@@ -50,34 +51,19 @@ from overlay.identity.certificates import read_chain
 
 CODE_KEYS = ("model.code", "model.attached")  # not shown as settings: owners read the code
 MAX_SHOWN = 60  # characters of a setting
-BRINGS_CODE = (
-    "the job brings code along ({name}), which this peer's owner refuses (learner.code in {file})"
-)
-TOO_LARGE = (
-    "the job's base {name} has {size}, and this peer's owner allows {limit:g} GB; to take part,"
-    " raise bases.max_gb in {file}"
-)
 BASE_KEY_PREFIX = "model.pinned."  # of the settings that identify the base's files
-NOT_PRIVATE = (
-    "the job has no privacy, which this peer's owner requires (privacy.require in {file}); submit"
-    ' one with privacy.mechanism = "records"'
-)
-NOT_MASKED = (
-    "the job has no secure aggregation, which this peer's owner requires"
-    " (privacy.secure_aggregation in {file}); submit one with privacy.secure_aggregation = true"
-)
 
 
 @dataclass(frozen=True)
 class PostedJob:
     """A job of the network. `text` is its JSON as its author signed it. `refused` says why this
-    peer does not run it, '' if it does."""
+    peer does not run it, and is empty if it does."""
 
     version: int
     job: Job
     text: str
     proof: Proof
-    refused: str = ""
+    refused: Message = NO_MESSAGE
 
     @property
     def offer(self) -> JobOffer:
@@ -113,7 +99,7 @@ class PostedJob:
             "version": self.version,
             "digest": self.digest,
             "run": self.run,
-            "refused": self.refused,
+            "refused": str(self.refused),
             "author": read_chain(self.proof.chain).peer_id if self.proof.chain else None,
         }
 
@@ -314,26 +300,26 @@ class JobBoard:
         return job_from_json(text, source="the last job") if text else None
 
     @property
-    def changes(self) -> list[str] | None:
-        """How the current job differs from the one that the owner approved last; None if there was
-        none."""
+    def changes(self) -> dict[str, str] | None:
+        """How the current job differs from the one that the owner approved last, in words, by the
+        key of each setting; None if no job was approved."""
         if self.posted is None:
             return None
         approved = self.approved_job
         if approved is None:
             return None
-        changes = []
+        changes = {}
         if approved.model.pinned != self.posted.job.model.pinned:
-            changes.append("the base (the pretrained model)")
+            changes["model.pinned"] = "the base (the pretrained model)"
         before = flat(as_table(approved))
         now = flat(as_table(self.posted.job))
         for key in sorted(before.keys() | now.keys()):
             if key.startswith(BASE_KEY_PREFIX) or before.get(key) == now.get(key):
                 continue
             if key in CODE_KEYS:
-                changes.append("the code of the model")
+                changes[key] = "the code of the model"
             else:
-                changes.append(
+                changes[key] = (
                     f"{key}: {_format_setting(before.get(key))} → {_format_setting(now.get(key))}"
                 )
         return changes
@@ -409,35 +395,67 @@ class JobBoard:
     def _lacks_required_masking(self, job: Job) -> bool:
         return self.only_masked and not job.privacy.secure_aggregation
 
-    def _privacy_refusal(self, job: Job) -> str:
-        """Return a reason if the job has less privacy than the owner requires, or ''."""
+    def _privacy_refusal(self, job: Job) -> Message:
+        """Return a reason if the job has less privacy than the owner requires."""
         if self._lacks_required_masking(job):
-            return NOT_MASKED.format(file=self.file)
-        is_too_open = self._only_private and not job.privacy.active
-        return NOT_PRIVATE.format(file=self.file) if is_too_open else ""
+            return Message(
+                "the job has no secure aggregation, which this peer's owner requires"
+                f" (privacy.secure_aggregation in {self.file})",
+                Remedy(
+                    "submit one with privacy.secure_aggregation = true",
+                    page="the founder has to plan one with it",
+                ),
+                page="the study has no secure aggregation, which your site requires",
+            )
+        if self._only_private and not job.privacy.active:
+            return Message(
+                "the job has no privacy, which this peer's owner requires (privacy.require in"
+                f" {self.file})",
+                Remedy(
+                    'submit one with privacy.mechanism = "records"',
+                    page="the founder has to plan one with it",
+                ),
+                page="the study has no differential privacy, which your site requires",
+            )
+        return NO_MESSAGE
 
-    def _size_refusal(self, job: Job) -> str:
-        """Return a reason if the job's pretrained model is larger than the owner allows, or ''."""
+    def _size_refusal(self, job: Job) -> Message:
+        """Return a reason if the job's pretrained model is larger than the owner allows."""
         base = job.base
         limit = self.max_base_gb
         if base is None or base.size <= 1e9 * limit:
-            return ""
-        size = megabytes(base.size)
-        return TOO_LARGE.format(name=base.name, size=size, limit=limit, file=self.file)
+            return NO_MESSAGE
+        has_size = f"{base.name} has {megabytes(base.size)}"
+        return Message(
+            f"the job's base {has_size}, and this peer's owner allows {limit:g} GB",
+            Remedy(
+                f"to take part, raise bases.max_gb in {self.file}",
+                page=f"to take part, {ASK_OPERATOR} to allow more",
+            ),
+            page=f"the pretrained model {has_size}, and your site allows {limit:g} GB",
+        )
 
-    def refusal(self, job: Job) -> str:
-        """Return why this peer does not run a job that came from the network, or ''.
+    def refusal(self, job: Job) -> Message:
+        """Return why this peer does not run a job that came from the network; empty if it does.
 
         Such a job can only use code and files that this peer's owner has allowed."""
         if reason := self._privacy_refusal(job) or self._size_refusal(job):
             return reason
+        if_trusted = f"if you trust it, {ASK_OPERATOR} to allow it"
         if job.brings_code and self.code == "refuse":
-            return BRINGS_CODE.format(name=job.model.name.partition(":")[0], file=self.file)
+            file_name = job.model.name.partition(":")[0]
+            return Message(
+                f"the job brings code along ({file_name}), which this peer's owner refuses"
+                f" (learner.code in {self.file})",
+                Remedy("", page=if_trusted),
+                page=f"the study brings its own program ({file_name}), which your site refuses",
+            )
         not_allowed = self.not_allowed(job.local_names(own_data=bool(self._source)))
         if not not_allowed:
-            return ""
-        return (
-            f"the network's job wants to use {', '.join(not_allowed)} of this machine, which this"
-            " peer's owner has not allowed; if you trust it: gossipctl allow"
-            f" {shlex.join(not_allowed)}"
+            return NO_MESSAGE
+        wants = f"wants to use {', '.join(not_allowed)} of this machine"
+        return Message(
+            f"the network's job {wants}, which this peer's owner has not allowed",
+            Remedy(f"if you trust it: gossipctl allow {shlex.join(not_allowed)}", page=if_trusted),
+            page=f"the study {wants}, which your site has not allowed",
         )

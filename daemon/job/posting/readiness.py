@@ -30,6 +30,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.neighbours import READY_STATES
 from daemon.job.state.roster import Site, Standing, missing
 from daemon.job.state.topics import READY, REASON
+from gossipd.messages import Message
 from learner.job import reasons
 from learner.job.settings import Job
 
@@ -195,7 +196,7 @@ class Readiness:
         else:
             standing, detail = self._standing_without_member(name)
         is_expected = name not in posted.job.study.without
-        return Site(name, standing, detail, peer, is_expected)
+        return Site(name, standing, Message.of(detail), peer, is_expected)
 
     def _standing_without_member(self, name: str) -> tuple[Standing, str]:
         """Return the standing of a site that has no member, and an explanation or ''."""
@@ -212,7 +213,7 @@ class Readiness:
 
     def _standing_of_member(
         self, peer: str, posted: PostedJob, flags: FlagsByPeer, reason: str
-    ) -> tuple[Standing, str]:
+    ) -> tuple[Standing, Message | str]:
         """Return the standing of the site whose member is `peer`, and an explanation or ''.
 
         `reason` is the code with which the member has said why it does not train, or ''."""
@@ -225,7 +226,10 @@ class Readiness:
         if peer in self._first_job.older and peer not in flags and not reason:
             return Standing.TOO_OLD, "its gossipd cannot read a job with a roster"
         if not record.learner and local is not self._first_job:  # joining is its first approval
-            return Standing.NOT_APPROVED, "it has not joined this job (gossipctl job join)"
+            return Standing.NOT_APPROVED, Message(
+                "it has not joined this job (gossipctl job join)",
+                page="it has not joined this study",
+            )
         if not record.learner:
             return Standing.WITHDRAWN, "its member does not take part in this job"
         if local.trust.blocks(peer):

@@ -306,7 +306,7 @@ class JobSpreader:
             self._local.remember({"job_offer": _encode_offer(posted.offer)})
             self._send_on(posted, but=peer)
             return
-        data = {"from": short(peer), "run": posted.run, "refused": posted.refused}
+        data = {"from": short(peer), "run": posted.run, "refused": str(posted.refused)}
         self._local.report("job.received", data)
         self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
         self._on_posted()

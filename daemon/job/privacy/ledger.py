@@ -27,6 +27,7 @@ from daemon.job.state.spent import declared
 from daemon.storage.backup import RESTORED
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import PrivateSteps, StoreFailed
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.settings import Job
 from learner.protocol.messages import CountPrivacy, PlanPrivacy, PrivacyCounted, PrivacyPlanned
 
@@ -36,9 +37,12 @@ UNCOUNTED = "record uncounted "
 # The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
 SCRIPT, IMPORT = "script", "import"
 
-UNSURE = (
-    "this data directory is from a backup, which does not know what was spent since; private"
-    " training waits until you say it: gossipctl privacy confirm"
+UNSURE = Message(
+    "this data directory is from a backup, which does not know what was spent since",
+    Remedy(
+        "private training waits until you say it: gossipctl privacy confirm",
+        page=f"private training waits: {ASK_OPERATOR} to confirm the spent budget",
+    ),
 )
 
 
@@ -58,7 +62,7 @@ class Ledger:
         self._counted_ahead = 0  # the round whose steps are in the ledger before it begins
         self.is_declared = False
         """Whether a training script has taken steps whose privacy is not checked."""
-        self.warning = ""
+        self.warning = NO_MESSAGE
 
     @property
     def is_spent(self) -> bool:
@@ -95,11 +99,11 @@ class Ledger:
         if self._unwritten:
             await self._write_uncounted()
 
-    async def unsure(self) -> str:
-        """Why private training must wait for the owner to declare the spent budget, or ''."""
+    async def unsure(self) -> Message:
+        """Why private training must wait for the owner to declare the spent budget, if so."""
         store = self._store
         if not self._job.privacy.active or not await store.in_thread(store.get, RESTORED):
-            return ""
+            return NO_MESSAGE
         return UNSURE
 
     async def rests(self, number: int, *, has_ended: bool = False) -> bool:
@@ -115,7 +119,7 @@ class Ledger:
             return True
         reason = await self._spend(number)
         if reason and reason != self.warning:
-            self._local.report("privacy.spent", {"round": number, "reason": reason})
+            self._local.report("privacy.spent", {"round": number, "reason": str(reason)})
         self.warning = reason
         return bool(reason)
 
@@ -127,8 +131,8 @@ class Ledger:
         self._counted_ahead = number
         return True
 
-    async def _spend(self, number: int) -> str:
-        """Count the steps of a round; returns why it must not train, or ''."""
+    async def _spend(self, number: int) -> Message:
+        """Count the steps of a round; returns why it must not train, if so."""
         store = self._store
         while self._plan is None:
             async with self._local.planned_steps.lock:
@@ -139,19 +143,19 @@ class Ledger:
         plan = self._plan
         self._is_counted = bool(plan.rate)
         if not self._is_counted:
-            return ""
+            return NO_MESSAGE
         if not self._left:
             return plan.reason or self._why_spent()
         taken = PrivateSteps(self._run, plan.noise, plan.rate, plan.steps)
         try:
             await store.in_thread(store.add_private_steps, taken)
         except StoreFailed as error:
-            return (
+            return Message(
                 f"the ledger of private training cannot be written, so nothing is trained: {error}"
             )
         self._left -= 1
         self._reserve(plan)
-        return ""
+        return NO_MESSAGE
 
     def _reserve(self, plan: PrivacyPlanned) -> None:
         """Tell the other jobs which steps this run will still take."""
@@ -185,16 +189,21 @@ class Ledger:
         if not any(run != self._run and run in runs for run in (*by_run, *(t.run for t in taken))):
             return self._job.privacy.epsilon
         steps = [(one.noise, one.rate, one.steps) for one in taken]
-        steps += [(plan.noise, plan.rate, plan.steps * plan.rounds)] * bool(plan.rounds)
+        if plan.rounds:
+            steps.append((plan.noise, plan.rate, plan.steps * plan.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
         # Further digits would tell about the number of records.
         return math.ceil(100 * (counted.epsilon + sum(by_run.get(run, 0) for run in runs))) / 100
 
-    def _why_spent(self) -> str:
-        text = "the privacy budget is spent: this peer trains no more, and goes on to mix"
+    def _why_spent(self) -> Message:
+        spent = Message(
+            "the privacy budget is spent: this peer trains no more, and goes on to mix",
+            page="the privacy budget is spent: this site trains no more, and goes on to mix",
+        )
         if self._owner.epsilon:
-            return f"{text}; see gossipctl privacy"
-        return f"{text}; the job's limit is ε = {self._job.privacy.epsilon:g}"
+            limit = f"your limit for all studies is ε = {self._owner.epsilon:g}"
+            return spent.with_remedies(Remedy("see gossipctl privacy", page=limit))
+        return spent.with_remedies(f"the job's limit is ε = {self._job.privacy.epsilon:g}")
 
 
 def uncounted(store: JobStore, run: str) -> list[str]:

@@ -42,7 +42,11 @@ LEARNER_ENVIRONMENT = {"THP_MEM_ALLOC_ENABLE": "1"}
 
 
 class LearnerDied(Exception):
-    """The learner process has ended."""
+    """The learner process has ended. `was_killed`: by SIGKILL, as when memory runs out."""
+
+    def __init__(self, reason: str, *, was_killed: bool = False) -> None:
+        super().__init__(reason)
+        self.was_killed = was_killed
 
 
 class LearnerFailed(Exception):
@@ -74,7 +78,7 @@ class Learner(Protocol):
         Raises LearnerDied, or LearnerFailed with the learner's message.
         """
 
-    async def died(self) -> str:
+    async def died(self) -> LearnerDied:
         """Wait until the learner has ended; returns the reason."""
 
 
@@ -112,7 +116,7 @@ class LearnerProcess:
             raise LearnerDied(f"answered {type(command).__name__} with {type(reply).__name__}")
         return reply, data
 
-    async def died(self) -> str:
+    async def died(self) -> LearnerDied:
         """Wait until the process has ended; returns the reason."""
         await self._process.wait()
         return await self._exit_reason()
@@ -127,7 +131,7 @@ class LearnerProcess:
         try:
             return await self._exchange(command, payload)
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError, ValueError) as error:
-            raise LearnerDied(await self._exit_reason()) from error
+            raise await self._exit_reason() from error
         except trio.Cancelled:
             self._process.kill()
             raise
@@ -178,11 +182,12 @@ class LearnerProcess:
                 raise trio.BrokenResourceError("the learner closed the channel")
             data += more
 
-    async def _exit_reason(self) -> str:
+    async def _exit_reason(self) -> LearnerDied:
         with trio.move_on_after(1.0):
             code = await self._process.wait()
-            return f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
-        return "it stopped answering"
+            reason = f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
+            return LearnerDied(reason, was_killed=code == -signal.SIGKILL)
+        return LearnerDied("it stopped answering")
 
 
 @asynccontextmanager

@@ -23,6 +23,7 @@ from daemon.config.settings import Config
 from daemon.job.posting.board import JobBoard
 from daemon.job.processes.process_log import bound_log, last_line
 from daemon.job.state.local_peer import LocalPeer
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 
 NO_SCRIPT = "no script"  # the state of training while the learner waits for a script
 # States in which the network has accepted a script's model.
@@ -38,7 +39,7 @@ class ScriptProcess:
     def __init__(self, local: LocalPeer, board: JobBoard, config: Config) -> None:
         self._local, self._board, self._config = local, board, config
         self._log = config.data_dir / "script.log"
-        self._problem = self._crash = ""
+        self._problem = self._crash = NO_MESSAGE
         self._tries = 0  # the number of calls of `retry`
         self._scope = trio.CancelScope()  # of the running process
         self._ended = trio.Event()  # set while none runs
@@ -53,11 +54,14 @@ class ScriptProcess:
         else:
             hint = f"GOSSIPD_DATA_DIR={self._config.data_dir} python YOUR_SCRIPT.py"
             advice = f"unless one is still loading, start yours: {hint} (gossipd manual scripts)"
-            self._local.enter(NO_SCRIPT, f"{reason}; {advice}")
+            self._local.enter(
+                NO_SCRIPT,
+                Message(reason, Remedy(advice, page="unless one is still loading, start yours")),
+            )
 
     def retry(self) -> None:
         """Run the script again even if it has ended by itself or has failed."""
-        self._problem = self._crash = ""
+        self._problem = self._crash = NO_MESSAGE
         self._tries += 1
         self._local.touch()
 
@@ -73,13 +77,15 @@ class ScriptProcess:
                 continue
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
-                self._local.report("script.ended", {"exit_code": code, "reason": self._problem})
+                self._local.report(
+                    "script.ended", {"exit_code": code, "reason": str(self._problem)}
+                )
                 continue
             wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
             reason = last_line(self._log) or f"exit code {code}"
             self._local.report("script.died", {"reason": reason, "restart_in_s": wait_s})
-            self._crash = (
-                f"the training script has crashed and starts again: {reason}; see {self._log}"
+            self._crash = Message(
+                f"the training script has crashed and starts again: {reason}", f"see {self._log}"
             )
             await trio.sleep(wait_s)
             wait_s = min(2 * wait_s, MAX_RESTART_S)
@@ -91,12 +97,16 @@ class ScriptProcess:
         self._scope.cancel()
         await self._ended.wait()
 
-    def _why_ended(self, code: int) -> str:
-        again = "gossipctl train start runs it again"
+    def _why_ended(self, code: int) -> Message:
+        again = Remedy(
+            "gossipctl train start runs it again", page=f"{ASK_OPERATOR} to run it again"
+        )
         if code == 0:
-            return f"the training script has ended; {again}"
+            return Message("the training script has ended", again)
         line = last_line(self._log) or f"exit code {code}"
-        return f"the training script failed before its first turn: {line}; see {self._log}; {again}"
+        return Message(
+            f"the training script failed before its first turn: {line}", f"see {self._log}", again
+        )
 
     async def _run_once(self) -> tuple[int, bool]:
         """Run the script to its end. Returns its exit code, and whether it had a turn."""

@@ -10,6 +10,7 @@ import trio
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 from learner.metadata.model_figures import Figures
 from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
@@ -57,10 +58,11 @@ class Checkpoints:
         try:
             saved, _ = await self._learner.call(SaveCheckpoint(evaluates), CheckpointSaved)
         except LearnerFailed as error:
-            progress.checkpoint_error = str(error)
+            progress.checkpoint_error = Message.of(error)
             self._local.report("checkpoint.failed", {"reason": str(error)})
         else:
-            progress.checkpoint_round, progress.checkpoint_error = saved.round, ""
+            progress.checkpoint_round = saved.round
+            progress.checkpoint_error = NO_MESSAGE
             self.figures = saved.figures or None
         duration_s = trio.current_time() - began
         self._due_at = began + max(MAX_LOST_S, SAVE_FACTOR * duration_s)

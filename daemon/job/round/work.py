@@ -18,6 +18,7 @@ from daemon.job.processes.learner_process import Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.waiting import REPORT_S, STUCK_S
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.reasons import ENDED
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
@@ -41,11 +42,10 @@ R = TypeVar("R", bound=Reply)
 
 # After this time without a step, the owner of a training script is told.
 NO_STEP_S = 60.0
-NO_STEP = (
-    "the training script has done no step for a minute; it has to call peer.step() after each"
-    " optimizer step"
+NO_STEP = Message(
+    "the training script has done no step for a minute",
+    "it has to call peer.step() after each optimizer step",
 )
-SCRIPT_ENDED = "the training script has ended in round {} of {}; its last model is mixed"
 
 
 class Work:
@@ -62,7 +62,7 @@ class Work:
     ) -> None:
         self._local, self._learner, self._job = local, learner, job
         self._checkpoints, self._monitors = checkpoints, monitors
-        self.ended = ""  # says in which round the training script has ended, '' if it has not
+        self.ended = NO_MESSAGE  # in which round the training script has ended, if it has
         self._moved_at, self._done_before = trio.current_time(), 0
         self._is_exchanging = False
 
@@ -73,9 +73,13 @@ class Work:
             self._local.progress.samples = done.samples
             self._local.touch()
         if not done.ended:
-            self.ended = ""
+            self.ended = NO_MESSAGE
         elif not self.ended:
-            self.ended = SCRIPT_ENDED.format(command.round, self._job.training.rounds)
+            rounds = self._job.training.rounds
+            self.ended = Message(
+                f"the training script has ended in round {command.round} of {rounds}",
+                "its last model is mixed",
+            )
         return done, vectors
 
     async def run_ahead(self, gathered: trio.Event) -> None:
@@ -127,12 +131,12 @@ class Work:
             if self._local.progress.state == "training" and is_working:
                 self._local.send_state()
 
-    async def warn(self, kind: str, reason: str) -> None:
+    async def warn(self, kind: str, reason: Message | str) -> None:
         """Give the owner a warning that is new, also in the training script's terminal."""
-        if self._monitors.warn(kind, reason):
-            await self._learner.call(TellScript("say", reason), ScriptTold)
+        if self._monitors.warn(kind, Message.of(reason)):
+            await self._learner.call(TellScript("say", str(reason)), ScriptTold)
 
-    def enter_training(self, reason: str = "") -> None:
+    def enter_training(self, reason: Message | str = "") -> None:
         """Enter the state `training`; if the training script has ended, that is the reason."""
         self._local.enter("training", self.ended or reason, ENDED if self.ended else "")
 

@@ -144,7 +144,13 @@ class Contribution:
         while len(msgspec.json.encode(kept)) > MAX_INHERITED_BYTES:
             kept.pop()
         self.tally.continues, self.tally.inherited = continues, tuple(kept)
-        more = [OLDER] * (earlier is None) + [IMPORTED] * is_imported + [MANY] * (kept != parts)
+        more = []
+        if earlier is None:
+            more.append(OLDER)
+        if is_imported:
+            more.append(IMPORTED)
+        if kept != parts:
+            more.append(MANY)
         self.add_gaps(*record.gaps, *more)
 
     def add_gaps(self, *gaps: str) -> None:

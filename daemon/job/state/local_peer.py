@@ -36,6 +36,7 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.rounds import RoundLog
 from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
+from gossipd.messages import NO_MESSAGE, Message
 from gossipd.tasks.withholding import LEAST_RECORDS, TRAINING_LOSS, why_withheld
 from learner.job.sizes import about
 from learner.protocol.messages import Judged
@@ -257,16 +258,17 @@ class LocalPeer:
                 return
         self.sent.add(peer, progress.run, what, round=progress.round, size=size)
 
-    def enter(self, state: str, reason: str = "", told: str = "") -> None:
+    def enter(self, state: str, reason: Message | str = "", told: str = "") -> None:
         """Enter a state of training, and tell the neighbours if it changed. `told`: the
         reason for them (`learner.job.reasons`)."""
         progress = self.progress
+        reason = Message.of(reason)
         if (progress.state, progress.reason) == (state, reason):
             return
         has_changed, is_told = progress.state != state, progress.told == told
         progress.state, progress.reason, progress.told = state, reason, told
         if has_changed:
-            self.report("train.state", {"state": state, "reason": reason})
+            self.report("train.state", {"state": state, "reason": str(reason)})
             self.send_state()
         elif not is_told:
             self.touch()
@@ -301,14 +303,15 @@ class LocalPeer:
 
     def _unless_too_few(self, name: str, value: float | None, groups: int) -> float | None:
         """A figure of so many groups, if others may get it. The owner is told once if not."""
-        why = "" if value is None else why_withheld(name, self.least_records, groups)
-        not_shared, reason = self.progress.not_shared, f"neighbours do not get your {name}: {why}"
+        why = NO_MESSAGE if value is None else why_withheld(name, self.least_records, groups)
+        not_shared = self.progress.not_shared
         if not why:
             not_shared.pop(name, None)
             return value
+        reason = why.prefixed(f"neighbours do not get your {name}: ")
         if reason != not_shared.get(name):
             not_shared[name] = reason
-            self.report("share.withheld", {"what": "metrics", "reason": reason})
+            self.report("share.withheld", {"what": "metrics", "reason": str(reason)})
         return None
 
     def train_state(self) -> TrainState:

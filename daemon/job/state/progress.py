@@ -8,15 +8,20 @@ from typing import Any, Literal
 
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.protocol.messages import Evaluated
 
 SMOOTHING = 0.05  # the share of the newest round
 # Of the model against the constant answer (`monitors.constant_answer`); '' if it is not compared.
 Standing = Literal["", "not yet", "ahead", "unclear", "behind"]
 
-SEE_STUDY = (
-    "this site's held-out records do not show that the model beats the constant answer; the"
-    " evaluation on all sites' records does: gossipctl results"
+SEE_STUDY = Message(
+    "this site's held-out records do not show that the model beats the constant answer",
+    Remedy(
+        "the evaluation on all sites' records does: gossipctl results",
+        page="the evaluation on all sites' records does",
+    ),
+    page="this site's held-out records do not show that the model beats guessing",
 )
 
 
@@ -59,13 +64,13 @@ class Progress:
     run: str = ""  # the name of the job's run
     is_ready: bool = False  # whether the learner has loaded its data and model
     state: str = "idle"
-    reason: str = ""
+    reason: Message = NO_MESSAGE
     told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
     slow: str = ""  # why this peer is slow, in the same form
-    worse: str = ""  # how much the model has got worse, '' if it has not
+    worse: Message = NO_MESSAGE  # how much the model has got worse
     standing: Standing = ""
-    shortfall: str = ""  # "what was found; cause and remedy" if the standing is unclear or behind
-    failing: str = ""  # "problem; remedy" while the learner fails repeatedly (`failures`)
+    shortfall: Message = NO_MESSAGE  # cause and remedy, if the standing is unclear or behind
+    failing: Message = NO_MESSAGE  # while the learner fails repeatedly (`failures`)
     author: str = ""  # the name of the job's author, '' for this peer's owner
     round: int = 0
     rounds: int = 0
@@ -75,7 +80,7 @@ class Progress:
     awaited: tuple[str, ...] = ()  # the names of preparing members for which the first round waits
     roster: tuple[Site, ...] = ()  # the sites of a study (`readiness`)
     has_begun: bool = False  # whether it waits for them no more
-    warnings: list[str] = field(default_factory=list)
+    warnings: list[Message] = field(default_factory=list)
     pace_s: float = 0.0  # duration of a round, smoothed
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
@@ -101,7 +106,7 @@ class Progress:
     fingerprint: str = ""  # of this peer's records; it is never sent
     held_out: int = 0  # groups of held-out records, 0 if that is not known
     counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
-    not_shared: dict[str, str] = field(default_factory=dict)  # "why; remedy", by a figure's name
+    not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a figure's name
     data_since: int = 0  # the rounds up to this one were evaluated on other data
     data_changed: str = ""  # how the data have changed during the run, '' if they have not
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
@@ -115,7 +120,7 @@ class Progress:
     learner_pid: int | None = None
     figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     checkpoint_round: int | None = None
-    checkpoint_error: str = ""
+    checkpoint_error: Message = NO_MESSAGE
 
     ends_at: int = 0  # the round in which this peer would end (`daemon.job.monitors.early_end`)
     last_round: int = 0  # the round in which all peers end, once they have agreed
@@ -134,10 +139,10 @@ class Progress:
 
     def begin_run(self, run: str, author: str = "") -> None:
         """Another job begins: reset the figures of the last one."""
-        self.run, self.author, self.slow, self.worse = run, author, "", ""
-        self.failing, self.standing, self.shortfall = "", "", ""
+        self.run, self.author, self.slow, self.worse = run, author, "", NO_MESSAGE
+        self.failing, self.standing, self.shortfall = NO_MESSAGE, "", NO_MESSAGE
         if self.state != "off":
-            self.state, self.reason = "idle", "a new job has arrived"
+            self.state, self.reason = "idle", Message("a new job has arrived")
         self.round = self.rounds = self.earlier = self.samples = self.step = self.steps = 0
         self.pace_s = self.company = 0.0
         self.was_joint, self.features, self.awaited = False, None, ()
@@ -155,7 +160,7 @@ class Progress:
         self.not_chosen = self.patience_off = self.first_weights = ""
         self.warnings, self.alone_rounds = [], 0
         self.figures, self.sums = {}, None
-        self.checkpoint_round, self.checkpoint_error = None, ""
+        self.checkpoint_round, self.checkpoint_error = None, NO_MESSAGE
 
     def add(self, result: RoundResult) -> None:
         """A round has ended. The metrics of the last evaluation stay until the next one."""
@@ -194,19 +199,19 @@ class Progress:
         """The figures as returned by the control API, where parts are numbered from 1."""
         return {
             "state": self.state,
-            "reason": self.reason,
+            "reason": str(self.reason),
             "round": self.round,
             "rounds": self.rounds,
             "left_s": self.left_s,
             "step": self.step,
             "steps": self.steps,
             "features": self.features and asdict(self.features),
-            "roster": {"begun": self.has_begun, "sites": [*map(asdict, self.roster)]}
+            "roster": {"begun": self.has_begun, "sites": [site.to_json() for site in self.roster]}
             if self.roster
             else None,
-            "warnings": self.warnings,
+            "warnings": [str(warning) for warning in self.warnings],
             "standing": self.standing,
-            "shortfall": self.shortfall,
+            "shortfall": str(self.shortfall),
             "alone_rounds": self.alone_rounds,
             "earlier_rounds": self.earlier,
             "first_weights": self.first_weights,
@@ -223,10 +228,10 @@ class Progress:
             "best": self.best,
             "not_chosen": self.not_chosen,
             "patience_off": self.patience_off,
-            "not_shared": list(self.not_shared.values()),
+            "not_shared": [str(why) for why in self.not_shared.values()],
             "learner_pid": self.learner_pid,
-            "learner_problem": self.failing,
+            "learner_problem": str(self.failing),
             "checkpoint_round": self.checkpoint_round,
-            "checkpoint_error": self.checkpoint_error,
+            "checkpoint_error": str(self.checkpoint_error),
             **{name: self.figures.get(name) for name in IN_STATUS},
         }

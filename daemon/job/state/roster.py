@@ -5,8 +5,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
+from typing import Any
 
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 
 NAMED = 6  # sites in a sentence
@@ -30,14 +32,18 @@ class Standing(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """`detail` says more about its `state`, or is ''. `peer` is the id of its member, None while
+    """`detail` says more about its `state`, if known. `peer` is the id of its member, None while
     none is known. `expected`: this version of the job does not begin without it."""
 
     name: str
     state: Standing
-    detail: str = ""
+    detail: Message = NO_MESSAGE
     peer: str | None = None
     expected: bool = True
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the site as the control API has it."""
+        return asdict(self) | {"detail": str(self.detail)}
 
 
 def missing(roster: Iterable[Site]) -> list[Site]:
@@ -52,6 +58,7 @@ def fewest_sites(job: Job) -> int:
 
 def in_words(sites: list[Site], *, with_states: bool = True) -> str:
     """'Zurich (not invited) and Budapest (away)'"""
-    named = [site.name + f" ({site.state})" * with_states for site in sites[:NAMED]]
-    named += [f"{len(sites) - NAMED} more"] * (len(sites) > NAMED)
+    named = [f"{site.name} ({site.state})" if with_states else site.name for site in sites[:NAMED]]
+    if len(sites) > NAMED:
+        named.append(f"{len(sites) - NAMED} more")
     return " and ".join(filter(None, (", ".join(named[:-1]), *named[-1:])))

@@ -12,6 +12,7 @@ import trio
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Sums
 from daemon.job.sums.events import GiveUp, Mask, Waiting
+from gossipd.messages import Message
 
 STORED = "discarded"  # in the store: the run, how many of its rounds, and why the last one
 
@@ -25,7 +26,7 @@ class Facts:
         stored_run, *lost = json.loads(local.store.get(STORED, "[null]"))
         if stored_run == run:
             self.sums.discarded, self.sums.last_failure = lost
-        self._usual: tuple[str, str, str] | None = None  # the state, while a wait replaces it
+        self._usual: tuple[str, Message, str] | None = None  # the state, while a wait replaces it
         self._shown_at = 0.0
         self.idle_s = 0.0  # how long the last wait was without a group
 

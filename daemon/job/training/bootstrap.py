@@ -29,6 +29,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import DONOR_STATES, View
 from daemon.job.training import preparation
+from gossipd.messages import Message
 from learner.job import reasons
 from learner.job.settings import Job
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
@@ -105,12 +106,12 @@ class Bootstrapper:
             found = await self._difference_to(other)
             raise LearnerFailed("layout", found, told=reasons.MODEL)
 
-    async def _difference_to(self, peer: str) -> str:
+    async def _difference_to(self, peer: str) -> Message:
         """How this peer's model differs from a neighbour's, for the user."""
         where = f"at {self._local.name_of(peer)}"
         if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
             mine = self._local.progress.preparation
-            return "; ".join(preparation.difference(self._local.name_of(peer), version, mine))
+            return preparation.difference(self._local.name_of(peer), version, mine)
         try:
             with trio.fail_after(STATES_S):
                 _, theirs = await self._local.overlay.fetch(
@@ -122,9 +123,9 @@ class Bootstrapper:
             found = (
                 f"it has {self._ready.layout_text}, {where} {state.layout_text if state else '?'}"
             )
-        return (
-            f"this peer's model is not the network's: {found}. Use the same model code or script,"
-            " options, classes and data shape as the other peers"
+        return Message(
+            f"this peer's model is not the network's: {found}.",
+            "Use the same model code or script, options, classes and data shape as the other peers",
         )
 
     def round_of_less_trained(self, mine: TrainState) -> int | None:

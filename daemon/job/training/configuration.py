@@ -32,6 +32,7 @@ from daemon.job.training.data_part import claim_part, configured_part
 from daemon.job.training.loop import Start
 from daemon.job.training.preparation import Choice
 from daemon.storage.store import StoreFailed
+from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Job
 from learner.protocol.messages import Configure, Configured
 from learner.protocol.shared_memory import Payload
@@ -234,7 +235,7 @@ class Configuration:
         if not ready.data_changed or await self._store.in_thread(self._store.get, CHANGE) == change:
             return False
         progress.figures = {k: v for k, v in progress.figures.items() if k not in OF_HELD_OUT}
-        progress.worse = ""
+        progress.worse = NO_MESSAGE
         about = {"run": run, "round": ready.data_since, "message": ready.data_changed}
         local.report("data.changed", about)
         local.remember({CHANGE: change})

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import trio
 
 from daemon.job.state.group import Group
+from gossipd.messages import Message, Remedy
 from learner.job.settings import Partition
 from overlay.wire.records import Record
 
@@ -29,8 +30,10 @@ def configured_part(own: tuple[int | None, int | None], partition: Partition) ->
         return None
     if total is not None and total != partition.parts:
         raise PartImpossible(
-            f"data.part says one of {total} parts, but the network's job has {partition.parts};"
-            f" write {part + 1}/{partition.parts}"
+            Message(
+                f"data.part says one of {total} parts, but the network's job has {partition.parts}",
+                f"write {part + 1}/{partition.parts}",
+            )
         )
     if part >= partition.parts:
         raise PartImpossible(
@@ -66,8 +69,14 @@ async def claim_part(
         part = free_part(partition.parts, me, table.live(), remembered)
         if part is None:
             raise PartImpossible(
-                f"all {partition.parts} parts of the data set are taken; submit a job with more"
-                " partition.parts, or name a part with --part to share one"
+                Message(
+                    f"all {partition.parts} parts of the data set are taken",
+                    Remedy(
+                        "submit a job with more partition.parts, or name a part with --part to"
+                        " share one",
+                        page="ask the founder for a job with more parts",
+                    ),
+                )
             )
         _claim(overlay, part)
         await trio.sleep(within_s)

@@ -15,14 +15,16 @@ import trio
 
 from daemon.job.processes.learner_process import LearnerDied
 from daemon.job.state.local_peer import LocalPeer
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 
 REPEATS = 3
 LOOK_S = 2.0
 LONGEST_PROOF_S = 3600.0  # a learner that makes progress has recovered after this time at most
 WORKING = ("starting", "bootstrapping", "training")
-MEMORY = (
+MEMORY = Remedy(
     "the system kills a process when memory is used up: give gossipd more (the limit of its"
-    " container or service), or ask for a job with a smaller model or training.batch_size"
+    " container or service), or ask for a job with a smaller model or training.batch_size",
+    page="the system ends a program when memory is used up: close others, or give gossipd more",
 )
 
 
@@ -49,12 +51,17 @@ class Failures:
         self._last.append((lived_s, progress.round))
         if self._count < REPEATS:
             return
-        look = f"look for the cause in {self._log_file}"
-        if isinstance(error, LearnerDied):
-            verb, why, remedy = "died", str(error), MEMORY if "SIGKILL" in str(error) else look
-        else:
-            verb, (why, _, remedy) = "failed", str(error).partition("; ")
-        progress.failing = f"the learner has {verb} {self._count} times ({why}); {remedy or look}"
+        verb = "died" if isinstance(error, LearnerDied) else "failed"
+        times = f"the learner has {verb} {self._count} times"
+        cause = Message.of(error)
+        message = Message(
+            f"{times} ({cause.text})", *cause.remedies, page=f"{times} ({cause.page})"
+        )
+        if isinstance(error, LearnerDied) and error.was_killed:
+            message = message.with_remedies(MEMORY)
+        if not message.remedies:
+            message = message.with_remedies(f"look for the cause in {self._log_file}")
+        progress.failing = message
 
     async def await_recovery(self) -> None:
         """Runs beside a learner, and forgets the failures once it has recovered."""
@@ -70,5 +77,6 @@ class Failures:
 
     def forget(self) -> None:
         """The failures are over, or another problem is shown in their place."""
-        self._count, self._local.progress.failing = 0, ""
+        self._count = 0
+        self._local.progress.failing = NO_MESSAGE
         self._last.clear()

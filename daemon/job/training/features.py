@@ -106,7 +106,7 @@ class FirstRound:
         if now >= self.until:
             return ""
         names = local.progress.awaited = tuple(sorted(map(local.name_of, local.preparing)))
-        more = f" and {len(names) - NAMED} more" * (len(names) > NAMED)
+        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         return f"the records of {', '.join(names[:NAMED])}{more} are not prepared yet"
 
     def _have_others_begun(self) -> bool:

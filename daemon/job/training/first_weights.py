@@ -89,7 +89,7 @@ class FirstWeights:
     async def on_joined(self, donors: Sequence[str], round: int) -> None:
         """This peer starts from the average of the donors' trained models."""
         names = sorted(map(self._local.name_of, donors))
-        more = f" and {len(names) - NAMED} more" * (len(names) > NAMED)
+        more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         when = f"after round {round}" if round else "of an earlier run"
         await self.on_replaced(f"the model {when}, from {', '.join(names[:NAMED])}{more}")
 

@@ -47,6 +47,7 @@ from daemon.job.training.ending import Ending
 from daemon.job.training.features import FirstRound
 from daemon.job.training.first_weights import FirstWeights
 from daemon.job.training.joint_model import JointModel
+from gossipd.messages import Message
 from learner.job.reasons import ENDED
 from learner.protocol.messages import (
     AwaitScript,
@@ -202,7 +203,7 @@ class Loop:
             elif unsure:
                 local.enter("failed", unsure)
             elif problem:
-                if local.progress.reason != problem:
+                if local.progress.reason != Message(problem):
                     local.report("train.failed", {"kind": "job", "reason": problem})
                 local.enter("failed", problem)
             elif sites:
@@ -260,7 +261,7 @@ class Loop:
             self._monitors.end_warning(PREPARATION)
             return
         found = preparation.difference(local.name_of(peer), others[peer], mine.preparation)
-        await self._work.warn(PREPARATION, "; ".join(found))
+        await self._work.warn(PREPARATION, found)
 
     @asynccontextmanager
     async def _layout_errors(self) -> AsyncIterator[None]:
@@ -272,7 +273,7 @@ class Loop:
             if not self._job.trains_script:
                 raise
             await self._learner.call(TellScript("refuse", str(error)), ScriptTold)
-            raise LearnerFailed("script", str(error)) from None
+            raise LearnerFailed("script", Message.of(error)) from None
 
     async def _round(self, number: int) -> RoundResult | None:
         """Run and record round `number`. Returns None if it has to be repeated: it was discarded,
@@ -386,10 +387,12 @@ class Loop:
         """Report that the job is finished, and whether this peer was alone at the end."""
         local, monitors, number = self._local, self._monitors, self._local.progress.round
         if monitors.is_alone or self._counter.repeats:
-            reason = monitors.alone_warning or "the other peers were away at the end"
+            why = monitors.alone_warning or Message(
+                "the other peers were away at the end", page="the other sites were away at the end"
+            )
             local.progress.may_resume = self._may_resume
-            local.enter("finished alone", reason)
-            data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": reason}
+            local.enter("finished alone", why)
+            data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
             local.report("train.finished_alone", data)
         else:
             local.enter("finished", reason, ENDED if self._work.ended else "")

@@ -30,17 +30,12 @@ from gossipd.inputs.preparation import (
     VERSIONS,
     WHOLE,
 )
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job import reasons
 from learner.metadata.checkpoint_facts import NoCheckpoint, read_meaning
 from learner.protocol.messages import Configured
 
 UNKNOWN = 0
-QUESTION = (
-    "run {run} was not trained by one release alone, so it is not known how its model expects this"
-    " peer's data to be prepared; choose with: gossipctl train prepare VERSION {run} ("
-    + ". ".join(f"{version}: {VERSIONS[version]}" for version in (AS_STORED, AS_SEEN))
-    + ". The other owners see theirs in gossipctl train status)"
-)
 CHANGED = (
     "this job prepares the data by version {now}, and the model that it goes on with was trained"
     " with version {before}; to keep that, submit it with data.preparation = {before}"
@@ -73,7 +68,7 @@ class Choice:
             differs = ready.continues and _other_inputs(trained_with, self._fixed, ready, has_base)
             return (CHANGED.format(now=self._fixed, before=trained_with),) if differs else ()
         if trained_with == UNKNOWN and ready.depends_on_preparation:
-            raise LearnerFailed("job", QUESTION.format(run=run), told=reasons.PREPARATION)
+            raise LearnerFailed("job", question(run), told=reasons.PREPARATION)
         wanted = trained_with or self.version
         if wanted != self.version:
             change(self._store, self._posted.run, wanted)
@@ -135,13 +130,31 @@ def of_neighbours(mine: TrainState, states: Iterable[TrainState], *, liars: int)
     return found[0] if is_agreed and found[0] != mine.preparation else UNKNOWN
 
 
-def difference(name: str, theirs: int, mine: int) -> tuple[str, str]:
-    """Why a neighbour's model is not mixed, and what to do."""
-    return (
+def difference(name: str, theirs: int, mine: int) -> Message:
+    """Say why a neighbour's model is not mixed, and what to do."""
+    return Message(
         f"{name} prepares its data by version {theirs} and this peer by version {mine}, so their"
         " models are not mixed",
-        f"take the version with which the run began: gossipctl train prepare {theirs} here, or"
-        f" gossipctl train prepare {mine} at {name} (it needs gossipd 0.2 or later)",
+        Remedy(
+            f"take the version with which the run began: gossipctl train prepare {theirs} here, or"
+            f" gossipctl train prepare {mine} at {name} (it needs gossipd 0.2 or later)",
+            page=f"{ASK_OPERATOR} to choose the version with which the run began",
+        ),
+        page=f"{name} prepares its data in another way, so your models are not mixed",
+    )
+
+
+def question(run: str) -> Message:
+    """Ask the owner by which version the data of a run are to be prepared."""
+    choices = ". ".join(f"{version}: {VERSIONS[version]}" for version in (AS_STORED, AS_SEEN))
+    return Message(
+        f"run {run} was not trained by one release alone, so it is not known how its model expects"
+        " this peer's data to be prepared",
+        Remedy(
+            f"choose with: gossipctl train prepare VERSION {run} ({choices}. The other owners see"
+            " theirs in gossipctl train status)",
+            page=f"{ASK_OPERATOR} to choose that",
+        ),
     )
 
 

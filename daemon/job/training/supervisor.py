@@ -41,6 +41,7 @@ from daemon.job.training.places import Places
 from daemon.job.training.preparation import Choice
 from daemon.job.training.run import Run
 from gossipd.inputs.preparation import UNNAMED
+from gossipd.messages import Message, Remedy
 from learner.job import reasons
 from learner.protocol.messages import (
     Configured,
@@ -64,7 +65,9 @@ PERMANENT = ("job", "layout", "checkpoint")
 FINISHED = ("finished", "finished alone")
 IN_TURN = "another job of this peer has its turn (learner.jobs_at_once)"
 FOR_TOTALS = "the job has no model, and its totals are not complete"
-APPROVE = "look at it and approve it with: gossipctl job approve"
+APPROVE = Remedy(
+    "look at it and approve it with: gossipctl job approve", page="look at it and approve it"
+)
 # How long a learner may take to save before it ends.
 SAVE_TIMEOUT_S = 600.0
 
@@ -225,7 +228,9 @@ class Supervisor:
             (error.kind, _told(error)) if isinstance(error, LearnerFailed) else ("data", "")
         )
         local.report("train.retry", {"kind": kind, "reason": str(error), "restart_in_s": wait_s})
-        local.enter("failed", f"{error}; it is tried again after {wait_s:g} s", told)
+        local.enter(
+            "failed", Message.of(error).with_remedies(f"it is tried again after {wait_s:g} s"), told
+        )
 
     async def _next_job(self) -> PostedJob:
         """Wait for a job that may run here."""
@@ -253,7 +258,7 @@ class Supervisor:
         found = self._obstacle(self._board.posted)
         return "" if found is None else f"{found[0]}: {found[1]}"
 
-    def _obstacle(self, posted: PostedJob | None) -> tuple[str, str, str] | None:
+    def _obstacle(self, posted: PostedJob | None) -> tuple[str, Message | str, str] | None:
         """The state, the reason and the reason for others if the job may not run here."""
         if self._stopped:
             return "stopped", "by this peer's owner", reasons.STOPPED
@@ -264,7 +269,7 @@ class Supervisor:
         if posted.refused:
             return "failed", posted.refused, self._board.refusal_code
         if reason := self._board.unapproved:
-            return "stopped", f"{reason}; {APPROVE}", reasons.APPROVAL
+            return "stopped", Message(reason, APPROVE), reasons.APPROVAL
         return None
 
     async def _run_until_failure(self, posted: PostedJob) -> BaseException | None:
@@ -381,7 +386,7 @@ class Supervisor:
         kind, told = "data", reasons.NO_PART
         if isinstance(error, LearnerFailed):
             kind, told = error.kind, _told(error)
-        self._local.enter("failed", str(error), told)
+        self._local.enter("failed", Message.of(error), told)
         self._local.report("train.failed", {"kind": kind, "reason": str(error)})
         self._places.want(self._config.job, None)
         await trio.sleep_forever()
@@ -394,7 +399,7 @@ def _told(error: LearnerFailed) -> str:
 
 async def _watch(learner: Learner) -> None:
     """Detect that a learner has ended while no command is running."""
-    raise LearnerDied(await learner.died())
+    raise await learner.died()
 
 
 def _first(group: BaseExceptionGroup[Any]) -> BaseException:

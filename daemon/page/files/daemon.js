@@ -65,7 +65,7 @@ class Daemon {
     if (method === "event") return this.onEvent(params);
     const { resolve, reject } = this.waiting.get(id);
     this.waiting.delete(id);
-    if (error) reject(Object.assign(new Error(error.message), { field: error.data?.field }));
+    if (error) reject(Object.assign(new Error(error.data?.page ?? error.message), { field: error.data?.field }));
     else resolve(result);
   }
 

@@ -1,7 +1,7 @@
 // Fields and buttons. What takes time shows its progress, and an error stands beside the field that it is about.
 
 import { $, fill, h, progressBar } from "./elements.js";
-import { asSentence, withoutCommands } from "./words.js";
+import { asSentence } from "./words.js";
 
 const QUICK_MS = 250; // what ends sooner gets no progress bar, which would only flicker
 
@@ -34,7 +34,7 @@ export const fieldError = (id, message) => Object.assign(new Error(message), { f
 function showError(error, otherwise) {
   const [control, beside] = [$(idOf(error.field)), $(`${idOf(error.field)}-error`)];
   const place = beside?.closest("[hidden]") === null ? beside : otherwise;
-  place.textContent = asSentence(withoutCommands(error.message) || error.message);
+  place.textContent = asSentence(error.message);
   place.closest("details")?.setAttribute("open", "");
   if (control?.matches("input, select, textarea")) control.setAttribute("aria-invalid", "true");
   control?.focus();

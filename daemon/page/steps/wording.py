@@ -10,24 +10,6 @@ import re
 
 from daemon.page.steps.uploads import without_paths
 
-OPTIONS = {
-    "protection": "Records never leave a site, but what a model learns from them does. With three"
-    " or more sites, tick secure aggregation; it hides much only from five on. Differential"
-    " privacy also protects a published model, but costs accuracy, the joint evaluation and the"
-    " statistics."
-    " With neither, the sites have to trust each other.",
-    "secure_aggregation": "The sites see only the sum of all updates, not what a single site has"
-    " learned. It needs 3 to 16 sites, and all must be there while the model trains.",
-    "epsilon": "Noise limits what the model can reveal about one record. A smaller ε protects more"
-    " and needs more records; 1 to 8 are usual. The study then has no joint evaluation and no"
-    " statistics. ε does not cover the rounded figures of your columns, which all sites read.",
-    "statistics": "Adds Table 1, a regression and, for a time to an event, survival curves. They"
-    " are computed from totals, which all sites see.",
-    "pretrained": "Pictures and free text are read by a pretrained model, which is downloaded once."
-    " That needs far fewer records.",
-    "address": "The name or IP address at which the other sites reach this machine; your IT"
-    " department knows it. Leave it empty if all sites are in one network or VPN.",
-}
 WORD = r"(?:'[^']*'|[^\s;)]+)"  # of a command
 VALUE = r"""(?:"[^"]*" = )?(?:\{[^}]*\}|\[[^\]]*\]|"[^"]*"|[^\s;]+)"""  # of a setting
 UNDER = r"(?:write |name it |say which )?under \[data"

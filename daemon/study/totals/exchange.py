@@ -28,9 +28,10 @@ from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import TOTALS
 from daemon.study.totals import integers
-from daemon.study.totals.group import REPEAT, FixedGroup
-from daemon.study.totals.integers import TotalFailed
+from daemon.study.totals.group import FixedGroup
+from daemon.study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed
 from daemon.study.totals.journal import Journal
+from gossipd.messages import Message, Remedy
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.messages import Offer, Want
@@ -40,11 +41,14 @@ log = logging.getLogger("gossipd.train")
 SHARE, SLICE = "terms", "total"  # the streams
 WAYS = AllowedMessages(streams=(SHARE, SLICE), topics=(TOTALS,))
 RETRY_S = 0.5  # after a failed request
-CHANGED = (
+CHANGED = Message(
     "this site's terms differ from those that it has sent before, and a second total would reveal"
-    " the difference; restore its data, settings and software and start it again, or " + REPEAT
+    " the difference",
+    Remedy(
+        f"restore its data, settings and software and start it again, or {REPEAT.terminal}",
+        page=f"restore its data, settings and software and start it again, or {REPEAT.page}",
+    ),
 )
-OTHER_SHAPE = "{} adds terms of another shape or type; run the same program at all sites, and {}"
 
 
 class Totals:
@@ -131,7 +135,9 @@ class Totals:
             self.awaited = set()
         if unfit:
             group.check(number)
-            raise TotalFailed(OTHER_SHAPE.format(unfit[0], REPEAT))
+            raise TotalFailed(
+                Message(f"{unfit[0]} adds terms of another shape or type", SAME_PROGRAM)
+            )
         whole = [part for part in parts.values() if len(part) > size]
         return whole[:1] or [parts[site] for site in group.sites]
 

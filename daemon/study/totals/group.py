@@ -23,12 +23,12 @@ from daemon.job.posting.board import PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import TOTALS
-from daemon.study.totals.integers import TotalFailed, cut
+from daemon.study.totals.integers import REPEAT, SAME_PROGRAM, TotalFailed, cut
 from daemon.study.totals.journal import Journal
+from gossipd.messages import Message, Remedy
 from learner.protocol.sums import KEY_BYTES
 
 LAST_GROUP = "totals_with"  # in the store: the sites of the last group, with commas
-REPEAT = "begin anew: gossipctl job repeat"
 
 
 class SiteState(msgspec.Struct, frozen=True):
@@ -93,7 +93,12 @@ class FixedGroup:
         OSError."""
         journal, in_thread = self._journal, trio.to_thread.run_sync
         if len(self.sites) < (least := 3 if self._needs_approval else 2):
-            raise TotalFailed(f"this job's totals need {least} sites; add some to study.sites")
+            raise TotalFailed(
+                Message(
+                    f"this job's totals need {least} sites",
+                    Remedy("add some to study.sites", page="invite more, and repeat the study"),
+                )
+            )
         stored = await in_thread(journal.keep_first, "secret", os.urandom(KEY_BYTES))
         secret = X25519PrivateKey.from_private_bytes(stored)
         self.tell(key=secret.public_key().public_bytes_raw())
@@ -124,9 +129,14 @@ class FixedGroup:
         """Raises TotalFailed if the total with this number, from 0, can never be completed."""
         for key, (site, state) in zip(self.keys, self.states().items(), strict=True):
             if state.key not in (b"", key) or state.group not in ("", self.digest):
-                raise TotalFailed(f"a site's member was replaced after the first total; {REPEAT}")
+                raise TotalFailed(
+                    Message("a site's member was replaced after the first total", REPEAT)
+                )
             if state.ended_after is not None and state.ended_after <= number:
                 raise TotalFailed(
-                    f"{site} has ended after {state.ended_after} totals, and this site asks for"
-                    f" more; run the same program at all sites, and {REPEAT}"
+                    Message(
+                        f"{site} has ended after {state.ended_after} totals, and this site asks for"
+                        " more",
+                        SAME_PROGRAM,
+                    )
                 )

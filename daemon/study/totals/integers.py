@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from gossipd.messages import Message, Remedy
 from learner.protocol.masks import mask_streams
 from learner.protocol.shared_memory import Payload
 
@@ -19,6 +20,13 @@ WORD = 8  # bytes
 PIECE = 1 << 16  # bytes; other threads run between two pieces
 HIGH = int.from_bytes((bytes(WORD - 1) + b"\x80") * (PIECE // WORD), "little")
 LOW = HIGH ^ ((1 << 8 * PIECE) - 1)
+
+
+REPEAT = Remedy("begin anew: gossipctl job repeat", page="ask the founder to repeat the study")
+SAME_PROGRAM = Remedy(
+    f"run the same program at all sites, and {REPEAT.terminal}",
+    page=f"run the same program at all sites, and {REPEAT.page}",
+)
 
 
 class TotalFailed(Exception):
@@ -30,8 +38,10 @@ def check_range(terms: bytes, sites: int) -> None:
     values, largest = memoryview(terms).cast("q"), (2**63 - 1) // sites
     if max(values, default=0) > largest or min(values, default=0) < -largest:
         raise TotalFailed(
-            f"a term is beyond ±{largest:.3g}, so the total of {sites} sites could overflow;"
-            " take a larger unit"
+            Message(
+                f"a term is beyond ±{largest:.3g}, so the total of {sites} sites could overflow",
+                "take a larger unit",
+            )
         )
 
 
@@ -44,7 +54,7 @@ def shares_of(
     try:
         streams = mask_streams(secret, keys, own, name) if len(keys) > 2 else []
     except ValueError:
-        raise TotalFailed("a site's key is invalid; begin anew: gossipctl job repeat") from None
+        raise TotalFailed(Message("a site's key is invalid", REPEAT)) from None
     zeros = bytes(size + WORD)
     return [
         add(
@@ -80,5 +90,5 @@ def total_in(slices: bytes, sites: int, size_bytes: int) -> bytes:
     """The total, from all slices in a row. Raises TotalFailed."""
     parts = cut(slices, sites)
     if any(any(part[-WORD:]) for part in parts):
-        raise TotalFailed("the sites' masks do not cancel; begin anew: gossipctl job repeat")
+        raise TotalFailed(Message("the sites' masks do not cancel", REPEAT))
     return b"".join(part[:-WORD] for part in parts)[:size_bytes]

@@ -30,25 +30,41 @@ from daemon.study.totals.exchange import Totals
 from daemon.study.totals.group import FixedGroup
 from daemon.study.totals.integers import TotalFailed
 from daemon.study.totals.journal import Journal
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.metadata.answer import has_answer, has_totals
 from learner.protocol.messages import Compute, Computed, TakeTotal
 from overlay.topology.mixing_graph import Choice
 
 log = logging.getLogger("gossipd.train")
 
-AGAIN = "to try again: gossipctl train stop, then gossipctl train start"
-NOT_ASKED = "the job asks for no evaluation or statistics; gossipd init --sites drafts them"
-OUTSIDE = "this member is not among those that compute the totals; ask a site of the study"
+AGAIN = Remedy(
+    "to try again: gossipctl train stop, then gossipctl train start",
+    page="to try again, stop gossipd and open it again",
+)
+NOT_ASKED = Message(
+    "the job asks for no evaluation or statistics",
+    Remedy("gossipd init --sites drafts them", page=""),
+)
+OUTSIDE = Message(
+    "this member is not among those that compute the totals", "ask a site of the study"
+)
+BY_SCRIPT = Message("the owners' script has computed its own totals, and has the results")
+TOO_FEW = Message(
+    "too few sites count for you", Remedy("run: gossipctl job approve", page="approve them")
+)
 NEVER_WITHOUT = "they go on when all sites are there"
-OTHERWISE = ". Otherwise: gossipctl job repeat --without NAME"
+OR_WITHOUT = Remedy(
+    f"{NEVER_WITHOUT}. Otherwise: gossipctl job repeat --without NAME",
+    page=f"{NEVER_WITHOUT}. Otherwise the founder can repeat the study with fewer sites",
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """See the method job.results. `reason` is 'what is so; what to do'."""
+    """See the method job.results."""
 
     state: str
-    reason: str = ""
+    reason: Message = NO_MESSAGE
     waits_for: tuple[str, ...] = ()
 
 
@@ -76,7 +92,7 @@ class StudyRun:
         self.group = FixedGroup(local, notices, posted, self._journal)
         self.totals = Totals(local, self.group, self._journal)
         self._take(stored_answer(local.store, posted.run))
-        self._failure = ""
+        self._failure = NO_MESSAGE
         self._scope = trio.CancelScope()
         self._asked: tuple[int, bytes, str] | None = None  # by the script
         self._given: bytes | TotalFailed | None = None  # to it
@@ -138,7 +154,7 @@ class StudyRun:
     def try_again(self) -> bool:
         """Forget a failure. Returns whether there was one."""
         if has_failed := bool(self._failure):
-            self._fail("")
+            self._fail(NO_MESSAGE)
         return has_failed
 
     async def compute(self, learner: Learner) -> None:
@@ -146,7 +162,7 @@ class StudyRun:
         if self.answer or not has_answer(self.job):
             return
         local, group = self._local, self.group
-        self._fail("")
+        self._fail(NO_MESSAGE)
         while self._is_outside or not self._is_due:
             await local.news()
         try:
@@ -159,9 +175,9 @@ class StudyRun:
                 number += 1
             await self.end(json.loads(reply.answer))
         except TotalFailed as error:
-            self._fail(str(error))
+            self._fail(Message.of(error))
         except (LearnerFailed, StoreFailed, OSError) as error:
-            self._fail(f"{error}; {AGAIN}")
+            self._fail(Message.of(error).with_remedies(AGAIN))
 
     @property
     def _is_due(self) -> bool:
@@ -189,11 +205,11 @@ class StudyRun:
         self.group.tell(ended_after=count)
         self._local.report("study.answered", {"run": self.run, "totals": count})
 
-    def _fail(self, reason: str) -> None:
+    def _fail(self, reason: Message) -> None:
         self._failure = reason
         self.group.tell(has_failed=bool(reason))
         if reason:
-            self._local.report("study.failed", {"run": self.run, "reason": reason})
+            self._local.report("study.failed", {"run": self.run, "reason": str(reason)})
 
     # Terms from a script.
 
@@ -221,13 +237,13 @@ class StudyRun:
                 nursery.cancel_scope.cancel()
 
     async def _add_for_script(self, asked: tuple[int, bytes, str]) -> None:
-        self._fail("")
+        self._fail(NO_MESSAGE)
         given: bytes | TotalFailed
         try:
             given = await self.totals.add(*asked)
         except (TotalFailed, OSError) as error:
-            given = TotalFailed(str(error))
-            self._fail(str(error))
+            given = TotalFailed(Message.of(error))
+            self._fail(Message.of(error))
         if self._asked is asked:
             self._given = given
             self._local.touch()
@@ -235,34 +251,39 @@ class StudyRun:
     # For the owner.
 
     def stage(self) -> Stage:
-        """How far the answer is."""
+        """Say how far the answer is."""
         group = self.group
         if self.answer:
-            reason = "the owners' script has computed its own totals, and has the results"
-            return Stage("done", reason * self.job.statistics.script, self._unfinished())
+            reason = BY_SCRIPT if self.job.statistics.script else NO_MESSAGE
+            return Stage("done", reason, self._unfinished())
         if not has_totals(self.job) or self._is_outside:
             return Stage("none", OUTSIDE if has_totals(self.job) else NOT_ASKED)
         if self._failure:
-            return Stage("failed", f"the study's totals have failed here: {self._failure}")
-        if failed := tuple(site for site, one in group.states().items() if one.has_failed):
-            remedy = "gossipctl status at that site says why, and what to do"
-            return Stage(
-                "failed", f"the totals have failed at {', '.join(failed)}; {remedy}", failed
+            return Stage("failed", self._failure.prefixed("the study's totals have failed here: "))
+        if failed := tuple(site for site, state in group.states().items() if state.has_failed):
+            reason = Message(
+                f"the totals have failed at {', '.join(failed)}",
+                Remedy(
+                    "gossipctl status at that site says why, and what to do",
+                    page="the page of that site says why, and what to do",
+                ),
             )
+            return Stage("failed", reason, failed)
         if not self._is_due and not self.job.statistics.script:
-            reason = "training has not ended" if self.job.trains else "the study has not begun"
-            return Stage("not yet", f"{reason}; see: gossipctl status")
+            text = "training has not ended" if self.job.trains else "the study has not begun"
+            return Stage("not yet", Message(text, Remedy("see: gossipctl status", page="")))
         awaited = tuple(sorted(self.totals.awaited) if group.keys else group.without_key())
         if absent := [f"{site} ({why})" for site in awaited if (why := self._why_absent(site))]:
-            reason = f"the study's totals wait for {', '.join(absent)}; {NEVER_WITHOUT}"
-            reason += OTHERWISE * (len(group.sites) - len(absent) >= 2)
+            remedy = OR_WITHOUT if len(group.sites) - len(absent) >= 2 else NEVER_WITHOUT
+            reason = Message(f"the study's totals wait for {', '.join(absent)}", remedy)
             return Stage("waiting", reason, awaited)
         if not group.keys and group.lacks_approval:
-            return Stage("waiting", "too few sites count for you; run: gossipctl job approve")
-        count = self.totals.count  # 0 until a restarted learner or script has replayed one
-        reason = "the sites compute the study's totals" + f"; {count} are complete" * bool(count)
-        reason += f", and the next needs {', '.join(awaited)}" * bool(awaited)
-        return Stage("computing", reason, awaited)
+            return Stage("waiting", TOO_FEW)
+        text = "the sites compute the study's totals"
+        needs = f", and the next needs {', '.join(awaited)}" if awaited else ""
+        if count := self.totals.count:  # 0 until a restarted learner or script has replayed one
+            return Stage("computing", Message(text, f"{count} are complete{needs}"), awaited)
+        return Stage("computing", Message(text + needs), awaited)
 
     def _why_absent(self, name: str) -> str:
         roster = self._local.progress.roster

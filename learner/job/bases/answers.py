@@ -10,6 +10,7 @@ from typing import Any
 from gossipd.bases.pin import Base, BaseError
 from gossipd.bases.pinning import pin
 from gossipd.bases.storage import take
+from gossipd.messages import Message
 from learner.errors import LearnerError
 from learner.questions import DownloadBase, PinBase
 
@@ -20,7 +21,7 @@ def pinned(question: PinBase) -> dict[str, Any]:
     try:
         return pin(question.written, bases_dir=bases_dir, say=_say).as_table()
     except BaseError as error:
-        raise LearnerError("model", str(error)) from None
+        raise LearnerError("model", Message.of(error)) from None
 
 
 def download(question: DownloadBase) -> None:

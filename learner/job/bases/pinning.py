@@ -84,5 +84,5 @@ def _pinned_apart(written: str, bases_dir: Path | None) -> Base:
     try:
         return Base.read(ask(PinBase(written, str(bases_dir or ""))))
     except ProgramFailed as error:
-        advice = f"; if {written} is too large, take a smaller base" * (error.kind == DIED)
+        advice = f"; if {written} is too large, take a smaller base" if error.kind == DIED else ""
         raise BaseError(f"{error}{advice}") from None

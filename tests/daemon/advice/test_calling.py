@@ -14,7 +14,8 @@ import trio
 
 from daemon.advice import calling
 from daemon.advice.calling import call_owner
-from daemon.advice.doctor import Finding
+from daemon.advice.finding import Finding
+from gossipd.messages import Message
 from tests.daemon.test_session import linked, training
 
 MAIL = Path(__file__).parents[3] / "deploy" / "notify" / "mail.py"
@@ -94,7 +95,7 @@ def node(tmp_path):
     return found
 
 
-FOUND = Finding("training", "problem", 'it\'s `odd` "text"\nfrom outside', "do this")
+FOUND = Finding("training", "problem", Message('it\'s `odd` "text"\nfrom outside', "do this"))
 
 
 async def test_the_command_reads_what_happened_from_its_standard_input(node, tmp_path):

@@ -15,7 +15,7 @@ from tests.daemon.advice.test_calling import calls, watched  # noqa: F401
 from tests.daemon.test_session import training
 
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
-KILLED = LearnerDied("killed by SIGKILL")
+KILLED = LearnerDied("killed by SIGKILL", was_killed=True)
 
 
 class Always(dict):
@@ -81,7 +81,7 @@ async def test_the_owner_is_told_all_the_time_until_the_learner_has_recovered(
             await trio.sleep(work_s / 4)
         assert [occasion for occasion, _ in calls] == ["left out"]
         one.faults = {}
-        await one.until(lambda: not one.progress.failing, 1000)
+        await one.until(lambda: not str(one.progress.failing), 1000)
         assert (problems(one), one.progress.state) == ([], "training")
         nursery.cancel_scope.cancel()
 
@@ -127,7 +127,7 @@ async def test_a_copied_data_directory_is_a_problem(peers, record, monkeypatch):
         one = await start("a")
         monkeypatch.setattr(one.overlay, "duplicate", lambda: record(one.id, name="St. Mary"))
         (found,) = problems(one)
-        assert found.found.endswith("identity: 'St. Mary' at ws://10.0.0.1:7400")
+        assert found.found.endswith("identity: 'St. Mary' at ws://10.0.0.1:7400.")
         assert found.remedy.startswith("Stop one of them")
         assert headline(one.node, one.job).advice.startswith("Stop one of them")
         assert list(occasions(one.node)) == [(("left out", ""), found)]

@@ -6,12 +6,12 @@ import time
 
 import pytest
 
-from daemon.advice import doctor
-from daemon.advice import headline as headlines
+from daemon.advice import doctor, finding, machine_checks, partner_headlines
 from daemon.advice.headline import headline
 from daemon.job.monitors import absences as absence_list
 from daemon.job.monitors.absences import absences
 from daemon.job.processes.learner_process import LearnerFailed
+from gossipd.messages import Message
 from learner.job.settings import Partition
 from learner.protocol.messages import Configure
 
@@ -48,7 +48,7 @@ async def test_it_tells_who_is_missing_and_for_how_long(peers, job, monkeypatch)
         await a.until_state("waiting")
         assert said(a)[1] == "bob is away. Training waits for 1 more peer."
         now = absence_list.time.time()
-        monkeypatch.setattr(headlines.time, "time", lambda: now + 3.5 * DAY)
+        monkeypatch.setattr(partner_headlines.time, "time", lambda: now + 3.5 * DAY)
         assert said(a)[1].startswith("bob has been away for 3 days.")
 
 
@@ -62,7 +62,7 @@ async def test_a_peer_waits_for_members_that_speak_other_versions_only(peers, sm
         await a.until(lambda: bob.id in a.overlay.links)
         a.overlay._live.speaks_otherwise(bob.id, "bob", 5, 5)
         await a.until_state("waiting")
-        assert a.progress.reason.startswith("bob speaks protocol version 5, this peer ")
+        assert str(a.progress.reason).startswith("bob speaks protocol version 5, this peer ")
         assert said(a)[1].startswith("Versions: bob speaks protocol version 5, ")
         assert said(a)[2] == "Upgrade gossipd at bob."
 
@@ -76,7 +76,7 @@ async def test_a_problem_of_this_peer_comes_first(peers, job, monkeypatch):
         tone, sentence, advice = said(a)
         assert (tone, sentence) == ("attention", "Training does not work at this peer.")
         assert "/scans does not exist" in advice
-        monkeypatch.setattr(doctor, "FREE_BYTES", 10**18)
+        monkeypatch.setattr(machine_checks, "FREE_BYTES", 10**18)
         assert said(a)[1].startswith("Disk: ")
 
 
@@ -101,8 +101,8 @@ async def test_absences_outlive_the_daemon_but_not_a_return(peers):
     ],
 )
 def test_few_of_the_missing_are_named(names, text):
-    now = headlines.time.time()
-    assert headlines._away([absence_list.Absence(name, now) for name in names]) == text
+    now = partner_headlines.time.time()
+    assert partner_headlines._away([absence_list.Absence(name, now) for name in names]) == text
 
 
 async def test_the_doctor_names_the_port_and_who_can_reach_it(peers):
@@ -149,7 +149,7 @@ async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_j
     ],
 )
 def test_names_of_things_keep_their_letters(text, sentence):
-    assert headlines._sentence(text) == sentence
+    assert finding._sentence(text) == sentence
 
 
 async def test_a_finished_peer_says_whether_its_last_model_is_the_best(peers, small_job):
@@ -157,7 +157,7 @@ async def test_a_finished_peer_says_whether_its_last_model_is_the_best(peers, sm
         a = await start("a", job=small_job)
         await a.until_state("finished")
         assert said(a)[:2] == ("good", "Training is finished.")
-        a.progress.worse = "the accuracy has fallen to 70 %; around round 2 it was 95 %"
+        a.progress.worse = Message("the accuracy has fallen to 70 %", "around round 2 it was 95 %")
         tone, sentence, advice = said(a)
-        assert (tone, sentence) == ("attention", f"Training is finished, but {a.progress.worse}.")
+        assert (tone, sentence) == ("attention", f"Training is finished, but {a.progress.worse!s}.")
         assert "gossipctl model export --best FILE" in advice

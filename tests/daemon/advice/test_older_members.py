@@ -13,6 +13,7 @@ from daemon.job.posting import member_versions
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.messages import JobOffer, Proof
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Privacy
 from tests.daemon.test_session import linked, training
 
@@ -82,11 +83,11 @@ async def test_it_hides_no_other_trouble(peers, job, join_old):
         await a.until_state("waiting")
         await join_old(start, a, 17)
         progress = a.job.local.progress
-        progress.state, progress.reason = "training", ""
+        progress.state, progress.reason = "training", NO_MESSAGE
         assert "bob does not train" in headline(a.node, a.job).sentence
-        progress.reason = "the loss is not finite"
+        progress.reason = Message("the loss is not finite")
         assert headline(a.node, a.job).sentence == "The loss is not finite."
-        progress.checkpoint_error = "no space"
+        progress.checkpoint_error = Message("no space")
         assert "cannot be saved" in headline(a.node, a.job).sentence
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.advice.doctor import _stored
+from daemon.advice.machine_checks import _stored
 from daemon.migration import VERSION, open_store
 from daemon.storage.kept import keep
 from daemon.storage.rescue import damaged_files

@@ -5,13 +5,15 @@ from learner.training import device
 
 def test_a_gpu_that_cannot_be_used_is_told(monkeypatch, tmp_path):
     monkeypatch.setattr(device, "NVIDIA", tmp_path / "gpus")
-    assert device.missing_gpu("auto", device.CPU, "") == ""
-    assert device.missing_gpu("auto", device.CPU, "cpu") == ""
-    assert "its GPU (cuda:1) is gone" in device.missing_gpu("auto", device.CPU, "cuda:1")
+    assert str(device.missing_gpu("auto", device.CPU, "")) == ""
+    assert str(device.missing_gpu("auto", device.CPU, "cpu")) == ""
+    assert "its GPU (cuda:1) is gone" in str(device.missing_gpu("auto", device.CPU, "cuda:1"))
     (tmp_path / "gpus" / "0000:01:00.0").mkdir(parents=True)
-    assert "cannot use the GPU of this machine" in device.missing_gpu("auto", device.CPU, "cpu")
-    assert device.missing_gpu("auto", torch.device("cuda:0"), "") == ""
-    assert device.missing_gpu("cpu", device.CPU, "cuda:1") == ""
+    assert "cannot use the GPU of this machine" in str(
+        device.missing_gpu("auto", device.CPU, "cpu")
+    )
+    assert str(device.missing_gpu("auto", torch.device("cuda:0"), "")) == ""
+    assert str(device.missing_gpu("cpu", device.CPU, "cuda:1")) == ""
 
 
 def test_a_device_whose_driver_fails_does_not_work():

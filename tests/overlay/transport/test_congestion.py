@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from daemon.advice import doctor
+from daemon.advice import network_checks
 from overlay.transport import congestion
 from overlay.transport.congestion import cold_round_trip_s, keep_window
 from overlay.transport.tls import Tls
@@ -32,7 +32,7 @@ def restart(tmp_path, monkeypatch):
 def ends(restart, monkeypatch):
     """Both ends of a connection with reno, which every user may choose."""
     monkeypatch.setattr(congestion, "NEAR_S", 1e-6)
-    monkeypatch.setattr(doctor, "FAR_S", 1e-6)
+    monkeypatch.setattr(network_checks, "FAR_S", 1e-6)
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         socket.create_connection(listener.getsockname()) as one,
@@ -99,8 +99,8 @@ def test_the_doctor_names_the_setting_after_a_refusal(ends, restart, monkeypatch
         overlay=SimpleNamespace(links=links),
         config=SimpleNamespace(overlay=SimpleNamespace(bbr=True)),
     )
-    (finding,) = doctor._slow_starts(node)
+    (finding,) = network_checks._slow_starts(node)
     assert finding.found.endswith("on 1 of 2 links: the system refuses BBR")
     assert "sudo sysctl -w net.ipv4.tcp_slow_start_after_idle=0" in finding.remedy
     restart.write_text("0\n")
-    assert not list(doctor._slow_starts(node))
+    assert not list(network_checks._slow_starts(node))

@@ -86,9 +86,9 @@ async def test_the_hub_is_asked_last_and_only_if_the_owner_allows_it(
     async with peers() as start:
         a = await owner(start, "a", job=job_on(on_hub), bases={"hub": may_ask})
         b = await owner(start, "b", bases={"hub": may_ask})
-        await b.until(lambda: "no neighbour gives" in b.progress.reason)
+        await b.until(lambda: "no neighbour gives" in str(b.progress.reason))
         said = "failed (the hub does not answer)" if may_ask else "bases.hub forbids a download"
-        assert said in b.progress.reason
+        assert said in str(b.progress.reason)
         assert [name for name, _ in asked] == ["a", "b"] * may_ask
         assert all(at >= arrival.NEIGHBOURS_S for name, at in asked if name == "b")
         await a.until(lambda: "cannot get" in a.job.left_out.members().get(b.id, ""))

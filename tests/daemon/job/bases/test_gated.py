@@ -72,7 +72,9 @@ async def test_each_owner_downloads_it(peers, owner, gated, job_on, monkeypatch,
         assert "your own token" in asked
         assert "your neighbours," not in asked
         await b.call("job.approve", run=b.job.run)
-        await b.until(lambda: "accept its terms at huggingface.co/lab/tiny" in b.progress.reason)
+        await b.until(
+            lambda: "accept its terms at huggingface.co/lab/tiny" in str(b.progress.reason)
+        )
         has_token = True
         await b.until(lambda: b.learners)
         assert b.saw("base.ready")[0]["source"] == hub.address()
@@ -84,7 +86,7 @@ async def test_a_member_that_asks_gets_nothing_also_by_a_job_without_the_mark(
     async with peers() as start:
         a = await owner(start, "a", job=job_on(gated))
         b = await owner(start, "b", bases={"hub": False})
-        await b.until(lambda: "is gated" in b.progress.reason)
+        await b.until(lambda: "is gated" in str(b.progress.reason))
         with pytest.raises(FetchFailed, match=pieces.GATED):
             await pieces.Asker(b.job.local.overlay, a.id).piece(gated.files[0].sha256, 0, 1)
         await a.job.submit(job_on(replace(gated, gated=False)))

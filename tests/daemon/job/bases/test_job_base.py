@@ -89,7 +89,7 @@ async def test_each_base_is_approved_before_it_is_fetched(peers, owner, base, jo
         retrained = tiny_bases.files_only(tmp_path / "tiny", size=1_000_000, seed=1)
         await a.job.submit(job_on(retrained))
         await b.until_state("stopped")
-        assert b.job.board.changes == ["the base (the pretrained model)"]
+        assert [*b.job.board.changes.values()] == ["the base (the pretrained model)"]
         assert await sent(a) == {b.id: base.size}
 
 
@@ -98,7 +98,7 @@ async def test_a_base_above_the_limit_is_refused_until_it_is_raised(peers, owner
         a = await owner(start, "a", job=job_on(base))
         b = await owner(start, "b", bases={"max_gb": 0.0005})
         await a.until(lambda: "larger than its owner" in a.job.left_out.members().get(b.id, ""))
-        assert "has 1 MB, and this peer's owner allows 0.0005 GB" in b.progress.reason
+        assert "has 1 MB, and this peer's owner allows 0.0005 GB" in str(b.progress.reason)
         assert "bases.max_gb" in findings(b, "training")[0].remedy
         assert await sent(a) == {}
         reconfigure(b, max_gb=1)
@@ -109,7 +109,7 @@ async def test_a_download_shows_its_progress_and_survives_a_restart(peers, owner
     async with peers() as start:
         a = await owner(start, "a", job=job_on(base), prepare=slowly)
         b = await owner(start, "b")
-        await b.until(lambda: "left" in b.progress.reason)
+        await b.until(lambda: "left" in str(b.progress.reason))
         shown = headline(b.node, b.job).sentence
         assert shown.startswith("Fetching the base tiny from a: ")
         assert "% of 1 MB, about " in shown
@@ -202,7 +202,7 @@ async def test_a_full_disk_is_said(peers, owner, base, job_on, monkeypatch):
             patch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=base.size))
             b = await owner(start, "b")
             await b.until_state("failed")
-            assert "is too full for the base tiny (1 MB); free some space" in b.progress.reason
+            assert "is too full for the base tiny (1 MB); free some space" in str(b.progress.reason)
             assert await sent(a) == {}
         await b.until(lambda: b.learners)
 
@@ -216,7 +216,7 @@ async def test_a_missing_library_is_said_before_the_download(
             patch.setattr(libraries, "is_installed", lambda library: False)
             b = await owner(start, "b")
             await b.until_state("failed")
-            assert libraries.INSTALL in b.progress.reason
+            assert libraries.INSTALL in str(b.progress.reason)
             assert libraries.INSTALL in consent(await b.call("job.show"), {"neighbours": []})
             assert await sent(a) == {}
         await b.until(lambda: b.learners)

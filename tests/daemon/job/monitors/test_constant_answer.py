@@ -9,6 +9,7 @@ from daemon.advice import calling, doctor
 from daemon.advice.headline import headline
 from daemon.job.monitors.constant_answer import NO_BETTER, ConstantAnswer
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE
 from learner import lab
 from learner.experiments.commands.unattended import shown
 from learner.experiments.store.results import Results
@@ -40,7 +41,7 @@ def warned(each, job: Job = JOB):
 
 
 def test_a_lead_that_an_interval_may_show_is_not_denied():
-    told = shortfall(scores(1.4, lead=2.5, groups=41), 0.01, JOB)
+    told = str(shortfall(scores(1.4, lead=2.5, groups=41), 0.01, JOB))
     assert "is not shown to be better" in told
     assert "which may be chance" in told
     assert "overfitting" in told
@@ -48,16 +49,16 @@ def test_a_lead_that_an_interval_may_show_is_not_denied():
 
 def test_a_small_site_of_a_study_is_not_told_to_add_records():
     study = replace(JOB, study=replace(JOB.study, sites=("A", "B"), evaluation="held-out"))
-    assert "too few to tell: add records" in shortfall(scores(groups=20), 0.7, JOB)
-    assert "too few to tell: the study's answer" in shortfall(scores(groups=20), 0.7, study)
+    assert "too few to tell: add records" in str(shortfall(scores(groups=20), 0.7, JOB))
+    assert "too few to tell: the study's answer" in str(shortfall(scores(groups=20), 0.7, study))
 
 
 def test_a_private_job_with_a_rare_outcome_is_told_to_clip_less():
     private = job_from_table({"privacy": {"mechanism": "records"}}, source="job.toml")
     even = scores(0.9)
     rare = replace(even, constant={**even.constant, "accuracy": 0.95})
-    assert "set privacy.clip = 4." in shortfall(rare, 0.9, private)
-    assert "clip" not in shortfall(even, 0.9, private) + shortfall(rare, 0.9, JOB)
+    assert "set privacy.clip = 4." in str(shortfall(rare, 0.9, private))
+    assert "clip" not in str(shortfall(even, 0.9, private)) + str(shortfall(rare, 0.9, JOB))
 
 
 def test_a_healthy_model_has_time_and_one_bad_round_is_no_alarm():
@@ -70,9 +71,9 @@ def test_a_healthy_model_has_time_and_one_bad_round_is_no_alarm():
 def test_at_the_end_the_last_model_counts():
     rounds, monitor = warned([scores()])
     assert (rounds, monitor.standing) == ([], "not yet")
-    assert "AUROC 0.520 against 0.500" in monitor.end(None).warnings[NO_BETTER]
-    assert monitor.end(scores(0.5, lead=6)).warnings == {NO_BETTER: ""}
-    assert monitor.end(scores(0.5, lead=1, groups=6)).warnings == {NO_BETTER: ""}
+    assert "AUROC 0.520 against 0.500" in str(monitor.end(None).warnings[NO_BETTER])
+    assert monitor.end(scores(0.5, lead=6)).warnings == {NO_BETTER: NO_MESSAGE}
+    assert monitor.end(scores(0.5, lead=1, groups=6)).warnings == {NO_BETTER: NO_MESSAGE}
     assert monitor.standing == "unclear"
 
 
@@ -96,14 +97,14 @@ def test_neither_luck_nor_ranks_alone_put_a_model_ahead():
     ],
 )
 def test_the_cause_follows_from_the_evidence(found, training_loss, job, told):
-    assert told in shortfall(found, training_loss, job)
+    assert told in str(shortfall(found, training_loss, job))
 
 
 def test_neighbours_that_ruin_the_model_are_the_cause():
     monitor = ConstantAnswer(JOB, has_held_out=True)
     seen = Evaluated(1, 0.5, 3.0, 200, scores=scores(3.0))
     monitor.add(RoundResult(1, loss=0.1, accuracy_before=0.9, accuracy_after=0.5, seen=seen))
-    assert "neighbours costs it 40 points" in monitor.end(None).warnings[NO_BETTER]
+    assert "neighbours costs it 40 points" in str(monitor.end(None).warnings[NO_BETTER])
 
 
 def job_on(tmp_path, x, y, **more):

@@ -17,7 +17,7 @@ class Watched:
     def add(self, number, figures):
         """Returns whether the warning begins with this round."""
         before, verdict = self.warning, self.course.add(RoundResult(number, **figures))
-        self.warning = verdict.warnings.get(WORSE, before)
+        self.warning = str(verdict.warnings.get(WORSE, before))
         return bool(self.warning) and not before
 
 

@@ -31,7 +31,7 @@ async def test_all_peers_end_in_the_same_round_when_nobody_gets_better(peers, jo
         others = [await start("bob"), await start("carol")]
         for peer in (a, *others):
             await peer.until_state("finished")
-            assert peer.progress.reason == "no model has got better for 5 rounds"
+            assert str(peer.progress.reason) == "no model has got better for 5 rounds"
             assert peer.progress.best["round"] + 5 <= peer.progress.round < 1000
         if mode == "sync":
             assert len({peer.progress.round for peer in (a, *others)}) == 1

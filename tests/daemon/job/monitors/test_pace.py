@@ -19,7 +19,7 @@ class Watched(Pace):
     def begun(self, result):
         """The kinds of the warnings that begin with this round."""
         before, now = self.warnings, self.warnings | self.add(result).warnings
-        self.warnings = {kind: reason for kind, reason in now.items() if reason}
+        self.warnings = {kind: str(reason) for kind, reason in now.items() if reason}
         return [kind for kind in self.warnings if kind not in before]
 
     def remember(self, rows):

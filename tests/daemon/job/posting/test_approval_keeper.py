@@ -156,7 +156,7 @@ async def test_the_owner_can_refuse_all_other_jobs_also_running_and_added_ones(p
         a = await start("a", job=job, work_s=5.0)
         b = await start("b", **REQUIRES)
         await b.until_state("failed")
-        assert "privacy.secure_aggregation in" in b.progress.reason
+        assert "privacy.secure_aggregation in" in str(b.progress.reason)
         with pytest.raises(RpcError, match="has no secure aggregation"):
             await b.call("job.submit", job={})
         await a.catalogue.add(dataclasses.replace(job, name="second"), Terms())

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from daemon.job.posting.board import JobBoard, JobRejected, digest_of
 from daemon.job.state.messages import MAX_VERSION, JobOffer, Proof
+from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Robust
 from learner.schema import as_table
 
@@ -120,8 +121,8 @@ def test_a_job_with_code_that_is_not_allowed_is_accepted_but_not_run(job):
     board = JobBoard(("other.models:build",))
     posted = hear(board, 1, job)
     assert board.posted == posted
-    assert job.local_names()[0] in posted.refused
-    assert "gossipctl allow" in posted.refused
+    assert job.local_names()[0] in str(posted.refused)
+    assert "gossipctl allow" in str(posted.refused)
 
 
 @pytest.mark.parametrize(
@@ -140,11 +141,11 @@ def test_a_job_with_code_that_is_not_allowed_is_accepted_but_not_run(job):
     ],
 )
 def test_code_paths_and_downloads_need_the_owners_permission(job, named):
-    assert all(name in hear(JobBoard(()), 1, job).refused for name in named)
-    assert hear(JobBoard(tuple(named)), 1, job).refused == ""
+    assert all(name in str(hear(JobBoard(()), 1, job).refused) for name in named)
+    assert hear(JobBoard(tuple(named)), 1, job).refused == NO_MESSAGE
     for some in range(len(named)):
         left_out = tuple(name for name in named if name != named[some])
-        assert named[some] in hear(JobBoard(left_out), 1, job).refused
+        assert named[some] in str(hear(JobBoard(left_out), 1, job).refused)
 
 
 def test_allowed_names_must_match_exactly():
@@ -157,7 +158,7 @@ def test_allowed_names_must_match_exactly():
 
 def test_existing_mnist_files_and_torchvision_models_need_no_permission():
     for job in (Job(data=Data("mnist")), Job(model=Model("torchvision:resnet18"))):
-        assert hear(JobBoard(()), 1, job).refused == ""
+        assert hear(JobBoard(()), 1, job).refused == NO_MESSAGE
 
 
 def text_of(**sections):
@@ -235,8 +236,8 @@ def test_the_use_of_every_free_text_field_is_known():
 
 
 def test_allowed_code_and_the_owners_jobs_run():
-    assert hear(JobBoard(("zoo.models:build",)), 1, FOREIGN).refused == ""
-    assert submit(JobBoard(()), FOREIGN).refused == ""
+    assert hear(JobBoard(("zoo.models:build",)), 1, FOREIGN).refused == NO_MESSAGE
+    assert submit(JobBoard(()), FOREIGN).refused == NO_MESSAGE
 
 
 @pytest.mark.parametrize("own", [True, False])
@@ -244,7 +245,7 @@ def test_a_restored_job_is_trusted_if_the_owner_submitted_it(own):
     board = JobBoard(())
     board.restore(JobOffer(4, FOREIGN.to_json(), Proof()), own=own)
     assert board.rank == (4, digest(FOREIGN))
-    assert (board.posted.refused == "") is own
+    assert (board.posted.refused == NO_MESSAGE) is own
 
 
 def test_a_void_job_stays_until_any_other_job_arrives():

@@ -4,6 +4,7 @@ import dataclasses
 
 import trio
 
+from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Model
 from tests.daemon.test_session import gossip, linked, training
 
@@ -28,12 +29,12 @@ async def test_later_versions_are_approved_as_long_as_model_data_and_privacy_sta
         await owner.until_state("training")
         second = await founder.job.spreader.submit(training(small_job, rounds=9_999))
         await owner.until(lambda: board.posted.run == second.run)
-        assert board.changes == ["training.rounds: 10000 → 9999"]
+        assert [*board.changes.values()] == ["training.rounds: 10000 → 9999"]
         await owner.until_state("training")
         other_model = dataclasses.replace(small_job, model=Model("mlp"))
         third = await founder.job.spreader.submit(training(other_model, rounds=9_999))
         await waits_for(owner, third.run)
-        assert board.changes == [
+        assert [*board.changes.values()] == [
             'model.name: "linear" → "mlp"', "training.rounds: 10000 → 9999",
         ]  # fmt: skip
 
@@ -44,17 +45,17 @@ async def test_allowed_code_is_used_at_once_and_after_a_restart(peers, small_job
         founder, owner = await start("founder"), await start("owner")
         await linked(founder, owner)
         await founder.job.spreader.submit(job)
-        await owner.until(lambda: f"gossipctl allow {RING}" in owner.progress.reason)
+        await owner.until(lambda: f"gossipctl allow {RING}" in str(owner.progress.reason))
         allowed = await owner.job.spreader.permit([RING], allowed=True)
         assert allowed == [RING]
-        await owner.until(lambda: "gossipctl allow" not in owner.progress.reason)
+        await owner.until(lambda: "gossipctl allow" not in str(owner.progress.reason))
         owner.vanish()
         await founder.until(lambda: not founder.overlay.links)
         owner = await start("owner")
         await linked(founder, owner)
-        assert owner.job.board.posted.refused == ""
+        assert owner.job.board.posted.refused == NO_MESSAGE
         assert await owner.job.spreader.permit([RING], allowed=False) == []
-        assert "gossipctl allow" in owner.job.board.posted.refused
+        assert "gossipctl allow" in str(owner.job.board.posted.refused)
 
 
 async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, small_job):
@@ -67,7 +68,7 @@ async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, smal
         await peer.until_state("failed")
         for _ in range(30):
             await trio.sleep(0.5)
-            assert (peer.progress.state, "/no/such/folder" in peer.progress.reason) == (
+            assert (peer.progress.state, "/no/such/folder" in str(peer.progress.reason)) == (
                 "failed",
                 True,
             )

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from daemon.advice.doctor import left_out, training
+from daemon.advice.job_checks import left_out, training
 from learner.job import reasons
 from learner.job.reading import job_from_table
 from learner.job.settings import Partition

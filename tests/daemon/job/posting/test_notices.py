@@ -53,7 +53,7 @@ async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_jo
         a.job.orders.give(PAUSE)
         for peer in (a, b, c):
             await peer.until(lambda peer=peer: peer.progress.state == "paused")
-            assert peer.progress.reason == "for everybody, by a"
+            assert str(peer.progress.reason) == "for everybody, by a"
         b.vanish()
         await a.until(lambda: b.id not in a.overlay.links)
         b = await start("b")
@@ -70,7 +70,7 @@ async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(pee
         a.job.orders.give(STOP)
         for peer in (a, b):
             await peer.until(lambda peer=peer: peer.progress.state == "stopped")
-            assert peer.progress.reason == "for everybody, by a"
+            assert str(peer.progress.reason) == "for everybody, by a"
             assert peer.progress.checkpoint_round == peer.progress.round > 0
         assert a.job.left_out.members() == {}
         a.job.orders.give(GO_ON)
@@ -87,7 +87,7 @@ async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
         await a.until(lambda: a.progress.state == "paused")
         a.job.orders.give(GO_ON)
         await a.until(lambda: a.job.left_out.members() == {b.id: "its owner has paused training"})
-        assert b.progress.reason == "by this peer's owner"
+        assert str(b.progress.reason) == "by this peer's owner"
         b.job.pause(False)
         await b.until_state("training")
         await a.until(lambda: a.job.left_out.members() == {})

@@ -60,7 +60,7 @@ async def test_a_learner_process_works_and_reports_failures_and_its_death(
         os.kill(learner.pid, signal.SIGKILL)
         with pytest.raises(LearnerDied, match="killed by SIGKILL"):
             await learner.call(RunLocal(2, False), LocalDone)
-        assert await learner.died() == "killed by SIGKILL"
+        assert (await learner.died()).was_killed
     assert is_gone(learner.pid)
 
 
@@ -84,7 +84,7 @@ async def test_a_learner_with_a_wrong_reply_is_killed(tmp_path):
         learner._exchange = lambda command, payload: _answer(SnapshotTaken(1))
         with pytest.raises(LearnerDied, match="answered Snapshot with SnapshotTaken"):
             await learner.call(Snapshot(), Bootstrapped)
-        assert await learner.died() == "killed by SIGKILL"
+        assert (await learner.died()).was_killed
 
 
 async def _answer(reply):
@@ -95,7 +95,7 @@ async def test_cancelling_a_command_kills_the_learner(configure, tmp_path):
     async with open_learner(tmp_path / "learner.log", Pool(), nice=0) as learner:
         with trio.move_on_after(0.05):
             await learner.call(configure, Configured)
-        assert await learner.died() == "killed by SIGKILL"
+        assert (await learner.died()).was_killed
 
 
 @pytest.mark.long

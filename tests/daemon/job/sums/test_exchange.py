@@ -53,7 +53,7 @@ async def finish(started):
     for peer in started:
         assert peer.progress.state == "finished"
         assert torch.equal(peer.model(), started[0].model())
-        assert not any("ALONE" in warning for warning in peer.progress.warnings)
+        assert not any("ALONE" in warning for warning in peer.progress.to_json()["warnings"])
 
 
 def on_command(peer, kind, number, action):
@@ -164,14 +164,14 @@ async def test_below_the_smallest_group_members_wait_and_say_for_whom(peers, job
         c.job.pause(True)
         await trio.sleep(20)
         assert [peer.progress.state for peer in three] == ["waiting", "waiting", "paused"]
-        assert a.progress.reason.endswith("it waits for c")
+        assert str(a.progress.reason).endswith("it waits for c")
         assert [peer.progress.round for peer in three] == [2, 2, 2]
         assert sum(isinstance(command, RunLocal) for command in a.learner.commands) == 3
         b.job.pause(True)  # in the middle of its wait
         await b.until_state("paused", within_s=1)
         b.job.pause(False)
         await trio.sleep(2)
-        assert b.progress.reason == a.progress.reason
+        assert str(b.progress.reason) == str(a.progress.reason)
         assert sum(isinstance(command, RunLocal) for command in b.learner.commands) == 3
         c.job.pause(False)
         await finish(three)
@@ -208,7 +208,7 @@ async def test_a_slow_line_is_waited_for_and_named(peers, job):
         lines = Lines(dict.fromkeys(fast, 0.01) | {d: 6.0})
         await a.until(lambda: a.progress.sums.awaited)
         assert a.progress.sums.awaited == {d.id: "is still sending"}
-        assert a.progress.reason == "the sum waits: d is still sending"
+        assert str(a.progress.reason) == "the sum waits: d is still sending"
         await reach(a, a.progress.round + 1)
         await a.until(lambda: len(rows_of(a)) == a.progress.round)
         assert a.progress.sums.slow == (d.id,)
@@ -216,7 +216,7 @@ async def test_a_slow_line_is_waited_for_and_named(peers, job):
         lines.seconds[d.id] = 0.01
         await finish(four)
         assert not any(peer.progress.sums.discarded for peer in four)
-        assert (a.progress.sums.awaited, a.progress.reason) == ({}, "")
+        assert (a.progress.sums.awaited, str(a.progress.reason)) == ({}, "")
 
 
 @pytest.mark.long

@@ -147,7 +147,7 @@ async def test_a_member_that_fails_twice_sits_out_two_rounds(peers, job):
             await trio.sleep(0.1)
             d = await start("d", work_s=WORK_S)
         await reach(others[0], 2)
-        await d.until(lambda: "sits out" in d.progress.reason, WORK_S)
+        await d.until(lambda: "sits out" in str(d.progress.reason), WORK_S)
         await finish([*others, d])
         assert [row["mixed"] for row in rows_of(others[0])] == [3, 2, 2, 3, 3, 3]
         check_cost(others, most=2)

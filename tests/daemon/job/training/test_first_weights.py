@@ -31,7 +31,7 @@ def network(monkeypatch):
 
 
 async def waits(peer):
-    await peer.until(lambda: "waiting for the first weights" in peer.progress.reason)
+    await peer.until(lambda: "waiting for the first weights" in str(peer.progress.reason))
 
 
 async def final_value(peer, script):
@@ -61,7 +61,7 @@ async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, net
         scripts = [script_of(other, 0) for other in others] + [script_of(founder, 100)]
         await founder.job.spreader.submit(script_job(min_peers=3))
         for other in others:
-            await other.until(lambda other=other: "2 of at least 3" in other.progress.reason)
+            await other.until(lambda other=other: "2 of at least 3" in str(other.progress.reason))
         for peer, script in zip((*others, founder), scripts, strict=True):
             assert await final_value(peer, script) == pytest.approx(100 - STEPS)
 
@@ -125,7 +125,7 @@ async def test_the_first_round_waits_for_a_neighbour_that_fetches_the_weights(pe
         other.overlay.fetch = slowly
         scripts = script_of(other, 0), script_of(founder, 100)
         await founder.job.spreader.submit(script_job(min_peers=2))
-        await founder.until(lambda: "fetching the first weights" in founder.progress.reason)
+        await founder.until(lambda: "fetching the first weights" in str(founder.progress.reason))
         for peer, script in zip((other, founder), scripts, strict=True):
             assert await final_value(peer, script) == 100 - STEPS
             assert peer.saw("train.round")[0]["mixed"] == 1

@@ -208,7 +208,7 @@ async def test_of_all_scripts_only_one_gives_its_weights_and_only_to_enough(peer
         late.configure_s = 20.0
         scripts = [script_of(peer, 100 * (1 + n)) for n, peer in enumerate(running)]
         await first.job.submit(secure_scripts())
-        await first.until(lambda: "2 of at least 3 scripts" in first.progress.reason)
+        await first.until(lambda: "2 of at least 3 scripts" in str(first.progress.reason))
         for asking, asked in ((first, second), (second, first)):
             with pytest.raises(FetchFailed, match="this peer is starting"):
                 await fetch_model(asking, asked)
@@ -272,7 +272,7 @@ async def test_all_end_early_with_the_same_bits(peers, small_job, training, lr):
         await running[0].job.submit(job)
         await one_model(running)
         assert 2 <= running[0].progress.round < 20
-        assert len({peer.progress.reason for peer in running}) == 1
+        assert len({str(peer.progress.reason) for peer in running}) == 1
 
 
 @pytest.mark.long
@@ -297,7 +297,7 @@ async def test_a_run_ends_when_too_few_scripts_go_on(peers, steps, rounds, reaso
             assert script.ended().error is None
             if script.taken < script.steps:  # one that ends by itself leaves at once
                 assert script.model["w"].tolist() == peer.model().tolist()
-            assert re.search(reason, peer.progress.reason)
+            assert re.search(reason, str(peer.progress.reason))
 
 
 @pytest.mark.long
@@ -314,7 +314,7 @@ async def test_a_private_run_ends_when_a_discarded_round_has_used_up_the_budget(
         await c.until(lambda: c.progress.round == 1)
         c.faults[AddShares] = LearnerDied("killed by SIGKILL")
         await one_model(running, 4)
-        assert "privacy budgets are spent" in a.progress.reason
+        assert "privacy budgets are spent" in str(a.progress.reason)
         assert sum(one.steps for one in a.store.private_steps()) == 5 * 2
 
 

@@ -10,6 +10,7 @@ from daemon.job.posting.board import JobBoard, kind_of
 from daemon.study.extension import study_run
 from daemon.study.totals.exchange import Totals
 from daemon.study.totals.study_run import StudyRun
+from gossipd.messages import Message
 from learner.job.settings import Gossip, Partition, Study
 from learner.statistics.study import StudyCommands
 from overlay.identity.ids import id_of_key
@@ -172,8 +173,8 @@ async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
     async with peers() as start:
         north, *_ = sites = await started(start, job)
         await results(sites)
-        north.progress.shortfall = advice = "it is no better; submit the job with --fresh"
-        north.progress.warnings = [advice, "another warning"]
+        north.progress.shortfall = advice = Message("it is no better", "submit it again")
+        north.progress.warnings = [advice, Message("another warning")]
         for is_harmed in (True, False):
             north.progress.is_harmed = is_harmed
             assert advice in north.progress.warnings

@@ -1,0 +1,83 @@
+"""The two forms of advice: a finding of the doctor, and the headline of the status."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from gossipd.messages import Message, Remedy
+from learner.metadata.in_short import Tone
+
+State = Literal["ok", "note", "problem"]
+
+SEE_OPERATIONS = Remedy("see gossipd manual operations", page="see Operations in the manual")
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """`subject` names what was looked at."""
+
+    subject: str
+    state: State
+    message: Message
+
+    @property
+    def found(self) -> str:
+        """What was found, for the terminal."""
+        return self.message.text
+
+    @property
+    def remedy(self) -> str:
+        """What to do in the terminal, '' if nothing."""
+        return self.message.advice
+
+    def to_json(self) -> dict[str, str]:
+        """Return the finding as the control API has it."""
+        return {
+            "subject": self.subject,
+            "state": self.state,
+            "found": self.found,
+            "remedy": self.remedy,
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class Headline:
+    """A message in whole sentences. `tone`: good, quiet (nothing happens, as wanted), or
+    attention."""
+
+    tone: Tone
+    message: Message
+
+    @property
+    def sentence(self) -> str:
+        """How training goes."""
+        return self.message.text
+
+    @property
+    def advice(self) -> str:
+        """What to do, '' if nothing."""
+        return self.message.advice
+
+    def to_json(self) -> dict[str, str]:
+        """Return the headline as the control API has it."""
+        return {"tone": self.tone, "sentence": self.sentence, "advice": self.advice}
+
+
+def as_sentences(message: Message) -> Message:
+    """Make one sentence of a message's text, and one of its remedies."""
+    advice = Remedy(_sentence(message.advice), page=_sentence(message.for_page().advice))
+    return Message(_sentence(message.text), advice, page=_sentence(message.page))
+
+
+def as_sentence(message: Message) -> Remedy:
+    """Make one sentence of a whole message, to stand as the advice below a headline."""
+    return Remedy(_sentence(str(message)), page=_sentence(str(message.for_page())))
+
+
+def _sentence(text: str) -> str:
+    """With a full stop, and a capital letter unless it begins with the name of a thing."""
+    text = text.strip().rstrip(".")
+    if text.partition(" ")[0].rstrip(":,").isalpha():
+        text = f"{text[0].upper()}{text[1:]}"
+    return f"{text}." if text else ""

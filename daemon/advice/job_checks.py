@@ -1,0 +1,193 @@
+"""The doctor's checks of a job: whether this peer and the others train it, and how well."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+
+from daemon.advice import secure_sums
+from daemon.advice.budgets import unlimited
+from daemon.advice.finding import Finding, State
+from daemon.advice.older_members import perhaps_too_old, too_old
+from daemon.job.bases.job_base import progress_of
+from daemon.job.local_job import LocalJob
+from daemon.job.posting.member_versions import EARLIER_RELEASES
+from daemon.job.state.progress import Progress
+from daemon.job.training.preparation import difference
+from daemon.node import Node
+from gossipd.messages import Message, Remedy
+from learner.job.reasons import NO_BASE, UNMASKED
+
+AT_REST = ("off", "idle", "stopped", "finished", "finished alone")  # no learner has work
+UPGRADE = "ask its owner to upgrade gossipd at {}"
+CHANGE_JOB = Remedy(
+    "you have submitted the job, and can change it: gossipctl job submit FILE",
+    page="training goes on, and takes longer",
+)
+
+
+def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """Check this peer's own training."""
+    yield training(job)
+    yield from _sums(job)
+    if (budget := unlimited(job)) is not None:
+        yield Finding("privacy", "note", budget)
+    yield from _base(job)
+    yield from no_better(job)
+    yield from _other_jobs(node, job)
+
+
+def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """Check which other members cannot train the job, and what they do not get from this peer."""
+    yield from left_out(job)
+    yield from _preparations(job)
+    yield from _older_members(node, job)
+    yield from _silent_members(node, job)
+    yield from _not_shared(job)
+
+
+def failing_learner(progress: Progress) -> Finding | None:
+    """Whether a job's learner ends again and again, also while the next one runs."""
+    if not progress.failing or progress.state in AT_REST:
+        return None
+    return Finding("training", "problem", progress.failing)
+
+
+def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """The problems of the other jobs that this peer trains."""
+    for other in node.catalogue.trained():
+        for finding in _of_training(node, other) if other is not job else ():
+            if finding.state == "problem":
+                yield replace(in_job(finding, other), subject="other jobs")
+
+
+def _of_training(node: Node, job: LocalJob) -> list[Finding]:
+    return [training(job), *no_better(job), *_preparations(job), *_older_members(node, job)]
+
+
+def in_job(finding: Finding, job: LocalJob) -> Finding:
+    """Name the job in a finding and in its commands, for an owner who looks at several jobs."""
+    message = finding.message.prefixed(f"in {job.name!r}, ")
+    program = f"gossipctl --job {shlex.quote(job.name)} "
+    remedies = [
+        replace(remedy, terminal=remedy.terminal.replace("gossipctl ", program))
+        for remedy in message.remedies
+    ]
+    return replace(finding, message=Message(message.text, *remedies, page=message.page))
+
+
+def training(job: LocalJob) -> Finding:
+    """Whether this peer takes part in the job."""
+    progress = job.local.progress
+    if job.board.unapproved and job.board.refusal_code != UNMASKED:
+        remedy = Remedy("look at it: gossipctl job approve", page="review it under Operations")
+        return Finding("training", "problem", Message("the job waits for your approval", remedy))
+    if (failing := failing_learner(progress)) is not None:
+        return failing
+    if (lack := unapproved_members(job)) is not None:
+        return lack
+    if progress.state in ("failed", "no script") or progress.told == NO_BASE:
+        return Finding("training", "problem", progress.reason)
+    state: State = "note" if progress.state in ("idle", "stopped", "paused", "waiting") else "ok"
+    reason = f": {progress.reason}" if progress.reason else ""
+    return Finding("training", state, Message(f"{progress.state}{reason}"))
+
+
+def unapproved_members(job: LocalJob) -> Finding | None:
+    """Whether training waits until the owner has approved members that came later."""
+    if job.local.progress.state not in ("training", "waiting", "starting", "bootstrapping"):
+        return None
+    for is_needed, message in secure_sums.obstacles(job):
+        if is_needed:
+            return Finding("training", "problem", message)
+    return None
+
+
+def _sums(job: LocalJob) -> Iterator[Finding]:
+    """What secure aggregation hides, and which members do not count."""
+    if (sums := secure_sums.described(job)) is None:
+        return
+    state: State = "note" if sums["smallest"] < secure_sums.HIDE_WELL else "ok"
+    yield Finding("secure aggregation", state, Message(" ".join(sums["sentences"])))
+    for is_needed, message in secure_sums.obstacles(job):
+        if not is_needed:
+            yield Finding("secure aggregation", "note", message)
+
+
+def _base(job: LocalJob) -> Iterator[Finding]:
+    """The job's pretrained model. While it keeps this peer from training, `training` says so."""
+    if (arrival := job.base.arrival) is None:
+        return
+    if arrival.is_whole:
+        yield Finding(
+            "base", "ok", Message(f"{arrival.base} is here and checked, from {arrival.source}")
+        )
+    elif job.local.progress.state not in ("starting", "failed"):
+        message = arrival.problem or Message(progress_of(arrival))
+        is_awaited = arrival.problem and job.base.is_own  # the others may have no other source
+        yield Finding("base", "problem" if is_awaited else "note", message)
+    for peer in sorted(arrival.neighbours.refused):
+        name = job.local.name_of(peer)
+        message = Message(
+            f"{name} has sent other bytes than the job pins; they were not used",
+            "tell its owner: a restart of gossipd there replaces a damaged copy.",
+            Remedy(f"If you distrust it: gossipctl block {shlex.quote(name)}", page=""),
+        )
+        yield Finding("base", "note", message)
+
+
+def no_better(job: LocalJob) -> Iterator[Finding]:
+    """Whether the model fails to beat the constant answer."""
+    progress = job.local.progress
+    if progress.shortfall:
+        state: State = "problem" if progress.standing == "behind" else "note"
+        yield Finding("model", state, progress.shortfall)
+
+
+def left_out(job: LocalJob) -> list[Finding]:
+    """The others that do not train the job, and those for whom its author can do something."""
+    local = job.local
+    messages = []
+    for peer, why in sorted(job.left_out.members().items()):
+        if peer != local.overlay.my_id:
+            messages.append(Message(f"{local.name_of(peer)} does not train: {why}"))
+    for peer, why in sorted(job.left_out.slow().items()):
+        if peer != local.overlay.my_id:
+            is_slow = f"{local.name_of(peer)} is slow"
+            messages.append(Message(f"{is_slow}: {why}", CHANGE_JOB, page=is_slow))
+    return [Finding("others", "note", message) for message in messages]
+
+
+def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """The members that cannot read the job. That is a problem while training lacks them: members
+    choose whether they train an added job, so only the first job expects all."""
+    lacking = ("waiting",) if job.id else ("waiting", "training")
+    is_problem = job.local.progress.state in lacking and unapproved_members(job) is None
+    for peer, why in too_old(node, job).items():
+        name = job.local.name_of(peer)
+        message = Message(f"{name} does not train: {why}", UPGRADE.format(name))
+        yield Finding("versions", "problem" if is_problem else "note", message)
+
+
+def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
+    for peer, why in perhaps_too_old(node, job).items():
+        name = job.local.name_of(peer)
+        found = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"
+        remedy = Remedy(f"ask its owner: gossipd --version at {name}", page="ask its owner")
+        yield Finding("versions", "note", Message(found, remedy))
+
+
+def _not_shared(job: LocalJob) -> Iterator[Finding]:
+    """The figures that `share.metrics` allows, and that the neighbours still do not get."""
+    for reason in job.local.progress.not_shared.values():
+        yield Finding("sharing", "note", reason)
+
+
+def _preparations(job: LocalJob) -> Iterator[Finding]:
+    """The neighbours that prepare their data by another version. A peer without a trained model
+    takes theirs."""
+    local, mine = job.local, job.local.train_state()
+    for peer, version in local.view.prepare_otherwise(mine).items() if mine.trained else ():
+        message = difference(local.name_of(peer), version, mine.preparation)
+        yield Finding("data", "problem", message)

@@ -1,0 +1,82 @@
+"""The doctor's checks of this machine: its clock, disk, stored data and packages."""
+
+from __future__ import annotations
+
+import functools
+import re
+import shlex
+import shutil
+from collections.abc import Iterator
+from importlib import metadata
+
+from daemon.advice.clock_watch import SET_CLOCK, look_at_clock
+from daemon.advice.finding import SEE_OPERATIONS, Finding, State
+from daemon.node import Node
+from daemon.storage.kept import kept_copies
+from daemon.storage.rescue import LOST, METRICS, damaged_files, missing
+from gossipd.messages import Message, Remedy
+
+FREE_BYTES = 2_000_000_000
+
+
+def examine_machine(node: Node) -> Iterator[Finding]:
+    """Run all checks of this module."""
+    yield _clock(node)
+    yield _disk(node)
+    yield from _stored(node)
+    yield from _packages()
+
+
+def _clock(node: Node) -> Finding:
+    state = look_at_clock(node)
+    if state.problem:
+        return Finding("clock", "problem", Message(state.difference, SET_CLOCK))
+    known = state.ahead_s is not None
+    return Finding(
+        "clock", "ok", Message("as that of the neighbours" if known else "nobody to compare with")
+    )
+
+
+def _disk(node: Node) -> Finding:
+    free = shutil.disk_usage(node.config.data_dir).free
+    found = f"{free / 1e9:.1f} GB free for {node.config.data_dir}"
+    if free >= FREE_BYTES:
+        return Finding("disk", "ok", Message(found))
+    remedy = Remedy(
+        "checkpoints need space: free some (gossipctl model list, model delete)",
+        page="checkpoints need space: free some",
+    )
+    return Finding("disk", "problem", Message(found, remedy))
+
+
+def _stored(node: Node) -> Iterator[Finding]:
+    """What is kept beside the database until the owner deletes it."""
+    data_dir = node.config.data_dir
+    if files := damaged_files(data_dir):
+        lost = node.store.get(LOST).split()
+        state: State = "problem" if set(lost) - set(METRICS) else "note"
+        remedy = f"then delete the damaged file: rm {shlex.join(map(str, files))}"
+        yield Finding(
+            "database", state, Message(f"was damaged; {missing(lost)}", SEE_OPERATIONS, remedy)
+        )
+    for copy in kept_copies(data_dir):
+        size = f"{copy.size_bytes() / 1e6:.1f} MB"
+        found = f"{size} are kept for another version of gossipd (data version {copy.version})"
+        remedy = f"to delete them: rm -r {shlex.quote(str(copy.folder))}"
+        yield Finding("kept data", "note", Message(found, SEE_OPERATIONS, remedy))
+
+
+@functools.cache
+def _packages() -> tuple[Finding, ...]:
+    """torch, and the release that torchvision needs."""
+    try:
+        torch, vision = metadata.version("torch"), metadata.version("torchvision")
+        needs = " ".join(metadata.requires("torchvision") or ())
+    except metadata.PackageNotFoundError:
+        return ()
+    wanted = re.search(r"\btorch *\(?==([\w.]+)", needs)
+    found = f"torch {torch}, torchvision {vision}"
+    if wanted is None or wanted[1] == torch.partition("+")[0]:
+        return (Finding("packages", "ok", Message(found)),)
+    remedy = f"install them together: pip install torch=={wanted[1]} torchvision=={vision}"
+    return (Finding("packages", "problem", Message(f"{found} do not fit", remedy)),)

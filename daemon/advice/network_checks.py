@@ -1,0 +1,179 @@
+"""The doctor's checks of this peer's identity, its membership and its connections."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from daemon.advice.finding import SEE_OPERATIONS, Finding
+from daemon.advice.identity_watch import other_daemon
+from daemon.identity.joining import NEW_TICKET
+from daemon.node import Node
+from gossipd.messages import Message, Remedy
+from overlay.addresses import is_loopback, split_address
+from overlay.transport import proxy
+from overlay.transport.congestion import RESTART_SETTING, cold_round_trip_s
+
+CERTIFICATE_S = 2 * 86400.0
+FAR_S = 0.01  # from this round trip on, TCP's slow start is worth a note
+
+
+def examine_connections(node: Node) -> Iterator[Finding]:
+    """Check what can keep this peer and the others from reaching each other."""
+    for conflict in node.overlay.version_conflicts():
+        yield Finding("versions", "problem", Message(conflict.found, conflict.remedy))
+    if node.signer is not None:
+        yield reach(node)
+        yield _router(node)
+        yield certificate(node)
+    yield _port(node)
+    if (failure := proxy.last_failure()) and not node.overlay.links:
+        remedy = failure.remedy or "check HTTPS_PROXY and NO_PROXY"
+        yield Finding("proxy", "problem", Message(failure.cause, remedy))
+    yield from _slow_starts(node)
+
+
+def exclusion(node: Node) -> Finding | None:
+    """Whether this peer was revoked."""
+    revocation = node.overlay.members.revocations.get(node.overlay.my_id)
+    if revocation is None:
+        return None
+    reason = f": {revocation.reason}" if revocation.reason else ""
+    message = Message(
+        f"this peer was excluded from the network{reason}",
+        Remedy(
+            "ask the founder for a new ticket, then: gossipctl join TICKET",
+            page="ask the founder for a new invitation",
+        ),
+        page=f"this site was excluded from the network{reason}",
+    )
+    return Finding("network", "problem", message)
+
+
+def duplicate(node: Node) -> Finding | None:
+    """Whether another daemon runs with a copy of this peer's data directory."""
+    message = other_daemon(node)
+    return Finding("identity", "problem", message) if message else None
+
+
+def reach(node: Node) -> Finding:
+    """How others reach this peer."""
+    overlay = node.overlay
+    me = overlay.members.me
+    if node.config.overlay.outbound_only and not overlay.links:
+        return Finding(
+            "reach", "note", Message("this peer is outbound only, and has reached no member")
+        )
+    if len(overlay.members.live()) == 1:
+        return Finding(
+            "reach", "note", Message(f"nobody else is there to dial {', '.join(me.own_addresses)}")
+        )
+    if overlay.is_hidden is None:
+        return Finding(
+            "reach", "note", Message("the other members have not tried to dial this peer yet")
+        )
+    if not overlay.is_hidden:
+        return Finding("reach", "ok", Message("other members can dial this peer"))
+    names = [
+        record.name for relay in me.relays if (record := overlay.members.get(relay)) is not None
+    ]
+    if names:
+        found = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
+        return Finding("reach", "ok", Message(found))
+    return Finding(
+        "reach",
+        "problem",
+        Message(
+            "other members cannot dial this peer, and no member passes on connections to it",
+            "let others reach one member: forward its port, or start it elsewhere",
+            SEE_OPERATIONS,
+        ),
+    )
+
+
+def membership(node: Node) -> Finding:
+    overlay = node.overlay
+    if not overlay.network_id:
+        return Finding(
+            "members",
+            "problem",
+            Message(
+                "this peer has not joined its network yet", Remedy("see: gossipctl status", page="")
+            ),
+        )
+    others = len(overlay.members.live()) - 1
+    missing = len(overlay.graph.wanted - overlay.links.keys())
+    if not others:
+        return Finding(
+            "members",
+            "note",
+            Message(
+                "this peer is alone",
+                Remedy("invite others (gossipctl invite), or wait", page="invite others, or wait"),
+            ),
+        )
+    if missing:
+        found = f"{others} other members; links to {missing} of them are missing"
+        hint = "" if overlay.links else "behind a proxy, set HTTPS_PROXY at every start"
+        return Finding("members", "problem", Message(found, "wait a minute", hint, SEE_OPERATIONS))
+    return Finding("members", "ok", Message(f"{others} other members, {len(overlay.links)} links"))
+
+
+def _router(node: Node) -> Finding:
+    router, port = node.router, split_address(node.overlay.address)[1]
+    if not port:
+        return Finding("router", "ok", Message("is not asked (overlay.outbound_only)"))
+    if router.addresses:
+        assert router.mapping is not None
+        found = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
+        return Finding("router", "ok", Message(found))
+    if not node.overlay.is_hidden:
+        return Finding("router", "ok", Message("not needed for the present members"))
+    reason = router.problem or "was not asked yet"
+    if node.config.overlay.advertise:
+        reason = "is not asked, because overlay.advertise is set"
+    elif not node.config.overlay.map_port:
+        reason = "is not asked (overlay.map_port)"
+    remedy = f"not necessary; links are faster if it forwards TCP port {port} to this machine"
+    return Finding("router", "note", Message(f"forwards no port: {reason}", remedy))
+
+
+def _port(node: Node) -> Finding:
+    host, port = split_address(node.overlay.address)
+    if not port:
+        return Finding("port", "ok", Message("none: this peer is outbound only"))
+    if is_loopback(host):
+        remedy = Remedy("gossipctl invite --remote lets peers on other machines reach it", page="")
+        return Finding(
+            "port", "note", Message(f"only this machine can reach TCP port {port}", remedy)
+        )
+    return Finding("port", "ok", Message(f"TCP {port}; a firewall of this machine must let it in"))
+
+
+def _slow_starts(node: Node) -> Iterator[Finding]:
+    """Whether links to distant peers lose their speed in the pause between two rounds."""
+    links = node.overlay.links.values()
+    cold = sum(cold_round_trip_s(link.socket.stream) >= FAR_S for link in links)
+    if not cold:
+        return
+    why = "the system refuses BBR" if node.config.overlay.bbr else "overlay.bbr is false"
+    found = f"TCP starts slowly in every round on {cold} of {len(links)} links: {why}"
+    remedy = (
+        f"sudo sysctl -w {RESTART_SETTING}=0, and keep that in /etc/sysctl.d; in a container:"
+        f" docker run --sysctl {RESTART_SETTING}=0"
+    )
+    yield Finding("speed", "note", Message(found, remedy))
+
+
+def certificate(node: Node) -> Finding:
+    """How long this peer's certificate is valid."""
+    assert node.signer is not None
+    left_s = node.signer.certified.expires_at - time.time()
+    days = f"valid for {left_s / 86400:.0f} days"
+    if left_s > CERTIFICATE_S:
+        return Finding("certificate", "ok", Message(days))
+    if left_s > 0:
+        remedy = "it is renewed as soon as an issuer is online: ask the founder to start gossipd"
+        return Finding("certificate", "problem", Message(days, remedy))
+    new_ticket = Remedy(NEW_TICKET, page="ask the founder for a new invitation")
+    return Finding("certificate", "problem", Message("expired", new_ticket))

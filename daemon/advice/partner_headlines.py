@@ -1,0 +1,189 @@
+"""Headlines about the other peers: who is away, who does not train, and who harms the model."""
+
+from __future__ import annotations
+
+import time
+
+from daemon.advice import secure_sums
+from daemon.advice.finding import Headline, as_sentence, as_sentences
+from daemon.advice.job_checks import (
+    left_out,
+)
+from daemon.job.local_job import LocalJob
+from daemon.job.monitors.absences import Absence, absences
+from daemon.job.monitors.evaluator import harmful
+from gossipd.messages import Message, Remedy
+from gossipd.quantities import counted
+
+NAMED = 2  # absent members
+CALL_THEM = "Ask their owners to start gossipd again."
+UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
+
+
+def cut_off(job: LocalJob) -> Headline | None:
+    """Tell the owner if this peer has lost its links to all others."""
+    lost = job.local.events.since(0, prefix="link.down")
+    if job.local.others() < 2 or job.local.overlay.links or not lost:
+        return None
+    since = time.strftime("%H:%M on %d %B", time.localtime(lost[-1].at))
+    is_cut_off = f"has been cut off since {since}, or all others are away."
+    meanwhile = f"{_without_others(job)} until then, and goes on with them afterwards."
+    message = Message(
+        f"This peer {is_cut_off}",
+        Remedy(
+            "Check this machine's connection: gossipctl doctor.",
+            page="Check this machine's connection.",
+        ),
+        "If it works, ask the other owners to start gossipd again.",
+        Remedy(f"This peer {meanwhile}", page=f"This site {meanwhile}"),
+        page=f"This site {is_cut_off}",
+    )
+    return Headline("attention", message)
+
+
+def _without_others(job: LocalJob) -> str:
+    """What this peer does while it is alone."""
+    posted = job.posted
+    return "waits" if posted and posted.job.privacy.secure_aggregation else "trains alone"
+
+
+def concern(job: LocalJob) -> Headline | None:
+    """Return the most important problem with other peers while training goes on."""
+    if separation := cut_off(job):
+        return separation
+    message = _many_away(job) or _other_meaning(job) or _left_out(job) or _harmful(job)
+    return Headline("attention", message) if message else None
+
+
+def _many_away(job: LocalJob) -> Message | None:
+    """Whether this peer is the only one that trains, or at least half of the others are away."""
+    others = job.local.others()
+    away = absences(job.local)
+    if away and job.local.trainers() == 1:
+        who = _away(away)
+        alone = _without_others(job)
+        return Message(f"{who} This peer {alone}.", CALL_THEM, page=f"{who} This site {alone}.")
+    if len(away) > 1 and 2 * len(away) >= others:
+        return Message(
+            f"{len(away)} of {others} other peers are away. {_away(away)}",
+            CALL_THEM,
+            page=f"{len(away)} of {others} other sites are away. {_away(away)}",
+        )
+    return None
+
+
+def _other_meaning(job: LocalJob) -> Message | None:
+    """Whether a neighbour's model is mixed although it has other columns or frozen weights."""
+    mine = job.local.train_state()
+    for peer, state in sorted(job.local.view.states().items()):
+        if state.run != mine.run or not mine.fits(state):
+            continue
+        name = job.local.name_of(peer)
+        if not mine.has_facts_of(state):
+            return Message(
+                f"{name} trains on other columns than this peer, or in another order.",
+                "Their models are mixed all the same, because the job is older than this check.",
+                Remedy(
+                    "Submit one that says what the columns mean: gossipd init --data FILE --predict"
+                    " COLUMN.",
+                    page="Ask the founder for a new study.",
+                ),
+                page=f"{name} trains on other columns than this site, or in another order.",
+            )
+        if not mine.has_body_of(state):
+            return Message(
+                f"{name} has other frozen weights than this peer.",
+                Remedy(
+                    "Their models are mixed all the same, because the run is older than this check,"
+                    " or has model.freezing = 1.",
+                    page="Their models are mixed all the same.",
+                ),
+                "The difference may be in the last bits only.",
+                Remedy(
+                    "To have the tensor named, submit the job with --fresh when all peers are"
+                    " upgraded.",
+                    page="The founder can repeat the study when all sites are upgraded.",
+                ),
+                page=f"{name} has other frozen weights than this site.",
+            )
+    return None
+
+
+def _left_out(job: LocalJob) -> Message | None:
+    """Name the first other member that does not train, or is slow."""
+    others = left_out(job)
+    if not others:
+        return None
+    message = others[0].message
+    goes_on = Remedy(
+        "This peer goes on. The owner there sees more with: gossipctl status.",
+        page="This site goes on. The owner there sees more on its page.",
+    )
+    remedies = as_sentences(message).remedies if message.remedies else [goes_on]
+    # The text begins with a member's name, which gets no capital letter.
+    return Message(f"{message.text}.", *remedies, page=f"{message.page}.")
+
+
+def _harmful(job: LocalJob) -> Message | None:
+    """Name a neighbour whose model makes this peer's worse."""
+    neighbours = job.local.view.states()  # without blocked ones
+    judged = {peer: effect for peer, effect in job.local.influence.items() if peer in neighbours}
+    for peer in harmful(judged):
+        name = job.local.name_of(peer)
+        return Message(
+            f"The model of {name} makes this peer's model worse on its held-out data.",
+            "Its records may have wrong labels, be of another kind, or of other classes: ask the"
+            " owner.",
+            Remedy("How sure this is: gossipctl train status.", page=""),
+            Remedy(
+                f"To train without it: gossipctl block {name}.",
+                page="The founder can repeat the study without it.",
+            ),
+            page=f"The model of {name} makes this site's model worse on its held-out data.",
+        )
+    return None
+
+
+def waiting(job: LocalJob) -> Headline:
+    """Say how many peers training waits for, and who is missing."""
+    posted = job.board.posted
+    assert posted is not None
+    missing = posted.job.peers_needed - job.local.ready_trainers()
+    lacks_group = missing <= 0 and posted.job.privacy.secure_aggregation
+    if lacks_group:  # the reason names whom it needs
+        waits = as_sentences(job.local.progress.reason.prefixed("Training waits: "))
+    else:
+        count = max(1, missing)
+        waits = Message(
+            f"Training waits for {counted(count, 'more peer')}.",
+            page=f"Training waits for {counted(count, 'more site')}.",
+        )
+    if away := absences(job.local):
+        return Headline("attention", waits.prefixed(f"{_away(away)} ").with_remedies(CALL_THEM))
+    if others := left_out(job)[:NAMED]:
+        who = Remedy(
+            "; ".join(other.message.text for other in others) + ".",
+            page="; ".join(other.message.page for other in others) + ".",
+        )
+        return Headline("attention", waits.with_remedies(who))
+    for _, obstacle in secure_sums.obstacles(job):
+        return Headline("attention", waits.with_remedies(as_sentence(as_sentences(obstacle))))
+    if lacks_group:
+        return Headline("quiet", waits)
+    invite = Remedy("Invite others: gossipctl invite.", page="Invite others.")
+    return Headline("attention", waits.with_remedies(invite))
+
+
+def _away(found: list[Absence]) -> str:
+    """'Bob has been away for 3 days.'"""
+    names = [absence.name for absence in found]
+    if len(names) > 1:
+        named = names[:NAMED]
+        if len(names) > NAMED:
+            named.append(counted(len(names) - NAMED, "other"))
+        return f"{', '.join(named[:-1])} and {named[-1]} are away."
+    ago_s = time.time() - found[0].since
+    length, unit = next(((s, unit) for s, unit in UNITS if ago_s >= s), (0.0, ""))
+    if not unit:
+        return f"{found[0].name} is away."
+    return f"{found[0].name} has been away for {counted(int(ago_s // length), unit)}."

@@ -1,0 +1,89 @@
+"""Headlines after the last round: what came of the model, and of the study."""
+
+from __future__ import annotations
+
+from daemon.advice.finding import Headline, as_sentences
+from daemon.job.local_job import LocalJob
+from daemon.job.state.progress import Progress
+from daemon.study.extension import study_run
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from learner.metadata.in_short import of_one_site, of_study
+
+FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
+BEST = "The best model is kept, too: gossipctl model export --best FILE."
+# The page has the figures, and a button for the model.
+SAVE = Remedy("To save the model: gossipctl model export FILE.", page="")
+ALL_FIGURES = Remedy("All figures: gossipctl results.", page="")
+
+
+def study_headline(job: LocalJob) -> Headline | None:
+    """Tell a study's answer, or how far it is; None if the job has none, or still trains.
+
+    All sites' records say more than the few that this site has held out."""
+    study = study_run(job)
+    progress = job.local.progress
+    if study is None or progress.state not in ("finished", "waiting"):
+        return None
+    stage = study.stage()
+    trains = study.job.trains
+    if trains and (progress.state == "waiting" or stage.state == "none"):
+        return None
+    if stage.state != "done" or study.job.statistics.script:
+        message = as_sentences(stage.reason)
+        if trains:
+            message = message.prefixed("Training is finished. ")
+        return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
+    short = of_study(study.answer)
+    # Cross-validation judges other models, so it must not hide what is known of this one.
+    is_usual_end = not (progress.worse or progress.last_round)
+    if trains and not (short.figures and study.answer.get("evaluation") and is_usual_end):
+        usual = finished(job)
+        return Headline(usual.tone, usual.message.with_remedies(ALL_FIGURES))
+    remedies = [ALL_FIGURES, SAVE] if trains else [ALL_FIGURES]
+    return Headline(short.tone, Message(" ".join(short.sentences), *remedies))
+
+
+def finished(job: LocalJob) -> Headline:
+    """Judge the finished model by this site's held-out records."""
+    progress = job.local.progress
+    usual = _of_model(progress)
+    if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
+        return usual
+    own_figure = of_one_site(progress.last or {}, progress.standing).sentences[:2]
+    sentences = " ".join([usual.sentence, *own_figure])
+    return Headline(usual.tone, Message(sentences, *usual.message.remedies))
+
+
+def _of_model(progress: Progress) -> Headline:
+    has_best = progress.best is not None and not progress.not_chosen
+    if flaw := progress.shortfall or Message(str(progress.worse)):
+        message = as_sentences(flaw.prefixed("Training is finished, but "))
+        if progress.worse and has_best:
+            page = f"The best model is kept, too: {ASK_OPERATOR} for it."
+            message = message.with_remedies(Remedy(BEST, page=page))
+        is_unclear = progress.shortfall and progress.standing != "behind"
+        return Headline("quiet" if is_unclear else "attention", message)
+    if progress.last_round and progress.best is not None and has_best:
+        best = Remedy(f"{BEST} It is of round {progress.best['round']}.", page="")
+        return Headline("good", Message(f"Training has ended early: {progress.reason}.", best))
+    remedies = []
+    if progress.merged is not None and progress.merged["equal"]:
+        remedies.append(
+            Remedy("All peers have the same model.", page="All sites have the same model.")
+        )
+    remedies.append(SAVE)
+    if missed := _missed_events(progress):
+        remedies.append(missed)
+    return Headline("good", Message("Training is finished.", *remedies))
+
+
+def _missed_events(progress: Progress) -> Remedy | None:
+    """Point to the threshold: a good model seldom gives a rare event more than 50 %."""
+    sensitivity = (progress.figures.get("reported") or {}).get("sensitivity")
+    if sensitivity is None or sensitivity >= FEW_FOUND or progress.standing != "ahead":
+        return None
+    finds = f"At the threshold of 50 % it finds only {100 * sensitivity:.0f} % of the events"
+    return Remedy(
+        f"{finds}; choose a lower one with gossipctl predict --threshold.",
+        page=f"{finds}; go by the predicted risks.",
+    )
