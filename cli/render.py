@@ -1,5 +1,6 @@
 """The first name of `cli.tables`, for programs that import it."""
 
-from cli.tables import DASH, clock, duration, number, pairs, percent, size, table
+from cli.tables import DASH, clock, number, pairs, percent, size, table
+from gossipd.quantities import duration
 
 __all__ = ["DASH", "clock", "duration", "number", "pairs", "percent", "size", "table"]

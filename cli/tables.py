@@ -56,17 +56,6 @@ def size(count: float | None) -> str | None:
     return None
 
 
-def duration(seconds: float) -> str:
-    """Seconds with a suitable unit."""
-    if seconds < 120:
-        return f"{seconds:.0f} s"
-    if seconds < 7200:
-        return f"{seconds / 60:.0f} min"
-    if seconds < 48 * 3600:
-        return f"{seconds / 3600:.1f} h"
-    return f"{seconds / 86400:.0f} days"
-
-
 def clock(at: float) -> str:
     """Unix time as local wall-clock time."""
     return time.strftime("%H:%M:%S", time.localtime(at))

@@ -40,8 +40,8 @@ from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.participation import Part, Participation
 from daemon.job.state.local_peer import LocalPeer, PlannedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
+from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
-from daemon.job.training.supervisor import StartLearner
 from daemon.results.run_record import keep_record
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
@@ -203,7 +203,7 @@ class Catalogue:
             group.follow()
             now = set(filter(group.has_both, group.links))
             for peer in now - added.met:
-                added.job.linked(peer)
+                added.job.dispatcher.linked(peer)
             added.met = now
 
     # The owner's commands.
@@ -286,19 +286,19 @@ class Catalogue:
                 added.peer.events.add(kind, data)
             added.peer.touch()
         for job in self.jobs():
-            job.follow(kind, data)
+            job.dispatcher.follow(kind, data)
 
     def note(self, peer: str, body: bytes) -> None:
         """A message from a neighbour. Raises WireError if it is invalid."""
         note = NOTES.decode(body)
         if not isinstance(note, InJob):
-            self.first.on_note(peer, note)
+            self.first.dispatcher.on_note(peer, note)
             return
         inner = NOTES.decode(note.body)
         if isinstance(inner, InJob):
             raise WireError("a job within a job")
         if (added := self._added.get(note.job)) is not None:
-            added.job.on_note(peer, inner)
+            added.job.dispatcher.on_note(peer, inner)
             if isinstance(inner, JobRequest) and not added.peer.trust.blocks(peer):
                 added.job.notices.on_linked(peer)  # it ignored them while it lacked the job
         elif isinstance(inner, JobState):
@@ -314,7 +314,7 @@ class Catalogue:
         if len(self._added) >= MAX_KNOWN:
             return
         added = self._open(job, Terms())
-        added.job.on_note(peer, offer)
+        added.job.dispatcher.on_note(peer, offer)
         if added.job.posted is None:
             return
         self._added[job] = added
@@ -326,10 +326,10 @@ class Catalogue:
 
     def linked(self, peer: str) -> None:
         """A control link to `peer` is up."""
-        self.first.linked(peer)
+        self.first.dispatcher.linked(peer)
         if self._overlay.version_of(peer) >= JOBS_SINCE:
             for added in self._added.values():
-                added.job.linked(peer)
+                added.job.dispatcher.linked(peer)
                 added.met.add(peer)
 
     def may_change_network(self) -> bool:

@@ -39,7 +39,7 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
-from daemon.job.training.supervisor import StartLearner
+from daemon.job.training.launcher import StartLearner
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.service_manager import keep_notifying, notify

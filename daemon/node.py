@@ -18,7 +18,7 @@ from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import take_site
-from daemon.job.training.supervisor import StartLearner
+from daemon.job.training.launcher import StartLearner
 from daemon.page.steps.state import Steps
 from daemon.port_mapping.keeper import PortMapping
 from daemon.previews import preview

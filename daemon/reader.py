@@ -254,21 +254,23 @@ async def _restore_progress(job: LocalJob) -> None:
     if not job.posted.job.trains:
         progress.state = "finished" if job.extension.is_complete else "stopped"
         return
-    progress.rounds = job.posted.job.training.rounds
+    progress.position.rounds = job.posted.job.training.rounds
     for saved in await StoredRuns(job).all():
         if saved.run == job.run and (facts := saved.facts) is not None:
-            progress.round = progress.checkpoint_round = facts.round
-            progress.earlier = facts.trained - facts.round
+            progress.position.round = progress.checkpoint.round = facts.round
+            progress.position.earlier = facts.trained - facts.round
     record = read_record(job.local.store, job.run)
     # A peer that has finished alone goes on when the others return.
     ends = [
         event
         for event in record["events"]
-        if event["kind"] in ENDS and event["data"].get("round", 0) == progress.round
+        if event["kind"] in ENDS and event["data"].get("round", 0) == progress.position.round
     ]
     if ends:
         progress.state = ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
-    elif not record["versions"] and progress.round >= progress.rounds:  # an earlier version's run
+    elif (
+        not record["versions"] and progress.position.round >= progress.position.rounds
+    ):  # an earlier version's run
         progress.state = "finished"
 
 

@@ -9,8 +9,9 @@ from typing import Any
 
 from cli.control import graph_drawing as drawing
 from cli.control.command import SHORT, Arguments, Commands, present, shows, text, watchable
-from cli.tables import duration, number, pairs, table
+from cli.tables import number, pairs, table
 from gossipd.client import Target, call
+from gossipd.quantities import duration
 
 EXPIRED = "EXPIRED"
 GRAPHS = {"mixing": "partners for mixing", "overlay": "links for membership and failure detection"}

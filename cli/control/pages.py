@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Any
 
 from cli.control.command import Arguments, Commands, present
-from cli.tables import duration, size
+from cli.tables import size
 from cli.transfers import gather_models
 from cli.whole_files import written
 from gossipd.client import MAX_TIMEOUT_S, USAGE, ControlError, Target, call
+from gossipd.quantities import duration
 
 
 def add_commands(commands: Commands) -> None:

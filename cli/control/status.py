@@ -9,10 +9,11 @@ from cli.control import training
 from cli.control.command import SHORT, Arguments, Commands, present, shows, watchable
 from cli.control.members import EXPIRED, role, valid_for
 from cli.control.privacy import secure_sums
-from cli.tables import duration, pairs, size, table
+from cli.tables import pairs, size, table
 from cli.terminal import painted
 from gossipd.bases.pin import megabytes
 from gossipd.client import Target, call
+from gossipd.quantities import duration
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}

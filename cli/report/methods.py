@@ -9,9 +9,10 @@ from cli.control.privacy import not_counted
 from cli.report.contributions import origin, who_trained
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
-from cli.tables import duration, moment, number
+from cli.tables import moment, number
 from gossipd.bases.pin import PICTURES, Base
 from gossipd.inputs.value_labels import with_label
+from gossipd.quantities import duration
 from learner.job.algorithms import traits_of
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from cli.tables import duration, number, percent, table
-from gossipd.quantities import counted
+from cli.tables import number, percent, table
+from gossipd.quantities import counted, duration
 from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
 
 Answer = Mapping[str, Any]

@@ -63,10 +63,10 @@ def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     if (found := training(job)).state == "problem":
         is_asked = progress.told == APPROVAL or found == unapproved_members(job)
         yield APPROVE if is_asked else LEFT_OUT, found
-    if progress.standing == "behind":
+    if progress.health.standing == "behind":
         yield WORSE, next(no_better(job))
-    elif progress.worse:
-        yield WORSE, Finding("training", "problem", Message(str(progress.worse)))
+    elif progress.health.worse:
+        yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))
 
 
 async def call_owner(node: Node) -> None:
@@ -74,10 +74,12 @@ async def call_owner(node: Node) -> None:
     since: dict[Occasion, float] = {}
     called: set[Occasion] = set()
     while True:
-        now, found = trio.current_time(), dict(occasions(node))
+        now = trio.current_time()
+        found = dict(occasions(node))
         since = {occasion: since.get(occasion, now) for occasion in found}
         called &= since.keys()
-        command, wanted = node.config.node.notify, node.config.node.notify_about
+        command = node.config.node.notify
+        wanted = node.config.node.notify_about
         for occasion, finding in found.items():
             lasts, (kind, job) = now - since[occasion] >= LASTS_S, occasion
             if command and lasts and kind in wanted and occasion not in called:

@@ -94,8 +94,8 @@ def _problem(node: Node, job: LocalJob) -> Message | None:
     for finding in serious:
         if finding.subject != "versions":
             return finding.message.prefixed(f"{finding.subject}: ")
-    if progress.checkpoint_error:
-        error = progress.checkpoint_error.prefixed("The model cannot be saved: ")
+    if progress.checkpoint.error:
+        error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
         return Message(str(error), "Training goes on; free some space.", page=error.page)
     # A member with an old version may stay for the whole run, and must hide nothing else.
     if serious and not (progress.state == "training" and _of_job(job).tone == "attention"):
@@ -121,7 +121,7 @@ def _of_job(job: LocalJob) -> Headline:
     match progress.state:
         case "training":
             return concern(job) or _while_training(progress)
-        case "waiting" if progress.awaited:
+        case "waiting" if progress.start.awaited:
             return Headline("quiet", Message(f"Training waits: {progress.reason}.", AWAITED))
         case "waiting":
             return waiting(job)
@@ -148,8 +148,10 @@ def _before_training(job: LocalJob) -> Headline:
             return Headline("attention", UNREADABLE_JOB)
         return Headline("quiet", NO_JOB)
     if progress.state == "starting":
-        if progress.features is not None:
-            text = f"The pretrained model computes the records' features: {progress.features}."
+        if progress.start.features is not None:
+            text = (
+                f"The pretrained model computes the records' features: {progress.start.features}."
+            )
             return Headline("quiet", Message(text, ONCE))
         if job.base.arrival is not None and not job.base.arrival.is_whole:
             return Headline("quiet", as_sentences(progress.reason).with_remedies(RESUMED))
@@ -157,15 +159,15 @@ def _before_training(job: LocalJob) -> Headline:
 
 
 def _while_training(progress: Progress) -> Headline:
-    if progress.reason or progress.warnings:
-        return Headline("attention", as_sentences(progress.reason or progress.warnings[0]))
-    if progress.shortfall:
+    if progress.reason or progress.health.warnings:
+        return Headline("attention", as_sentences(progress.reason or progress.health.warnings[0]))
+    if progress.health.shortfall:
         return Headline(
-            "quiet", as_sentences(progress.shortfall.prefixed("Training goes on, but "))
+            "quiet", as_sentences(progress.health.shortfall.prefixed("Training goes on, but "))
         )
-    if progress.standing == "not yet":
+    if progress.health.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
-    if progress.merged is not None:
+    if progress.results.merged is not None:
         return Headline("good", MERGING)
     return Headline("good", Message("Training goes well."))
 

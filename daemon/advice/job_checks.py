@@ -49,9 +49,9 @@ def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 def failing_learner(progress: Progress) -> Finding | None:
     """Whether a job's learner ends again and again, also while the next one runs."""
-    if not progress.failing or progress.state in AT_REST:
+    if not progress.health.failing or progress.state in AT_REST:
         return None
-    return Finding("training", "problem", progress.failing)
+    return Finding("training", "problem", progress.health.failing)
 
 
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
@@ -140,9 +140,9 @@ def _base(job: LocalJob) -> Iterator[Finding]:
 def no_better(job: LocalJob) -> Iterator[Finding]:
     """Whether the model fails to beat the constant answer."""
     progress = job.local.progress
-    if progress.shortfall:
-        state: State = "problem" if progress.standing == "behind" else "note"
-        yield Finding("model", state, progress.shortfall)
+    if progress.health.shortfall:
+        state: State = "problem" if progress.health.standing == "behind" else "note"
+        yield Finding("model", state, progress.health.shortfall)
 
 
 def left_out(job: LocalJob) -> list[Finding]:
@@ -180,14 +180,15 @@ def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 def _not_shared(job: LocalJob) -> Iterator[Finding]:
     """The figures that `share.metrics` allows, and that the neighbours still do not get."""
-    for reason in job.local.progress.not_shared.values():
+    for reason in job.local.progress.results.not_shared.values():
         yield Finding("sharing", "note", reason)
 
 
 def _preparations(job: LocalJob) -> Iterator[Finding]:
     """The neighbours that prepare their data by another version. A peer without a trained model
     takes theirs."""
-    local, mine = job.local, job.local.train_state()
+    local = job.local
+    mine = job.local.train_state()
     for peer, version in local.view.prepare_otherwise(mine).items() if mine.trained else ():
         message = difference(local.name_of(peer), version, mine.preparation)
         yield Finding("data", "problem", message)

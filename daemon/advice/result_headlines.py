@@ -35,7 +35,7 @@ def study_headline(job: LocalJob) -> Headline | None:
         return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
     short = of_study(study.answer)
     # Cross-validation judges other models, so it must not hide what is known of this one.
-    is_usual_end = not (progress.worse or progress.last_round)
+    is_usual_end = not (progress.health.worse or progress.ending.last_round)
     if trains and not (short.figures and study.answer.get("evaluation") and is_usual_end):
         usual = finished(job)
         return Headline(usual.tone, usual.message.with_remedies(ALL_FIGURES))
@@ -49,25 +49,25 @@ def finished(job: LocalJob) -> Headline:
     usual = _of_model(progress)
     if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return usual
-    own_figure = of_one_site(progress.last or {}, progress.standing).sentences[:2]
+    own_figure = of_one_site(progress.results.last or {}, progress.health.standing).sentences[:2]
     sentences = " ".join([usual.sentence, *own_figure])
     return Headline(usual.tone, Message(sentences, *usual.message.remedies))
 
 
 def _of_model(progress: Progress) -> Headline:
-    has_best = progress.best is not None and not progress.not_chosen
-    if flaw := progress.shortfall or Message(str(progress.worse)):
+    has_best = progress.results.best is not None and not progress.results.not_chosen
+    if flaw := progress.health.shortfall or Message(str(progress.health.worse)):
         message = as_sentences(flaw.prefixed("Training is finished, but "))
-        if progress.worse and has_best:
+        if progress.health.worse and has_best:
             page = f"The best model is kept, too: {ASK_OPERATOR} for it."
             message = message.with_remedies(Remedy(BEST, page=page))
-        is_unclear = progress.shortfall and progress.standing != "behind"
+        is_unclear = progress.health.shortfall and progress.health.standing != "behind"
         return Headline("quiet" if is_unclear else "attention", message)
-    if progress.last_round and progress.best is not None and has_best:
-        best = Remedy(f"{BEST} It is of round {progress.best['round']}.", page="")
+    if progress.ending.last_round and progress.results.best is not None and has_best:
+        best = Remedy(f"{BEST} It is of round {progress.results.best['round']}.", page="")
         return Headline("good", Message(f"Training has ended early: {progress.reason}.", best))
     remedies = []
-    if progress.merged is not None and progress.merged["equal"]:
+    if progress.results.merged is not None and progress.results.merged["equal"]:
         remedies.append(
             Remedy("All peers have the same model.", page="All sites have the same model.")
         )
@@ -79,8 +79,8 @@ def _of_model(progress: Progress) -> Headline:
 
 def _missed_events(progress: Progress) -> Remedy | None:
     """Point to the threshold: a good model seldom gives a rare event more than 50 %."""
-    sensitivity = (progress.figures.get("reported") or {}).get("sensitivity")
-    if sensitivity is None or sensitivity >= FEW_FOUND or progress.standing != "ahead":
+    sensitivity = (progress.results.figures.get("reported") or {}).get("sensitivity")
+    if sensitivity is None or sensitivity >= FEW_FOUND or progress.health.standing != "ahead":
         return None
     finds = f"At the threshold of 50 % it finds only {100 * sensitivity:.0f} % of the events"
     return Remedy(

@@ -21,11 +21,11 @@ def awaited_sites(job: LocalJob) -> Message | None:
     """Say for which sites of its roster the job waits; None if it waits for none."""
     progress = job.local.progress
     me = job.local.overlay.members.me
-    sites = missing(progress.roster)
-    if progress.has_begun or not sites:
+    sites = missing(progress.start.roster)
+    if progress.start.has_begun or not sites:
         return None
     sentence = f"The study waits for {in_words(sites)}."
-    if me.chain and me.learner and all(site.peer != me.peer_id for site in progress.roster):
+    if me.chain and me.learner and all(site.peer != me.peer_id for site in progress.start.roster):
         return Message(sentence, NO_SITE)
     # A site whose owner has to act comes before one that only needs a moment.
     first = next((site for site in sites if remedy_for(site)), sites[0])
@@ -41,7 +41,8 @@ def awaited_sites(job: LocalJob) -> Message | None:
 
 def could_begin(job: LocalJob, without: list[Site]) -> bool:
     """Whether enough sites would be left, and none of these is this one or only needs a moment."""
-    me, posted = job.local.overlay.my_id, job.posted
+    me = job.local.overlay.my_id
+    posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
         return False
     return len(posted.job.study.expected) - len(without) >= fewest_sites(posted.job)

@@ -125,6 +125,6 @@ def _brief(job: LocalJob) -> dict[str, Any]:
         "author_revoked": has_revoked_author(job),
         "unapproved": job.board.unapproved,
         "state": local.progress.state,
-        "round": local.progress.round,
+        "round": local.progress.position.round,
         "rounds": posted.job.training.rounds,
     }

@@ -151,7 +151,7 @@ def _accuracy(job: LocalJob, peer: str) -> float | None:
     """This peer's, or that of a neighbour that tells it."""
     local = job.local
     if peer == local.overlay.my_id:
-        return local.progress.figures.get("accuracy_after")
+        return local.progress.results.figures.get("accuracy_after")
     return local.view.shared(peer)["accuracy"]
 
 
@@ -170,7 +170,7 @@ async def topology(node: Node, job: LocalJob, /, graph: str = "", round: int = 0
         raise RpcError(Code.BAD_GRAPH, message)
     if not 0 <= round < 2**53:
         raise RpcError(Code.BAD_GRAPH, f"{round} is not a round: they start at 1")
-    number = round or job.local.progress.round + 1
+    number = round or job.local.progress.position.round + 1
     posted = job.posted
     rule = posted.job.gossip.mixing if posted is not None else "metropolis"
     period = hood.topology.period if which == "mixing" else 1

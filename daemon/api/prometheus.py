@@ -67,11 +67,11 @@ class Figure(Generic[Subject]):
 
 def _of_round(key: str) -> Callable[[LocalJob], Value]:
     """A figure of the last round."""
-    return lambda job: job.local.progress.figures.get(key)
+    return lambda job: job.local.progress.results.figures.get(key)
 
 
 def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    figures = job.local.progress.figures
+    figures = job.local.progress.results.figures
     return {(when,): figures.get(f"accuracy_{when}") for when in ("before", "after")}
 
 
@@ -88,7 +88,7 @@ def _refused_by_peer(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _reported(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    found = job.local.progress.figures.get("reported") or {}
+    found = job.local.progress.results.figures.get("reported") or {}
     return {(name,): value for name, value in sorted(found.items())[:MAX_REPORTED]}
 
 
@@ -150,15 +150,15 @@ OF_JOB: tuple[Figure[LocalJob], ...] = (
            lambda job: int(job.local.progress.state in BUSY)),
     Figure("training", "1 while training",
            lambda job: int(job.local.progress.state == "training")),
-    Figure("round", "Completed rounds of the job", lambda job: job.local.progress.round),
-    Figure("rounds", "All rounds of the job", lambda job: job.local.progress.rounds),
+    Figure("round", "Completed rounds of the job", lambda job: job.local.progress.position.round),
+    Figure("rounds", "All rounds of the job", lambda job: job.local.progress.position.rounds),
     LAST_ROUND,
     Figure("round_duration_seconds", "Duration of the last round", _of_round("round_s")),
     Figure("round_wait_seconds", "Time of the last round that passed with waiting for neighbours",
            _of_round("wait_s")),
     Figure("mixed_models", "Neighbours' models that the last round averaged", _of_round("mixed")),
     Figure("alone_rounds", "Latest rounds in a row that averaged no other model",
-           lambda job: job.local.progress.alone_rounds),
+           lambda job: job.local.progress.health.alone_rounds),
     Figure("training_loss", "Mean training loss of the last round", _of_round("loss")),
     Figure("accuracy_ratio", "Accuracy on held-out data, before and after averaging", _accuracy,
            ("averaging",)),
@@ -169,7 +169,7 @@ OF_JOB: tuple[Figure[LocalJob], ...] = (
     Figure("refused_vectors", "Models of neighbours that were refused before averaging", _refused,
            ("cause",), True),
     Figure("warnings", "Warnings in `gossipctl status`",
-           lambda job: len(job.local.progress.warnings)),
+           lambda job: len(job.local.progress.health.warnings)),
     # The names of the first release.
     Figure("train_loss", "The same as gossipd_training_loss", _of_round("loss")),
     Figure("accuracy_before_mixing", 'The same as gossipd_accuracy_ratio{averaging="before"}',

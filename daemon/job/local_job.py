@@ -1,18 +1,17 @@
 """One job at this peer: its posting, its learner and its current run.
 
-Every job of the network is a `LocalJob`, the first one too. It passes the overlay's events and the
-neighbours' messages to its parts, and executes the owner's commands.
+Every job of the network is a `LocalJob`, the first one too. It builds the job's parts, executes
+the owner's commands, and serves the blobs that neighbours request.
 """
 
 from __future__ import annotations
-
-from typing import Any
 
 import trio
 
 from daemon.config.settings import Config
 from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.job_base import JobBase
+from daemon.job.dispatcher import Dispatcher
 from daemon.job.exchange.mixing_graph import topology_of
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
@@ -30,33 +29,17 @@ from daemon.job.posting.spreading import JobSpreader
 from daemon.job.round.modes import exchange_of
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import (
-    Announce,
-    Fetched,
-    InJob,
-    JobOffer,
-    JobRequest,
-    JobState,
-    MergeStep,
-    Note,
-    Notice,
-    Passed,
-    Shared,
-    TrainState,
-)
-from daemon.job.state.neighbours import DuplicateAnnouncement
-from daemon.job.state.trust import DUPLICATE
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import saved_runs, why_not_continued
 from daemon.job.training.extension import Extension, MakeExtension
+from daemon.job.training.launcher import StartLearner
 from daemon.job.training.places import Places
-from daemon.job.training.run import Exchanges, Run
-from daemon.job.training.supervisor import StartLearner, Supervisor
+from daemon.job.training.run import Run
+from daemon.job.training.supervisor import Supervisor
 from gossipd.messages import Message, Remedy
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
-from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
 
 
@@ -80,7 +63,9 @@ class LocalJob:
         """`config` is that for this job, and has its id. `start_learner` as in Supervisor. `places`
         and `bases` are shared with the other jobs of this peer. An added job gets this peer in the
         network's `first` job."""
-        self.local, self.config, self.id = local, config, config.job
+        self.local = local
+        self.config = config
+        self.id = config.job
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
@@ -124,8 +109,12 @@ class LocalJob:
             self.notices,
             self.extension,
         )
+        self.dispatcher = Dispatcher(
+            local, self.spreader, self.notices, self.orders, self._supervisor
+        )
         self._has_learner = config.learner.enabled
-        local.shares_metrics, local.least_records = config.share.metrics, config.share.least_records
+        local.shares_metrics = config.share.metrics
+        local.least_records = config.share.least_records
         self._supervises_script = bool(config.learner.script)
         if not self._has_learner:
             local.progress.state = "off"
@@ -238,7 +227,7 @@ class LocalJob:
         """Exclude a peer from this peer's training, or include it again. Raises StoreFailed."""
         await self.local.trust.block(peer, blocked)
         if blocked:
-            for exchange in self._exchanges:
+            for exchange in self.dispatcher.exchanges:
                 exchange.on_lost(peer)
         self.local.touch()
 
@@ -264,7 +253,7 @@ class LocalJob:
         self.base.reconfigure(config)
         self.local.shares_metrics = config.share.metrics
         self.local.least_records = config.share.least_records
-        self.local.progress.not_shared.clear()  # the next round decides again
+        self.local.progress.results.not_shared.clear()  # the next round decides again
         self.local.touch()
         self.spreader.allow(config.learner.allow, config.learner.jobs_from)
         self.orders.obey()
@@ -284,96 +273,7 @@ class LocalJob:
             raise NotTraining(reason.prefixed(f"{progress.state}: "))
         return run
 
-    # What the overlay reports.
-
-    def follow(self, kind: str, data: dict[str, Any]) -> None:
-        """Act on an event of a member or a link."""
-        if kind == "member.revoked":
-            self.spreader.check_author()
-            self.orders.obey()
-        if kind == "link.down" and "peer" in data and self._may_return(data):
-            self.local.view.on_lost(data["peer"])
-        elif kind in ("link.down", "member.dead", "member.expired") and "peer" in data:
-            self.local.view.forget(data["peer"])
-            for exchange in self._exchanges:
-                exchange.on_lost(data["peer"])
-
-    def _may_return(self, link: dict[str, Any]) -> bool:
-        """Whether a link was lost by itself, so that both peers connect again at once."""
-        return bool(link.get("lost")) and self.local.overlay.members.is_live(link["peer"])
-
-    def on_note(self, peer: str, note: Note) -> None:
-        """A neighbour's message about this job. Raises WireError if it is invalid."""
-        local, run = self.local, self._supervisor.current
-        is_blocked, now = local.trust.blocks(peer), trio.current_time()
-        match note:
-            case JobState() | JobRequest() | JobOffer():
-                if not is_blocked:
-                    self.spreader.on_note(peer, note)
-            case TrainState():
-                self._check_round(note)
-                if local.view.on_state(
-                    peer, note.from_version(local.overlay.version_of(peer)), now
-                ):
-                    for exchange in self._exchanges:
-                        exchange.on_restarted(peer)
-            case Shared():
-                local.view.on_shared(peer, note)
-            case Notice():
-                if not is_blocked:
-                    self.notices.on_note(peer, note)
-                    self.orders.obey()
-            case MergeStep() | Fetched():
-                if isinstance(note, MergeStep):
-                    local.view.on_merging(peer, note)
-                if not is_blocked and run is not None and note.run == run.run:
-                    run.merging.on_note(peer, note)
-            case InJob():
-                pass  # the catalogue has opened the envelope; one inside it means nothing
-            case _:  # all other messages are for the exchange
-                is_relevant = self._update_view(peer, note, now)
-                if is_relevant and not is_blocked and run is not None and note.run == run.run:
-                    run.exchange.on_note(peer, note)
-                local.touch_round()
-                return
-        local.touch()
-
-    @property
-    def _exchanges(self) -> Exchanges:
-        """Those of the current run."""
-        run = self._supervisor.current
-        return () if run is None else run.exchanges
-
-    def _update_view(self, peer: str, note: Note, now: float) -> bool:
-        """Record a neighbour's message about a round. Returns whether the run may need it."""
-        view = self.local.view
-        if isinstance(note, Passed):
-            view.on_passed(peer, note)
-        if not isinstance(note, Announce):
-            return True
-        self._check_round(note)
-        try:
-            return view.on_announce(peer, note, now)
-        except DuplicateAnnouncement as error:
-            self.local.trust.refuse(peer, DUPLICATE, str(error))
-            return False
-
-    def _check_round(self, note: TrainState | Announce) -> None:
-        """Raises WireError for a round beyond the job's last one, which would mislead all peers."""
-        posted = self.board.posted
-        if posted is None or note.run != posted.run:
-            return
-        if note.round > posted.job.training.rounds:
-            raise WireError(f"round {note.round} of {posted.job.training.rounds}")
-
-    def linked(self, peer: str) -> None:
-        """Tell a new neighbour the current job and this peer's state of training."""
-        self.spreader.on_linked(peer)
-        self.notices.on_linked(peer)
-        self.local.view.on_linked(peer)
-        self.local.send(peer, self.local.train_state())
-        for exchange in self._exchanges:
-            exchange.on_linked(peer)
+    # What comes from the network.
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""

@@ -47,7 +47,7 @@ def contributions(job: LocalJob, record: Record) -> dict[str, Any]:
     """A record for the control API, with what only this site knows under `own`."""
     found, tally = record.to_json(), _tally(job, record.run)
     is_current, progress, own = record.run == job.run, job.local.progress, tally or Tally()
-    if is_older := tally is None and (not is_current or bool(progress.round)):
+    if is_older := tally is None and (not is_current or bool(progress.position.round)):
         found["gaps"] = [GAPS[OLDER]]
     is_loaded = is_current and progress.is_ready and own.data_digest
     is_known = tally is not None or (bool(record.signed) and not is_older)

@@ -82,17 +82,20 @@ def _note_myself(record: dict[str, Any], job: LocalJob) -> None:
     progress = job.local.progress
     record.setdefault("began_at", time.time())
     if progress.is_ready:
-        record["model"] = progress.layout_text
-        if progress.state == "training" and progress.round < progress.rounds:
-            record["records"] = progress.samples
-        record.setdefault("records", progress.samples)
+        record["model"] = progress.model.layout_text
+        if progress.state == "training" and progress.position.round < progress.position.rounds:
+            record["records"] = progress.data.samples
+        record.setdefault("records", progress.data.samples)
         record["part"] = None if progress.part is None else progress.part + 1
         # While rounds go on, the last model changes too often to be written down.
-        last = None if progress.state == "training" else progress.last
-        record |= {"best": progress.best, "last": last}
-        record |= {"not_chosen": progress.not_chosen, "patience_off": progress.patience_off}
-        record |= {"data_since": progress.data_since, "data_changed": progress.data_changed}
-        record |= {"device": job.local.store.get("device"), "notes": list(progress.notes)}
+        last = None if progress.state == "training" else progress.results.last
+        record |= {"best": progress.results.best, "last": last}
+        record |= {
+            "not_chosen": progress.results.not_chosen,
+            "patience_off": progress.ending.patience_off,
+        }
+        record |= {"data_since": progress.data.since, "data_changed": progress.data.changed}
+        record |= {"device": job.local.store.get("device"), "notes": list(progress.data.notes)}
     if (versions := _versions()) not in record["versions"]:
         record["versions"].append(versions)
 

@@ -95,9 +95,10 @@ class Kept(msgspec.Struct, frozen=True):
 
 async def keep(job: LocalJob, figures: dict[str, Any], whole: dict[str, Any]) -> None:
     """Store a comparison, and show it if the last one was shown. Raises ValueError, StoreFailed."""
-    result, found = msgspec.convert(figures, Result), msgspec.convert(whole, Whole)
+    result = msgspec.convert(figures, Result)
+    found = msgspec.convert(whole, Whole)
     result = msgspec.structs.replace(result, main=_main(job, found))
-    fingerprint = found.fingerprint or job.local.progress.fingerprint
+    fingerprint = found.fingerprint or job.local.progress.data.fingerprint
     kept = Kept(job.run, result, found.counts, fingerprint)
     values = {COMPARED: _text(kept), _key(job.run): json.dumps(whole)}
     await job.local.store.in_thread(job.local.store.put, values)
@@ -139,19 +140,21 @@ def whole_result(store: JobStore, run: str) -> dict[str, Any] | None:
 
 def newest(job: LocalJob) -> Kept | None:
     """This site's comparison of the current run."""
-    progress, text = job.local.progress, job.local.store.get(COMPARED, "")
+    progress = job.local.progress
+    text = job.local.store.get(COMPARED, "")
     if not text or (kept := msgspec.json.decode(text, type=Kept)).run != progress.run:
         return None
-    if kept.fingerprint and progress.fingerprint:
-        has_changed = kept.fingerprint != progress.fingerprint
+    if kept.fingerprint and progress.data.fingerprint:
+        has_changed = kept.fingerprint != progress.data.fingerprint
     else:  # kept by an earlier release, or no learner has read the data
-        has_changed = not kept.fingerprint and 0 < progress.data_since >= kept.result.round
+        has_changed = not kept.fingerprint and 0 < progress.data.since >= kept.result.round
     return msgspec.structs.replace(kept, is_outdated=True) if has_changed else kept
 
 
 def why_not_shown(job: LocalJob) -> str:
     """Why this site's figures must stay here, '' if the owner may show them."""
-    kept, least = newest(job), job.local.least_records
+    kept = newest(job)
+    least = job.local.least_records
     if job.posted is not None and job.posted.job.privacy.active:
         return PRIVATE
     if kept is None or kept.is_outdated:
@@ -195,10 +198,12 @@ def is_shown(job: LocalJob) -> bool:
 
 def post(job: LocalJob, *, shown: bool) -> None:
     """Show this site's figures if they may leave; else take back those that were shown."""
-    kept, text = newest(job), ""
+    kept = newest(job)
+    text = ""
     if shown and kept is not None and not why_not_shown(job):
         text = _text(_for_others(kept, job.local.least_records))
-        before, entry = _shown_before(job), [_split(job), kept.fingerprint, kept.groups]
+        before = _shown_before(job)
+        entry = [_split(job), kept.fingerprint, kept.groups]
         if kept.fingerprint and entry not in before:
             job.local.remember({SHOWN_BEFORE: json.dumps([*before, entry][-MOST_REMEMBERED:])})
     elif shown:
@@ -222,10 +227,11 @@ def _for_others(kept: Kept, least: int) -> Result:
 
 async def follow_changes(job: LocalJob) -> None:
     """Apply the rules again when the data or the owner's limit change. Runs for ever."""
-    local, seen = job.local, None
+    local = job.local
+    seen = None
     while True:
         progress = local.progress
-        now = progress.run, progress.fingerprint, progress.data_since, local.least_records
+        now = progress.run, progress.data.fingerprint, progress.data.since, local.least_records
         if now != seen and job.posted is not None:
             seen = now
             if (kept := newest(job)) is not None and kept.is_outdated:

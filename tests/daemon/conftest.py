@@ -238,7 +238,7 @@ class InlineLearner:
         elif isinstance(command, RunAhead):
             training = self.learner._session._job.training
             self._ahead_s = self._peer.work_s * training.delay / training.local_steps
-            await self._work(self._peer.progress.round + 2, self._ahead_s, between)
+            await self._work(self._peer.progress.position.round + 2, self._ahead_s, between)
         async with self._lock:
             if self._gone.is_set():
                 raise LearnerDied(self._how)

@@ -52,7 +52,7 @@ class Local(LocalPeer):
         super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
         for peer, said in states.items():
             self.view.on_state(peer, said)
-        self.progress.run, self.progress.layout, self.progress.is_ready = RUN, LAYOUT, True
+        self.progress.run, self.progress.model.layout, self.progress.is_ready = RUN, LAYOUT, True
         self.offers, self.asked = offers, []
         self.delays = {}  # seconds by peer
         self.silent = ()  # those from which nothing comes before the end
@@ -128,7 +128,7 @@ async def test_the_highest_rounds_that_may_be_false_are_ignored(
     bootstrapper, local = made(liars, {p: state(n) for p, n in zip(PEERS, rounds, strict=False)})
     assert await bootstrapper.start(MINE) == joined_at
     assert local.bootstraps[0].round == joined_at
-    assert local.progress.round == joined_at
+    assert local.progress.position.round == joined_at
     ((kind, told),) = local.reported
     assert (kind, told["round"]) == ("train.bootstrapped", joined_at)
 

@@ -38,7 +38,7 @@ async def test_peers_fetch_whole_copies_once_and_then_changes(peers, job):
         await three[0].job.spreader.submit(training(job, rounds=15, min_peers=3))
         for peer in three:
             await peer.until_state("finished")
-            assert peer.progress.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.figures["accuracy_after"] > 0.85
             assert all(row["mixed"] == 2 for row in rows_of(peer))
         whole, *changes = sizes(three[0], three[1])
         assert len(changes) == 14
@@ -52,11 +52,11 @@ async def test_with_sparse_messages_only_a_joining_peer_needs_whole_copies(peers
     job = dataclasses.replace(job, gossip=dataclasses.replace(job.gossip, wire="sparse"))
     async with peers() as start:
         old = [await start("a", job=training(job, rounds=25)), await start("b")]
-        await old[1].until(lambda: old[1].progress.round >= 6)
+        await old[1].until(lambda: old[1].progress.position.round >= 6)
         new = await start("c")
         for peer in (*old, new):
             await peer.until_state("finished")
-            assert peer.progress.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.figures["accuracy_after"] > 0.85
         first, *changes = sizes(old[0], old[1])
         assert {first, *changes} == {first}
         assert first < 0.03 * 4 * 650
@@ -67,7 +67,7 @@ async def test_with_sparse_messages_only_a_joining_peer_needs_whole_copies(peers
 async def test_a_joining_peer_gets_whole_copies(peers, job):
     async with peers() as start:
         old = [await start("a", job=training(job, rounds=25)), await start("b")]
-        await old[1].until(lambda: old[1].progress.round >= 6)
+        await old[1].until(lambda: old[1].progress.position.round >= 6)
         new = await start("c")
         for peer in (*old, new):
             await peer.until_state("finished")
@@ -87,9 +87,9 @@ async def test_a_restarted_learner_and_an_imported_model_need_whole_copies_again
         one, other = [await start(name) for name in "ab"]
         await linked(one, other)
         await one.job.spreader.submit(job)
-        await one.until(lambda: one.progress.round >= 5)
+        await one.until(lambda: one.progress.position.round >= 5)
         one.learner.die()
-        await one.until(lambda: len(one.learners) == 2 and one.progress.round >= 15)
+        await one.until(lambda: len(one.learners) == 2 and one.progress.position.round >= 15)
         assert sizes(one, other)[0] > 10 * min(sizes(one, other))
         path = tmp_path / "model.safetensors"
         await other.job.running().ask(Export(str(path)), Exported)

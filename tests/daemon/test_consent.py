@@ -114,7 +114,7 @@ async def four_that_sum(start, job):
         assert "If you have at most 625 training records" in asked
         assert "one absent member halts the job" in asked
         await approve(peer)
-    await everybody[0].until(lambda: everybody[0].progress.round >= 2)
+    await everybody[0].until(lambda: everybody[0].progress.position.round >= 2)
     return everybody
 
 
@@ -148,7 +148,7 @@ async def test_a_new_version_leaves_a_member_out_unasked_only_from_fresh_weights
         run = (await a.call("job.repeat", continues=continues))["run"]
         await trio.sleep(15)
         assert (b.job.run, b.job.board.unapproved) == (run, "")
-        assert (b.progress.round > 0) == (not continues)
+        assert (b.progress.position.round > 0) == (not continues)
         for peer in (a, b):  # a submission is no consent
             question = (await peer.call("job.show"))["sums"]["question"]
             assert ("reveal the update of d" in question) == continues

@@ -248,7 +248,7 @@ async def test_a_failure_in_these_steps_is_reported_and_training_goes_on(peers, 
         a.faults[RunAhead] = LearnerFailed("model", "it has diverged")
         await finished(a, await start("b"))
         assert [one["reason"] for one in a.saw("train.retry")] == ["it has diverged"]
-        assert a.progress.round == 6
+        assert a.progress.position.round == 6
 
 
 @pytest.mark.long

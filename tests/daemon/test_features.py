@@ -49,7 +49,7 @@ async def started(start, names, job, tmp_path):
     for peer in found:
         peer.configure_s = 2.0
     await found[0].job.spreader.submit(job)
-    await found[-1].until(lambda: found[-1].progress.features is not None)
+    await found[-1].until(lambda: found[-1].progress.start.features is not None)
     return found
 
 
@@ -62,11 +62,11 @@ async def test_the_others_wait_and_all_owners_see_why(peers, base, tmp_path):
         assert status["train"]["features"] == {"done": 5, "total": 20, "left_s": 150.0}
         assert "5 of 20, about 2 min left" in status["headline"]["sentence"]
         assert "records of slow" in (await a.call("node.status"))["headline"]["sentence"]
-        assert (a.progress.state, b.progress.round) == ("waiting", 0)
+        assert (a.progress.state, b.progress.position.round) == ("waiting", 0)
         for peer in (a, b, slow):
             await peer.until_state("finished")
             assert [one["mixed"] for one in peer.saw("train.round")] == [2, 2, 2]
-        assert slow.progress.features is None
+        assert slow.progress.start.features is None
 
 
 async def test_pause_and_stop_work_meanwhile_and_let_the_others_begin(peers, base, tmp_path):
@@ -77,13 +77,13 @@ async def test_pause_and_stop_work_meanwhile_and_let_the_others_begin(peers, bas
         await a.until_state("finished")
         assert a.local.left_out == {slow.id}
         await trio.sleep(3 * STEP_S)
-        assert (slow.progress.state, slow.progress.features.done) == ("paused", 1)
+        assert (slow.progress.state, slow.progress.start.features.done) == ("paused", 1)
         await slow.call("train.resume")
-        await slow.until(lambda: slow.progress.features.done == 2)
+        await slow.until(lambda: slow.progress.start.features.done == 2)
         await slow.call("train.stop")
         await trio.sleep(0.1)
         assert slow.progress.state == "stopped"
-        assert (slow.progress.features, slow.progress.learner_pid) == (None, None)
+        assert (slow.progress.start.features, slow.progress.learner_pid) == (None, None)
 
 
 async def test_a_member_that_may_lie_does_not_hold_up_a_robust_job(
@@ -93,8 +93,8 @@ async def test_a_member_that_may_lie_does_not_hold_up_a_robust_job(
     async with peers() as start:
         job = job_on(base, training=TRAINING, robust={"rule": "median", "liars": 1})
         a, _, _, slow = await started(start, ["a", "b", "c", "slow"], job, tmp_path)
-        await a.until(lambda: a.progress.round > 0)
-        assert 4 <= slow.progress.features.done < 8
+        await a.until(lambda: a.progress.position.round > 0)
+        assert 4 <= slow.progress.start.features.done < 8
 
 
 async def test_features_stay_while_their_job_is_there(peers, base, tmp_path, monkeypatch):

@@ -56,7 +56,7 @@ async def test_the_call_follows_an_early_end(peers):
         job = job_of("Shifting", lr=0.0, rounds=20, patience=2, evaluate_every=1)
         first = run(job_of("Older", lr=0.0, rounds=1)).models[0]
         for peer in await trained(start, job):
-            last = peer.progress.round
+            last = peer.progress.position.round
             assert last < 20
             torch.testing.assert_close(peer.model(), first + last * (first > 0))
 

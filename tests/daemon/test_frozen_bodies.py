@@ -22,13 +22,16 @@ def job_of(**model):
 async def test_one_other_frozen_value_is_refused_by_name(peers, monkeypatch):
     async with peers() as start:
         first = await start("a", job=job_of(), learner=ALLOW)
-        await first.until(lambda: first.progress.round == 3)
+        await first.until(lambda: first.progress.position.round == 3)
         same = await start("b", learner=ALLOW)
         await same.until(lambda: same.saw("train.bootstrapped"))
         monkeypatch.setitem(own_bodies.LOADED, "change", 1e-3)
         other = await start("c", learner=ALLOW)
         await other.until_state("failed")
-        assert other.progress.layout in ("", first.progress.layout)  # as earlier releases compare
+        assert other.progress.model.layout in (
+            "",
+            first.progress.model.layout,
+        )  # as earlier releases compare
         assert "the frozen tensor body.1.weight has other values" in str(other.progress.reason)
 
 
@@ -41,10 +44,10 @@ async def test_a_joiner_follows_a_run_of_an_earlier_release(peers, monkeypatch):
             earlier.setattr(Job, "frozen_by", lambda job, version: frozen_by(job, 1))
             earlier.setattr("learner.session.files.FREEZING", "unknown")
             first = await start("a", job=job)
-            await first.until(lambda: first.progress.checkpoint_round == 3)
+            await first.until(lambda: first.progress.checkpoint.round == 3)
         first.learner.die()
         await first.until(lambda: first.saw("train.resumed"))
-        assert first.progress.freezing == 1
+        assert first.progress.model.freezing == 1
         joiner = await start("b")
         await joiner.until(lambda: joiner.saw("train.bootstrapped"))
 

@@ -44,12 +44,12 @@ def endless(small_job):
 async def test_a_temporary_error_does_not_stop_a_peer(peers, endless, error):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1)
-        await one.until(lambda: one.progress.round >= 3)
+        await one.until(lambda: one.progress.position.round >= 3)
         one.faults[RunLocal] = error
         await one.until_state("failed")
         assert "it is tried again after 0.5 s" in str(one.progress.reason)
-        at = one.progress.round
-        await one.until(lambda: one.progress.round > at + 3, 60)
+        at = one.progress.position.round
+        await one.until(lambda: one.progress.position.round > at + 3, 60)
         (told,) = one.saw("train.retry")
         assert (told["kind"], told["reason"]) == (error.kind, str(error))
         assert not one.saw("train.failed")
@@ -59,12 +59,12 @@ async def test_a_temporary_error_does_not_stop_a_peer(peers, endless, error):
 async def test_an_error_of_one_peer_does_not_stop_the_others(peers, endless):
     async with peers() as start:
         two = [await start("a", job=training(endless, min_peers=2)), await start("b")]
-        await two[1].until(lambda: two[1].progress.round >= 3)
+        await two[1].until(lambda: two[1].progress.position.round >= 3)
         two[1].faults[Mix] = LearnerFailed("bug", "Mix: MemoryError")
         await two[1].until_state("failed")
-        at = two[0].progress.round
+        at = two[0].progress.position.round
         for peer in two:
-            await peer.until(lambda peer=peer: peer.progress.round > at + 3, 60)
+            await peer.until(lambda peer=peer: peer.progress.position.round > at + 3, 60)
 
 
 async def test_after_repeated_errors_the_delay_grows(peers, endless):
@@ -98,7 +98,7 @@ async def test_missing_data_is_looked_for_again(peers, endless):
         one = await start("a")
         one.faults[Configure] = LearnerFailed("data", "there is no folder /data/scans")
         await one.job.spreader.submit(endless)
-        await one.until(lambda: one.progress.round >= 1, 60)
+        await one.until(lambda: one.progress.position.round >= 1, 60)
 
 
 # In the middle of a round.
@@ -108,13 +108,15 @@ async def test_missing_data_is_looked_for_again(peers, endless):
 async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1)
-        await one.until(lambda: one.progress.round >= 3)
+        await one.until(lambda: one.progress.position.round >= 3)
         one.work_s = 5000.0
-        await one.until(lambda: one.progress.steps == 50 and one.progress.step == 10, 5000)
-        began, at = trio.current_time(), one.progress.round
+        await one.until(
+            lambda: one.progress.position.steps == 50 and one.progress.position.step == 10, 5000
+        )
+        began, at = trio.current_time(), one.progress.position.round
         await one.job.stop(True)
         assert trio.current_time() - began <= 100  # a fiftieth of the round
-        assert (one.progress.checkpoint_round, one.saw("checkpoint.skipped")) == (at, [])
+        assert (one.progress.checkpoint.round, one.saw("checkpoint.skipped")) == (at, [])
         await one.until_state("stopped")
         assert isinstance(one.learner.commands[-1], SaveCheckpoint)
 
@@ -122,14 +124,14 @@ async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, end
 async def test_a_learner_that_dies_in_a_long_round_loses_at_most_a_minute(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)
-        await one.until(lambda: one.progress.step == 30, 1000)
+        await one.until(lambda: one.progress.position.step == 30, 1000)
         assert sum(isinstance(c, SaveCheckpoint) for c in one.learner.commands) in range(7, 11)
 
 
 async def test_a_client_that_disconnects_does_not_interrupt_a_stop(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=100)
-        await one.until(lambda: one.progress.step >= 3)
+        await one.until(lambda: one.progress.position.step >= 3)
         with trio.move_on_after(0.01):
             await one.job.stop(True)
         await one.until_state("stopped")
@@ -139,15 +141,15 @@ async def test_a_client_that_disconnects_does_not_interrupt_a_stop(peers, endles
 async def test_a_pause_interrupts_a_long_round_between_two_batches(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)
-        await one.until(lambda: one.progress.step == 10)
+        await one.until(lambda: one.progress.position.step == 10)
         one.job.pause(True)
         await one.until_state("paused", 25)
         await trio.sleep(2000)
-        assert (one.progress.round, one.progress.step) == (0, 11)
+        assert (one.progress.position.round, one.progress.position.step) == (0, 11)
         reply, _ = await one.job.running().ask(Snapshot(), SnapshotTaken)
         assert reply.round == 0
         one.job.pause(False)
-        await one.until(lambda: one.progress.round == 1, 1000)
+        await one.until(lambda: one.progress.position.round == 1, 1000)
         assert sum(isinstance(c, RunLocal) for c in one.learner.commands) >= 1
 
 
@@ -156,7 +158,7 @@ async def test_commands_and_joining_peers_do_not_wait_for_the_end_of_a_long_roun
     async with peers() as start:
         old = [await start("a", job=training(endless, min_peers=1)), await start("b")]
         await linked(*old)
-        await old[1].until(lambda: old[1].progress.round >= 2)
+        await old[1].until(lambda: old[1].progress.position.round >= 2)
         for peer in old:
             peer.work_s = 600.0
         await trio.sleep(300)
@@ -195,9 +197,9 @@ async def test_neighbours_do_not_wait_for_ever_for_a_learner_that_hangs(peers, e
         two = [await start(name) for name in "ab"]
         await linked(*two)
         await two[0].job.spreader.submit(training(endless, min_peers=2))
-        await two[0].until(lambda: two[0].progress.round >= 2)
+        await two[0].until(lambda: two[0].progress.position.round >= 2)
         async with two[1].learner._lock:  # as a batch that never ends
-            await two[0].until(lambda: two[0].progress.alone_rounds > 5, 1500)
+            await two[0].until(lambda: two[0].progress.health.alone_rounds > 5, 1500)
 
 
 # Alone.
@@ -234,6 +236,6 @@ async def test_a_job_ends_as_finished_alone_if_no_other_peer_was_mixed(peers, sm
 async def test_a_learner_that_dies_while_saving_does_not_prevent_leaving(peers, endless):
     async with peers() as start:
         one = await start("a", job=dataclasses.replace(endless, training=Training(rounds=10**6)))
-        await one.until(lambda: one.progress.round >= 1)
+        await one.until(lambda: one.progress.position.round >= 1)
         one.faults[SaveCheckpoint] = LearnerDied("killed by SIGTERM")
         await one.job.save()

@@ -292,7 +292,7 @@ async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients
             await peer.until(lambda peer=peer: len(peer.overlay.links) == 3)
         await running[0].job.spreader.submit(job)
         *left, gone = running
-        await gone.until(lambda: gone.progress.round >= 5)
+        await gone.until(lambda: gone.progress.position.round >= 5)
         gone.vanish()
         for peer in left:
             await peer.until_state("finished")

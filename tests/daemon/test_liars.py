@@ -127,7 +127,7 @@ async def test_invalid_messages_are_refused_and_counted_and_the_others_continue(
         )
         for peer in honest:
             await peer.until_state("finished")
-            assert peer.progress.figures["accuracy_after"] > 0.8
+            assert peer.progress.results.figures["accuracy_after"] > 0.8
             assert peer.local.trust.to_json()["refused"] == {attacker.id: dict.fromkeys(KINDS, 2)}
             told = peer.saw("peer.refused")
             assert {data["peer"] for data in told} == {attacker.id}
@@ -197,7 +197,7 @@ async def test_a_peer_rejected_in_20_successive_rounds_is_reported_once_and_not_
         for peer in [*honest, attacker]:
             await peer.until_state("finished")
         for peer in honest:
-            assert peer.progress.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.figures["accuracy_after"] > 0.85
             (told,) = peer.saw("peer.suspicious")
             assert (told["peer"], told["rounds"]) == (attacker.id, 20)
             assert peer.local.trust.to_json()["suspicious"] == {attacker.id: 21}
@@ -207,7 +207,7 @@ async def test_a_peer_rejected_in_20_successive_rounds_is_reported_once_and_not_
             assert all((row["neighbours"], row["missing"]) == (3, 0) for row in rows)
             assert all(row["dropped"] == 1 and row["weights"][attacker.id] == 0 for row in rows)
         # The attacker itself mixes normally.
-        assert attacker.progress.figures["accuracy_after"] > 0.8
+        assert attacker.progress.results.figures["accuracy_after"] > 0.8
 
 
 @pytest.mark.long
@@ -238,18 +238,18 @@ async def test_a_false_round_misleads_no_peer(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=400)
         honest, attacker = await three_and_an_attacker(start, job)
-        await attacker.until(lambda: attacker.progress.round >= 5)
+        await attacker.until(lambda: attacker.progress.position.round >= 5)
         mine = attacker.local.train_state()
         # It claims all but the last round, and offers its model as one of then.
         answering(of_round(390))(attacker)
         send_to_all(attacker, msgspec.structs.replace(mine, round=390))
         await honest[0].until(lambda: honest[0].local.view.round_of(attacker.id) >= 390)
-        at = honest[0].progress.round
+        at = honest[0].progress.position.round
         for peer in honest:
-            await peer.until(lambda peer=peer: peer.progress.round >= at + 8)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= at + 8)
             assert not peer.saw("train.behind")
             assert not peer.saw("train.bootstrapped")
-            assert peer.progress.round < 300
+            assert peer.progress.position.round < 300
 
 
 def of_round(number):
@@ -264,15 +264,15 @@ async def test_a_round_beyond_the_last_one_only_costs_the_link(peers, small_job)
     async with peers() as start:
         job = robust(small_job, rounds=60, min_peers=3)
         honest, attacker = await three_and_an_attacker(start, job)
-        await attacker.until(lambda: attacker.progress.round >= 5)
+        await attacker.until(lambda: attacker.progress.position.round >= 5)
         mine = attacker.local.train_state()
         send_to_all(attacker, msgspec.structs.replace(mine, round=10**6))
         for peer in honest:
             await peer.until(lambda peer=peer: peer.saw("peer.misbehaved"))
             assert "round 1000000 of 60" in peer.saw("peer.misbehaved")[0]["reason"]
-        at = honest[0].progress.round
+        at = honest[0].progress.position.round
         for peer in honest:
-            await peer.until(lambda peer=peer: peer.progress.round >= at + 5)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= at + 5)
             assert not peer.saw("train.behind")
 
 
@@ -281,15 +281,15 @@ async def test_a_joining_peer_takes_the_round_that_enough_neighbours_report(peer
     async with peers() as start:
         job = robust(small_job, rounds=3000, min_peers=4)
         honest, attacker = await three_and_an_attacker(start, job)
-        await attacker.until(lambda: attacker.progress.round >= 4)
+        await attacker.until(lambda: attacker.progress.position.round >= 4)
         answering(of_round(2990))(attacker)
         send_to_all(attacker, msgspec.structs.replace(attacker.local.train_state(), round=2990))
         newcomer = await start("e", data={"part": "1/4"})
         await newcomer.until(lambda: newcomer.saw("train.bootstrapped"))
         (told,) = newcomer.saw("train.bootstrapped")
         assert attacker.id in told["neighbours"]
-        assert 4 <= told["round"] <= honest[0].progress.round + 2 < 2000
-        await newcomer.until(lambda: newcomer.progress.round >= told["round"] + 2)
+        assert 4 <= told["round"] <= honest[0].progress.position.round + 2 < 2000
+        await newcomer.until(lambda: newcomer.progress.position.round >= told["round"] + 2)
 
 
 @pytest.mark.long
@@ -302,7 +302,7 @@ async def test_without_waiting_a_rule_protects_as_well(peers, small_job):
         for peer in [*honest, attacker]:
             await peer.until_state("finished")
         for peer in honest:
-            assert peer.progress.figures["accuracy_after"] > 0.85
+            assert peer.progress.results.figures["accuracy_after"] > 0.85
             rows = [row for row in rows_of(peer) if attacker.id in row["weights"]]
             assert len(rows) > 20
             assert not any(row["weights"][attacker.id] for row in rows)
@@ -324,16 +324,16 @@ async def test_a_blocked_peer_is_excluded_and_all_continue_to_train(peers, small
         job = robust(small_job, rounds=100_000, min_peers=3, evaluate_every=50, mode=mode)
         honest, other = await three_and_an_attacker(start, job)
         one = honest[0]
-        await one.until(lambda: one.progress.round >= 5)
+        await one.until(lambda: one.progress.position.round >= 5)
         await one.job.block(other.id, True)
         assert one.saw("peer.blocked") == [{"peer": other.id}]
-        at, theirs = one.progress.round + 1, other.progress.round + 2
+        at, theirs = one.progress.position.round + 1, other.progress.position.round + 2
         run = one.job.board.posted.run
         for stream in ("round", "model"):
             with pytest.raises(FetchFailed, match="has blocked you"):
                 await one.job.provide(other.id, Want(1, run, stream, -1))
         for peer in (*honest, other):
-            await peer.until(lambda peer=peer: peer.progress.round >= max(at, theirs) + 5)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= max(at, theirs) + 5)
         mixes, senders = senders_since(one, at)
         assert len(mixes) >= 4
         assert senders == {peer.id for peer in honest[1:]}
@@ -352,8 +352,8 @@ async def test_a_blocked_peer_is_excluded_and_all_continue_to_train(peers, small
             assert sum(row["round_s"] for row in rows_of(other)[-3:]) < 3
         await one.job.block(other.id, False)
         assert one.saw("peer.unblocked") == [{"peer": other.id}]
-        again = one.progress.round + 3
-        await one.until(lambda: one.progress.round >= again + 3)
+        again = one.progress.position.round + 3
+        await one.until(lambda: one.progress.position.round >= again + 3)
         assert other.id in senders_since(one, again)[1]
         await other.until(lambda: one.id in senders_since(other, again)[1])
 
@@ -366,7 +366,7 @@ async def test_a_block_survives_a_restart_of_the_daemon(peers, small_job):
         one = await start("a")
         await linked(one, *two)
         await one.job.spreader.submit(job)
-        await one.until(lambda: one.progress.round >= 3)
+        await one.until(lambda: one.progress.position.round >= 3)
         await one.job.block(two[0].id, True)
         one.vanish()
         await two[0].until(lambda: one.id not in two[0].overlay.links)
@@ -394,7 +394,7 @@ async def test_a_block_does_not_stop_training_if_min_peers_is_all_peers(peers, s
         one, other = await start("a"), await start("b")
         await linked(one, other)
         await one.job.spreader.submit(job)
-        await one.until(lambda: one.progress.round >= 2)
+        await one.until(lambda: one.progress.position.round >= 2)
         await one.job.block(other.id, True)
         await trio.sleep(1)
         assert one.progress.state == "training", str(one.progress.reason)

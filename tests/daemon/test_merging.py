@@ -62,14 +62,14 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
         await finished(running)
         for peer in running:
             assert torch.equal(peer.model(), running[0].model())
-            assert peer.progress.round == 3
+            assert peer.progress.position.round == 3
             exchanges = peer.progress.to_json()["merged"]["models"]
             assert 2 <= exchanges <= 4
-            assert peer.progress.merged["equal"]
+            assert peer.progress.results.merged["equal"]
             last, merged = peer.saw("train.round")[-2:]
             assert last["round"] == merged["round"] == 3
             assert merged["merged"] == exchanges
-            assert merged["accuracy_after"] == peer.progress.figures["accuracy_after"]
+            assert merged["accuracy_after"] == peer.progress.results.figures["accuracy_after"]
             assert last["consensus_distance"] > 0.01
             # Up to as many again make the last bits equal.
             assert exchanges * 2600 <= merged["bytes_sent"] < (2 * exchanges + 1) * 2600
@@ -128,7 +128,7 @@ async def test_the_others_are_equal_if_a_peer_vanishes_in_the_merge(peers, mergi
         lost.vanish()
         await finished(rest)
         assert distance(rest) < 1e-5
-        assert all(peer.progress.merged["equal"] for peer in rest)
+        assert all(peer.progress.results.merged["equal"] for peer in rest)
 
 
 @pytest.mark.long
@@ -141,7 +141,7 @@ async def test_a_peer_that_vanished_in_the_merge_takes_the_result(peers, merging
         back = await start("f")
         await finished([back])
         assert distance([back, *rest]) < 1e-5
-        assert back.progress.merged["equal"]
+        assert back.progress.results.merged["equal"]
 
 
 @pytest.mark.long
@@ -164,7 +164,7 @@ async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
     async def after_rounds_alone(loop):
         for _ in range(3):
             loop._monitors.add(RoundResult(3, neighbours=2, mixed=0))
-        warned.append(loop._monitors.is_alone and loop._local.progress.warnings != [])
+        warned.append(loop._monitors.is_alone and loop._local.progress.health.warnings != [])
         await merge(loop)
 
     monkeypatch.setattr(Loop, "_merge", after_rounds_alone)
@@ -172,7 +172,7 @@ async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
         one, *rest = await started(start, merging_job)
         await finished([one, *rest])
         assert warned == [True] * len(NAMES)
-        assert one.progress.warnings == []
+        assert one.progress.health.warnings == []
 
 
 @pytest.mark.long
@@ -210,7 +210,7 @@ async def test_a_job_goes_on_from_the_merged_model(peers, merging_job):
         merged = running[0].model()
         await running[0].job.spreader.submit(longer)
         for peer in running:
-            await peer.until(lambda peer=peer: peer.progress.round == 5)
+            await peer.until(lambda peer=peer: peer.progress.position.round == 5)
         await finished(running)
         assert [row["round"] for row in running[1].saw("train.round")] == [1, 2, 3, 3, 4, 5, 5]
         assert distance(running) < 1e-5
@@ -224,7 +224,7 @@ async def test_all_peers_alone_finish_without_a_merge(peers, merging_job):
     async with peers() as start:
         alone = await start("a", job=job)
         await finished([alone])
-        assert alone.progress.merged is None
+        assert alone.progress.results.merged is None
         assert [row["round"] for row in alone.saw("train.round")] == [1, 2, 3]
 
 

@@ -57,7 +57,7 @@ async def test_after_an_upgrade_the_job_its_metrics_and_its_checkpoint_are_found
         assert posted.run != OLD_RUN
         rows = one.store.rounds(posted.run, since=0, limit=99)
         assert [row["round"] for row in rows] == [1, 2, 3]
-        await one.until(lambda: (one.progress.checkpoint_round or 0) >= 4)
+        await one.until(lambda: (one.progress.checkpoint.round or 0) >= 4)
         assert [path.name for path in (old / "checkpoints").iterdir()] == [posted.run]
 
 

@@ -95,7 +95,7 @@ async def test_a_request_that_waits_brings_nothing_to_who_is_no_partner_any_more
     async with peers() as start:
         a, b, c = await begin(start, "abc", small_job, work_s=1.0, spare=1)
         a.work_s = 3.0
-        await a.until(lambda: a.progress.round == b.progress.round == 3)
+        await a.until(lambda: a.progress.position.round == b.progress.position.round == 3)
         await trio.sleep(0.5)
         waiting = a.overlay.links[b.id].data._uploads.values()
         assert [(one.want.version, one.want.ahead) for one in waiting] == [(4, True)]
@@ -111,7 +111,7 @@ async def test_a_request_that_waits_brings_nothing_to_who_is_no_partner_any_more
 async def test_requests_that_wait_go_on_over_the_next_link(peers, small_job):
     async with peers() as start:
         a, b = await begin(start, "ab", small_job, work_s=5.0)
-        await a.until(lambda: a.progress.round == 6)
+        await a.until(lambda: a.progress.position.round == 6)
         await trio.sleep(0.5)
         a.overlay.links[b.id].scope.cancel()
         assert await round_trips([a, b]) < 0.55

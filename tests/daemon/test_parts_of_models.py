@@ -25,7 +25,7 @@ async def test_a_joining_peer_gets_what_its_neighbours_send(
     )
     async with peers() as start:
         one, two = await start("a", job=job), await start("b")
-        await two.until(lambda: two.progress.round >= 12)
+        await two.until(lambda: two.progress.position.round >= 12)
         joiner = await start("c")
         await joiner.until(lambda: joiner.saw("train.bootstrapped"))
         assert joiner.saw("train.bootstrapped")[0]["round"] >= 10

@@ -116,7 +116,7 @@ async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers
             await a.until(lambda run=run: a.progress.run == run and a.progress.is_ready)
             await a.until_state("finished")
             assert loaded_with(a)[-1] == version
-            assert any("data.preparation = 1" in note for note in a.progress.notes) == has_note
+            assert any("data.preparation = 1" in note for note in a.progress.data.notes) == has_note
 
 
 async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixed(peers, job):
@@ -125,9 +125,9 @@ async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixe
         posted = a.job.board.proposal(long := with_rounds(job, 10_000))
         preparation.remember(a.store, posted.run, 1)
         await a.job.spreader.submit(long)
-        await a.until(lambda: a.progress.round > 2)
+        await a.until(lambda: a.progress.position.round > 2)
         b = await start("b", **own_data(job))
-        await b.until(lambda: b.progress.figures.get("mixed") == 1)
+        await b.until(lambda: b.progress.results.figures.get("mixed") == 1)
         assert loaded_with(b) == [2, 1]
 
         preparation.remember(b.store, posted.run, 2)
@@ -137,12 +137,14 @@ async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixe
             await peer.until(
                 lambda p=peer, t=text: any(t in w for w in p.progress.to_json()["warnings"])
             )
-            assert peer.progress.figures["mixed"] == 0
+            assert peer.progress.results.figures["mixed"] == 0
 
         preparation.remember(b.store, posted.run, 1)
         await b.job.load_again()
         await a.until(
-            lambda: a.progress.figures["mixed"] == 1 and not a.progress.to_json()["warnings"]
+            lambda: (
+                a.progress.results.figures["mixed"] == 1 and not a.progress.to_json()["warnings"]
+            )
         )
 
 

@@ -202,7 +202,7 @@ async def test_at_the_end_of_the_budget_the_script_takes_no_more_steps(peers, ca
     async with peers() as start:
         one = await start("a", job=job(rounds=6), work_s=5.0)
         script = PrivateScript(one, whole_epochs)
-        await one.until(lambda: one.progress.round == 1)
+        await one.until(lambda: one.progress.position.round == 1)
         noise, rate, _ = ledger(one)[0]
         one.store.add_private_steps(PrivateSteps(one.progress.run, noise, rate, 3 * STEPS))
         one.job.replan()
@@ -217,7 +217,7 @@ async def test_a_script_waits_for_a_learner_that_has_crashed(peers):
     async with peers() as start:
         one = await start("a", job=job(rounds=6), work_s=5.0)
         script = PrivateScript(one, reporting(lambda number: 0))
-        await one.until(lambda: one.progress.round == 2)
+        await one.until(lambda: one.progress.position.round == 2)
         one.learner.die()
         await one.until_state("finished")
         ((noise, rate, taken),) = script.ended()

@@ -242,7 +242,7 @@ async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_
     async with peers() as start:
         study = Study(start, tmp_path)
         a, b = await study.found(JOB, a=40, b=60)
-        await a.until(lambda: a.progress.round == 1)
+        await a.until(lambda: a.progress.position.round == 1)
         unfinished = await exported(a, early := tmp_path / "early.safetensors")
         before = await study.check(await study.finished())
         assert unfinished.record.model_sha256 == ""
@@ -295,7 +295,7 @@ async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, 
         await trio.sleep(200)
         for site in sites:
             site.job.pause(False)
-        await c.until(lambda: c.progress.round >= 3)
+        await c.until(lambda: c.progress.position.round >= 3)
         c.job.pause(True), d.job.pause(True)
         await a.until_state("finished"), await b.until_state("finished")
         before = (await a.call("job.record"))["contributions"]["sites"]
@@ -358,7 +358,7 @@ async def first_run(study, draw, job, names):
         await trio.sleep(draw.choice([0, 0, 0, 2, 30]))
     name, event = draw.choice(others), draw.choice(["off", "more records", "gone", "disk", ""])
     site, at = study.sites[name], draw.randrange(1, 4)
-    await site.until(lambda: site.progress.round >= at)
+    await site.until(lambda: site.progress.position.round >= at)
     # A site whose only steps are lost with it has trained nobody's model.
     await site.until(lambda: site.saw("train.round") or site.progress.state.startswith("fin"))
     if event:
@@ -422,7 +422,7 @@ async def year(study, seed):
         )
         await author.job.submit(dataclasses.replace(job, seed=1, study=roster, training=training))
     else:
-        away = [site.name for site in author.progress.roster if site.state == "away"]
+        away = [site.name for site in author.progress.start.roster if site.state == "away"]
         await author.call("job.repeat", continues=goes_on, without=away)
     await study.check(await study.finished(), inherited=trained if goes_on else ())
 

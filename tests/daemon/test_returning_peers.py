@@ -22,14 +22,16 @@ def long_job(small_job):
 
 async def reach(peers, round, within_s=60.0):
     for peer in peers:
-        await peer.until(lambda peer=peer: peer.progress.round >= round, within_s)
+        await peer.until(lambda peer=peer: peer.progress.position.round >= round, within_s)
 
 
 async def together(peers):
     """Wait until all peers mix with all others."""
     for peer in peers:
-        await peer.until(lambda peer=peer: peer.progress.figures["mixed"] == len(peers) - 1, 60)
-    rounds = [peer.progress.round for peer in peers]
+        await peer.until(
+            lambda peer=peer: peer.progress.results.figures["mixed"] == len(peers) - 1, 60
+        )
+    rounds = [peer.progress.position.round for peer in peers]
     assert max(rounds) - min(rounds) <= 1
 
 
@@ -45,10 +47,10 @@ async def test_a_peer_that_was_cut_off_takes_up_the_round_of_the_others(peers, l
     async with peers() as start:
         *others, lone = await start_all(start, 4, long_job, together=False)
         await reach([*others, lone], 5)
-        lone.work_s, at, before = 0.01, lone.progress.round, fetched([*others, lone])
+        lone.work_s, at, before = 0.01, lone.progress.position.round, fetched([*others, lone])
         start.cut_off("d")
-        await reach(others, others[0].progress.round + missed)
-        assert lone.progress.round <= at + 2
+        await reach(others, others[0].progress.position.round + missed)
+        assert lone.progress.position.round <= at + 2
         trained = len([c for c in lone.learner.commands if isinstance(c, RunLocal)])
         assert trained > 2 * at
         start.cut_off()
@@ -73,15 +75,15 @@ async def test_a_small_group_that_ran_far_ahead_takes_up_the_round_of_the_large_
         start.cut_off("d", "e")
         for peer in five[3:]:
             peer.work_s = 2.0
-        at = five[0].progress.round
+        at = five[0].progress.position.round
         await reach(five[:3], at + 10, 600)  # until all know the size of their group (MEAN_S)
         for peer in five[3:]:
-            assert peer.progress.round > five[0].progress.round + 30
+            assert peer.progress.position.round > five[0].progress.position.round + 30
         start.cut_off()
         for peer in five:
             peer.work_s = 1.0
         await together(five)
-        assert five[0].progress.round < at + 30
+        assert five[0].progress.position.round < at + 30
         assert not any(peer.saw("train.rejoined") for peer in five[:3])
         assert fetched(five) == before
 
@@ -95,15 +97,15 @@ async def test_a_job_that_a_peer_finished_alone_goes_on_when_the_others_return(p
         start.cut_off("c")
         lone.work_s = 0.001
         await lone.until(lambda: lone.progress.state == "finished alone")
-        assert lone.progress.round < 20
+        assert lone.progress.position.round < 20
         (told,) = lone.saw("train.finished_alone")
-        assert told["round"] == lone.progress.round
+        assert told["round"] == lone.progress.position.round
         await reach(others, 30)
         lone.work_s = 0.1
         start.cut_off()
         for peer in (*others, lone):
             await peer.until(lambda peer=peer: peer.progress.state == "finished")
-            assert peer.progress.round == 60
+            assert peer.progress.position.round == 60
         assert distance(others[0], lone) < 1e-4
 
 
@@ -129,12 +131,14 @@ async def test_in_async_mode_a_lone_peer_does_not_run_ahead_either(peers, long_j
         before = fetched([lone])
         start.cut_off("c")
         lone.work_s = 0.01
-        await reach(others, others[0].progress.round + 15)
-        assert lone.progress.round < 20
+        await reach(others, others[0].progress.position.round + 15)
+        assert lone.progress.position.round < 20
         start.cut_off()
         lone.work_s = 0.1
-        await lone.until(lambda: lone.progress.round >= others[0].progress.round - 1)
-        await lone.until(lambda: lone.progress.figures["mixed"])
+        await lone.until(
+            lambda: lone.progress.position.round >= others[0].progress.position.round - 1
+        )
+        await lone.until(lambda: lone.progress.results.figures["mixed"])
         assert fetched([lone]) == before
 
 
@@ -144,7 +148,7 @@ async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, pau
     """Two rounds behind, they are not waited for, and see the others only one round ahead."""
     async with peers() as start:
         four = await start_all(start, 4, long_job, together=False)
-        await four[0].until(lambda: all(p.progress.figures.get("mixed") == 3 for p in four))
+        await four[0].until(lambda: all(p.progress.results.figures.get("mixed") == 3 for p in four))
         await trio.sleep(0.03)
         for peer in four[:paused]:
             peer.job.pause(True)
@@ -152,4 +156,4 @@ async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, pau
         for peer in four[:paused]:
             peer.job.pause(False)
         await trio.sleep(0.6)
-        assert [peer.progress.figures["mixed"] for peer in four] == [3] * 4
+        assert [peer.progress.results.figures["mixed"] for peer in four] == [3] * 4

@@ -53,7 +53,7 @@ def secure(job):
 
 
 def states(peer):
-    return {site.name: site.state for site in peer.progress.roster}
+    return {site.name: site.state for site in peer.progress.start.roster}
 
 
 async def until_roster(peers, **wanted):
@@ -141,7 +141,7 @@ async def test_a_study_waits_for_each_site_and_says_why(peers, job):
         await approve(c)
         await until_roster([a, b, c], Zurich="data do not fit")
         assert "its table has no column" in await headline(b)
-        assert [a.progress.round, b.progress.round] == [0, 0]
+        assert [a.progress.position.round, b.progress.position.round] == [0, 0]
 
         await c.job.load_again()
         await finished([a, b, c])
@@ -185,7 +185,7 @@ async def test_neither_a_restart_nor_a_replacement_waits_for_the_roster(peers, j
         a, b, c = await founded(start, changed(job, rounds=1000), "Budapest", "Zurich")
         for peer in (a, b, c):
             peer.work_s = 10
-        await b.until(lambda: b.progress.round >= 2)
+        await b.until(lambda: b.progress.position.round >= 2)
         b.vanish(), c.vanish()
         await until_roster([a], Budapest="away", Zurich="away")
         await a.until(lambda: str(a.progress.reason) == "1 of at least 2 peers are here")
@@ -256,7 +256,7 @@ async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it
         await until_roster([a], Budapest="ready")
         assert "approve it again" in study.begun(await a.call("job.begin"))
         await trio.sleep(10)
-        assert not a.progress.has_begun
+        assert not a.progress.start.has_begun
         assert (await headline(a)).startswith("The study waits for Budapest (has not approved).")
 
 
@@ -453,7 +453,7 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         await finished([a, b, late], answer["run"])
         for peer in (a, b, late):
             assert await rounds_of(peer) == {1, 2, 3}
-            assert peer.progress.earlier == 3 * continues
+            assert peer.progress.position.earlier == 3 * continues
         assert before.read_bytes() == model
         assert await rounds_of(a, first) == {1, 2, 3}
 

@@ -34,7 +34,7 @@ async def test_a_round_takes_few_task_steps_and_wakes_no_background_task(peers, 
     async with peers() as start:
         sites = [await start(name, work_s=0.01) for name in "abcd"]
         await sites[0].job.spreader.submit(job)
-        await sites[0].until(lambda: sites[0].progress.round >= 2, within_s=60)
+        await sites[0].until(lambda: sites[0].progress.position.round >= 2, within_s=60)
         steps = Steps()
         with sites[0].events.subscribe("train.round") as rounds:
             await anext(rounds)

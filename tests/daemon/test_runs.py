@@ -65,7 +65,7 @@ async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_contin
         first, model = one.job.board.posted.run, one.model()
         assert await submitted(one, small_job) == []
         assert one.model().equal(model)
-        assert one.progress.round == 6
+        assert one.progress.position.round == 6
         for word in (first, "training.rounds", "--fresh"):
             assert word in str(one.progress.reason)
         assert one.saw("train.finished")[-1] == {"round": 6, "reason": str(one.progress.reason)}
@@ -100,9 +100,9 @@ async def test_a_job_with_fewer_rounds_than_were_trained_is_finished(peers, smal
             await peer.until_state("finished")
         assert await submitted(one, training(small_job, rounds=3)) == []
         await two.until(
-            lambda: two.progress.rounds == 3 and two.progress.state.startswith("finished")
+            lambda: two.progress.position.rounds == 3 and two.progress.state.startswith("finished")
         )
-        assert (one.progress.round, two.progress.round) == (3, 3)
+        assert (one.progress.position.round, two.progress.position.round) == (3, 3)
         assert not one.saw("link.down")
 
 
@@ -228,7 +228,7 @@ async def test_a_joining_peer_takes_a_trained_model_at_round_0(peers, small_job)
         )
         await one.job.spreader.submit(slow)
         await one.until_state("waiting")
-        assert one.progress.round == 0
+        assert one.progress.position.round == 0
         two = await start("b")
         await two.until_state("finished")
         assert two.saw("train.bootstrapped")[0]["round"] <= 1
@@ -247,10 +247,10 @@ async def test_peers_continue_together_when_a_running_job_gets_more_rounds(
     async with peers() as start:
         three = await start_all(start, 3, training(job, rounds=1000))
         for peer in three:
-            await peer.until(lambda peer=peer: peer.progress.round >= 9)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= 9)
         await three[1].job.spreader.submit(training(job, rounds=16, min_peers=3))
         for peer in three:
-            await peer.until(lambda peer=peer: peer.progress.rounds == 16)
+            await peer.until(lambda peer=peer: peer.progress.position.rounds == 16)
             await peer.until_state("finished")
             (told,) = peer.saw("train.continued")
             assert 8 <= told["round"] <= 12
@@ -274,7 +274,7 @@ async def test_a_peer_without_a_checkpoint_waits_for_neighbours_that_load_theirs
         other = dataclasses.replace(training(small_job, rounds=4), optimizer=Optimizer(lr=0.0))
         await two.job.spreader.submit(other)
         for peer in (one, two):
-            await peer.until(lambda peer=peer: peer.progress.rounds == 4)
+            await peer.until(lambda peer=peer: peer.progress.position.rounds == 4)
             await peer.until_state("finished")
             assert float((peer.model() - model).norm()) < 1e-5
 
@@ -292,15 +292,15 @@ async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, smal
         two = await start("b")
         await two.job.spreader.submit(small_job)
         await two.job.spreader.submit(job)
-        await two.until(lambda: two.progress.round >= 5)
+        await two.until(lambda: two.progress.position.round >= 5)
         again = await start("a")
         await again.until(lambda: again.job.board.posted.job == job)
-        await again.until(lambda: again.progress.round >= 5)
+        await again.until(lambda: again.progress.position.round >= 5)
         assert not again.saw("train.bootstrapped")
         await again.until_state("finished")
         await two.until_state("finished")
         assert distance(again, two) < 1e-4
-        assert again.progress.figures["accuracy_after"] > 0.85
+        assert again.progress.results.figures["accuracy_after"] > 0.85
 
 
 async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):
@@ -324,7 +324,7 @@ async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):
         one = await start("a", prepare=lambda peer: setattr(peer, "on_configured", spoil))
         await one.job.spreader.submit(job)
         await one.until_state("finished")
-        best, last = one.progress.best, one.saw("train.round")[-1]
+        best, last = one.progress.results.best, one.saw("train.round")[-1]
         assert best["round"] < 5
         assert best["accuracy"] > last["accuracy_after"] + 0.3
         (kept,) = tmp_path.glob("a/checkpoints/*/best.safetensors")

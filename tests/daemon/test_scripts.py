@@ -66,7 +66,7 @@ async def test_a_late_script_starts_from_its_neighbours_model(peers, fragments):
     async with peers() as start:
         one = await start("a", job=script_job(rounds=50, fragments=fragments))
         first = script_of(one, 100)
-        await one.until(lambda: one.progress.round >= 5)
+        await one.until(lambda: one.progress.position.round >= 5)
         two = await start("b")
         late = script_of(two, 0)
         await two.until_state("finished")
@@ -140,7 +140,7 @@ async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers)
         await two.until(lambda: "script has ended" in left_out.members().get(one.id, ""))
         for peer in (one, two):
             await peer.until_state("finished")
-            assert peer.progress.round == 20
+            assert peer.progress.position.round == 20
         assert short.ended().taken == 5
         assert long.ended().taken == 40
         assert one.model().tolist() == two.model().tolist()
@@ -214,7 +214,7 @@ async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
         await one.job.spreader.submit(script_job(rounds=8, min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
-            assert peer.progress.round == 8
+            assert peer.progress.position.round == 8
             assert len(peer.learners) == 2
         first, second = (script.ended().model for script in scripts)
         assert torch.equal(first[0].weight, second[0].weight)

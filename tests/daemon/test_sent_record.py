@@ -26,7 +26,7 @@ async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_r
     async with peers() as start:
         a = await start("a", job=job)
         b = await start("b", work_s=5.0)
-        await a.until(lambda: a.progress.round == 2)
+        await a.until(lambda: a.progress.position.round == 2)
         mixed = a.model()
         await a.until(lambda: not torch.equal(a.model(), mixed))  # it waits for b now
         _, model = await b.overlay.fetch(a.id, a.progress.run, MODEL, NEWEST, check=lambda _: None)

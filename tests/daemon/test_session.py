@@ -74,8 +74,8 @@ async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, s
         three = await start_all(start, 3, training(small_job, rounds=12))
         for peer in three:
             await peer.until_state("finished")
-            assert peer.progress.round == 12
-            assert peer.progress.figures["accuracy_after"] > 0.85
+            assert peer.progress.position.round == 12
+            assert peer.progress.results.figures["accuracy_after"] > 0.85
             assert not peer.saw("train.behind")
             rows = peer.store.rounds(peer.job.board.posted.run, since=0, limit=99)
             assert [row["round"] for row in rows] == list(range(1, 13))
@@ -103,7 +103,7 @@ async def test_async_training_does_not_wait(peers, small_job):
         quick, slow = await start_all(start, 2, job)
         slow.work_s = 20.0
         await quick.until_state("finished", within_s=30)
-        assert slow.progress.round < 3
+        assert slow.progress.position.round < 3
         await slow.until_state("finished")
         assert quick.id in slow.overlay.links
         mixes = [c for c in slow.learner.commands if isinstance(c, Mix)]
@@ -179,14 +179,14 @@ async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before
     async with peers() as start:
         job = training(small_job, rounds=40)
         old = [await start("a", job=job), await start("b")]
-        await old[1].until(lambda: old[1].progress.round >= 12)
+        await old[1].until(lambda: old[1].progress.position.round >= 12)
         joiner = await start("c")
         await joiner.until(lambda: joiner.saw("train.bootstrapped"))
         (told,) = joiner.saw("train.bootstrapped")
         assert told["round"] >= 12
         assert told["neighbours"] == sorted(peer.id for peer in old)
         assert told["accuracy"] > 0.85
-        assert abs(told["accuracy"] - old[0].progress.figures["accuracy_after"]) < 0.05
+        assert abs(told["accuracy"] - old[0].progress.results.figures["accuracy_after"]) < 0.05
         assert joiner.job.board.posted == dataclasses.replace(old[0].job.board.posted)
         for peer in [*old, joiner]:
             await peer.until_state("finished")
@@ -209,7 +209,7 @@ async def test_a_peer_that_joins_a_finished_network_takes_its_model_and_is_finis
         await old.until_state("finished")
         joiner = await start("b")
         await joiner.until_state("finished")
-        assert joiner.progress.round == 6
+        assert joiner.progress.position.round == 6
         assert not any(isinstance(c, RunLocal) for c in joiner.learner.commands)
         assert distance(old, joiner) < 1e-6
 
@@ -236,17 +236,17 @@ async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers,
         quick, slow = await start_all(
             start, 2, training(small_job, rounds=4000, evaluate_every=20), together=False
         )
-        await slow.until(lambda: slow.progress.round >= 2)
+        await slow.until(lambda: slow.progress.position.round >= 2)
         slow.job.pause(True)
         await slow.until_state("paused")
-        behind = slow.progress.round
-        await quick.until(lambda: quick.progress.round > behind + 10)
+        behind = slow.progress.position.round
+        await quick.until(lambda: quick.progress.position.round > behind + 10)
         slow.job.pause(False)
         await slow.until(lambda: slow.saw("train.behind"))
         assert slow.saw("train.behind") == [{"round": behind}]
         await slow.until_state("training")
         assert slow.saw("train.bootstrapped")[-1]["round"] > behind + 9
-        await slow.until(lambda: slow.progress.round > behind + 20)
+        await slow.until(lambda: slow.progress.position.round > behind + 20)
 
 
 # Below min_peers, paused, stopped.
@@ -259,7 +259,7 @@ async def test_below_min_peers_training_waits_and_continues_automatically(peers,
         await one.until_state("waiting")
         assert str(one.progress.reason) == "1 of at least 2 peers are here"
         await trio.sleep(60)
-        assert one.progress.round == 0
+        assert one.progress.position.round == 0
         two = await start("b")
         for peer in (one, two):
             await peer.until_state("finished")
@@ -270,14 +270,14 @@ async def test_a_peer_that_leaves_stops_the_others_only_below_min_peers(peers, s
     async with peers() as start:
         job = training(small_job, rounds=100_000)
         one, two = await start_all(start, 2, job)
-        await two.until(lambda: two.progress.round >= 3)
+        await two.until(lambda: two.progress.position.round >= 3)
         two.vanish()
         await one.until_state("waiting")
-        kept = one.progress.round
+        kept = one.progress.position.round
         await trio.sleep(30)
-        assert one.progress.round == kept
+        assert one.progress.position.round == kept
         three = await start("c")
-        await one.until(lambda: one.progress.round > kept)
+        await one.until(lambda: one.progress.position.round > kept)
         assert three.saw("train.bootstrapped")
 
 
@@ -287,43 +287,46 @@ async def test_a_peer_that_leaves_during_training_does_not_delay_the_others(peer
         job = training(small_job, rounds=100_000, checkpoint_every=10_000, evaluate_every=20)
         three = await start_all(start, 3, job, together=False)
         for peer in three:
-            await peer.until(lambda peer=peer: peer.progress.round >= 3)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= 3)
         three[2].vanish()
-        at = three[0].progress.round
+        at = three[0].progress.position.round
         began = trio.current_time()
-        await three[0].until(lambda: three[0].progress.round >= at + 20)
+        await three[0].until(lambda: three[0].progress.position.round >= at + 20)
         assert trio.current_time() - began < 20 * three[0].work_s + 4
-        assert three[0].progress.figures["neighbours"] == 1
+        assert three[0].progress.results.figures["neighbours"] == 1
 
 
 async def test_pause_keeps_the_state_and_resume_continues(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=200))
-        await one.until(lambda: one.progress.round >= 2)
+        await one.until(lambda: one.progress.position.round >= 2)
         one.job.pause(True)
         await one.until_state("paused")
-        kept = one.progress.round
+        kept = one.progress.position.round
         await trio.sleep(60)
-        assert (one.progress.round, str(one.progress.reason)) == (kept, "by this peer's owner")
+        assert (one.progress.position.round, str(one.progress.reason)) == (
+            kept,
+            "by this peer's owner",
+        )
         one.job.pause(False)
-        await one.until(lambda: one.progress.round > kept)
+        await one.until(lambda: one.progress.position.round > kept)
         assert len(one.learners) == 1
 
 
 async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=200, checkpoint_every=1000))
-        await one.until(lambda: one.progress.round >= 3)
+        await one.until(lambda: one.progress.position.round >= 3)
         await one.job.stop(True)
         assert one.progress.learner_pid is None  # at once: privacy.reset may be the next call
         await one.until_state("stopped")
-        kept = one.progress.checkpoint_round
+        kept = one.progress.checkpoint.round
         assert kept >= 3
         assert one.store.get("stopped") == "yes"
         with pytest.raises(NotTraining, match="stopped: by this peer's owner"):
             one.job.running()
         await one.job.stop(False)
-        await one.until(lambda: one.saw("train.resumed") and one.progress.round > kept)
+        await one.until(lambda: one.saw("train.resumed") and one.progress.position.round > kept)
         assert one.saw("train.resumed") == [{"round": kept}]
         assert len(one.learners) == 2
 
@@ -350,7 +353,7 @@ async def test_a_dead_learner_restarts_from_its_checkpoint_and_links_stay(peers,
     async with peers() as start:
         two = await start_all(start, 2, training(small_job, rounds=30))
         one = two[0]
-        await one.until(lambda: one.progress.round >= 5)
+        await one.until(lambda: one.progress.position.round >= 5)
         one.faults[RunLocal] = LearnerDied("killed by SIGKILL")
         await one.until(lambda: one.saw("learner.died"))
         assert one.saw("learner.died")[0]["reason"] == "killed by SIGKILL"
@@ -390,7 +393,7 @@ async def test_a_learner_that_ends_together_with_the_daemon_does_not_prevent_lea
 ):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=100))
-        await one.until(lambda: one.progress.round >= 1)
+        await one.until(lambda: one.progress.position.round >= 1)
         one.faults[SaveCheckpoint] = LearnerDied("killed by SIGTERM")
         await one.job.save()
 
@@ -403,7 +406,7 @@ async def test_with_a_full_disk_a_checkpoint_is_skipped_and_training_continues(p
         await one.until(lambda: one.saw("checkpoint.failed"))
         assert one.saw("checkpoint.failed") == [{"reason": "no space left on device"}]
         await one.until_state("finished")
-        assert (one.progress.checkpoint_round, str(one.progress.checkpoint_error)) == (6, "")
+        assert (one.progress.checkpoint.round, str(one.progress.checkpoint.error)) == (6, "")
 
 
 async def test_with_a_full_database_claiming_a_part_and_training_continue(peers, small_job):
@@ -465,16 +468,16 @@ async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(
     async with peers() as start:
         job = training(small_job, rounds=2000, checkpoint_every=10_000)
         two = await start_all(start, 2, job, together=False)
-        await two[0].until(lambda: two[0].progress.round >= 3)
+        await two[0].until(lambda: two[0].progress.position.round >= 3)
         odd = await start("c", prepare=odd_layout)
         await odd.until_state("failed")
         (told,) = odd.saw("train.failed")
         assert told["kind"] == "layout"
         assert "1.weight is [4, 64] here and [10, 64] at b" in str(odd.progress.reason)
         assert "same model code" in str(odd.progress.reason)
-        at = two[0].progress.round
-        await two[0].until(lambda: two[0].progress.round > at + 3)
-        assert two[0].progress.figures["neighbours"] == 1
+        at = two[0].progress.position.round
+        await two[0].until(lambda: two[0].progress.position.round > at + 3)
+        assert two[0].progress.results.figures["neighbours"] == 1
 
 
 def odd_layout(peer):
@@ -497,7 +500,7 @@ async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
     async with peers() as start:
         three = await start_all(start, 3, training(small_job, rounds=100_000))
         for peer in three:
-            await peer.until(lambda peer=peer: peer.progress.round >= 2)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= 2)
         other = dataclasses.replace(
             training(small_job, rounds=3, min_peers=3), name="other",
             model=Model("mlp", {"hidden": [8]}), gossip=Gossip(topology="ring"),
@@ -507,7 +510,7 @@ async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
             await peer.until_state("finished")
             assert peer.job.board.posted.run == posted.run
             assert read_offer(peer.store.get("job_offer")).text == other.to_json()
-            assert peer.progress.layout_text == "4 tensors, 610 values"
+            assert peer.progress.model.layout_text == "4 tensors, 610 values"
             assert peer.overlay.graph.choice.name == "ring"
         assert three[1].store.get("job_own") == "yes"
         assert three[0].store.get("job_own") == ""
@@ -568,23 +571,23 @@ def weights_in(path):
 async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=12))
-        await one.until(lambda: one.progress.round >= 2)
+        await one.until(lambda: one.progress.position.round >= 2)
         path = await export_of(one, tmp_path / "model.safetensors")
-        await one.until(lambda: one.progress.round >= 5)
+        await one.until(lambda: one.progress.position.round >= 5)
         one.job.pause(True)
         await one.until_state("paused")
         imported = await one.job.running().import_model(str(path))
-        assert imported.round == one.progress.round
+        assert imported.round == one.progress.position.round
         (told,) = one.saw("model.imported")
         assert told == {
             "path": str(path), "round": imported.round, "accuracy": imported.accuracy,
             "test_loss": imported.test_loss,
         }  # fmt: skip
-        assert one.progress.figures["accuracy_after"] == imported.accuracy
+        assert one.progress.results.figures["accuracy_after"] == imported.accuracy
         again = await export_of(one, tmp_path / "again.safetensors")
         assert weights_in(again) == weights_in(path)
         # It survives a crash, because it was saved before the reply.
-        assert one.progress.checkpoint_round == imported.round
+        assert one.progress.checkpoint.round == imported.round
         one.learner.die()
         await one.until(lambda: len(one.saw("learner.started")) == 2)
         again = await export_of(one, tmp_path / "again.safetensors")
@@ -596,7 +599,7 @@ async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, sm
 async def test_an_import_waits_for_the_end_of_the_round(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=8))
-        await one.until(lambda: one.progress.round >= 1)
+        await one.until(lambda: one.progress.position.round >= 1)
         path = await export_of(one, tmp_path / "model.safetensors")
         await one.job.running().import_model(str(path))
         await one.until_state("finished")
@@ -609,7 +612,7 @@ async def test_a_model_of_another_layout_is_refused_and_training_continues(
 ):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=8))
-        await one.until(lambda: one.progress.round >= 1)
+        await one.until(lambda: one.progress.position.round >= 1)
         path = tmp_path / "model.safetensors"
         path.write_bytes(b"nonsense")
         with pytest.raises(LearnerFailed, match="no whole safetensors file"):
@@ -634,7 +637,7 @@ async def test_an_import_restarts_the_sums_over_all_peers(peers, small_job, tmp_
     job = dataclasses.replace(training(small_job, rounds=20), algorithm=Algorithm("gt"))
     async with peers() as start:
         two = [await start("a", job=job), await start("b")]
-        await two[1].until(lambda: two[1].progress.round >= 4)
+        await two[1].until(lambda: two[1].progress.position.round >= 4)
         path = await export_of(two[0], tmp_path / "model.safetensors")
         seen = [len(peer.learner.commands) for peer in two]
         await two[0].job.running().import_model(str(path))
@@ -747,7 +750,7 @@ async def test_a_peers_own_data_set_is_not_partitioned(peers, small_job):
         one = await start("a", job=small_job, data={"source": "digits"})
         await one.until_state("finished")
         assert one.progress.part is None
-        assert one.progress.samples == 1437
+        assert one.progress.data.samples == 1437
 
 
 # Requests from neighbours and owners.
@@ -782,7 +785,7 @@ async def test_clients_may_send_commands_during_a_round_and_disconnect(peers, sm
         with pytest.raises(NotTraining, match="idle"):
             one.job.running()
         await one.job.spreader.submit(training(small_job, rounds=50))
-        await one.until(lambda: one.progress.round >= 1)
+        await one.until(lambda: one.progress.position.round >= 1)
         await trio.sleep(0.05)  # half a round
         with trio.move_on_after(0.01) as scope:  # the client disconnects
             await one.job.running().ask(Evaluate(), Evaluated)
@@ -839,7 +842,7 @@ async def test_neighbours_without_a_ready_learner_do_not_count(peers):
 async def test_a_command_at_the_end_of_a_run_is_answered(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=1000))
-        await one.until(lambda: one.progress.round >= 2)
+        await one.until(lambda: one.progress.position.round >= 2)
         run, answers = one.job.running(), []
 
         async def ask():

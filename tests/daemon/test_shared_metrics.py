@@ -54,7 +54,7 @@ async def test_a_scripts_own_accuracy_is_shared_or_the_owner_reads_why_not(
             why = "do not get your accuracy: the number of its records is not known"
             assert (why in shown, "outputs and targets" in shown) == (not is_shared,) * 2
         a.job.reconfigure(b.config)  # which shares nothing
-        assert not a.progress.not_shared
+        assert not a.progress.results.not_shared
 
 
 async def test_a_script_without_samples_is_told_how_to_share_its_loss(peers):

@@ -52,7 +52,7 @@ def told(peer):
 
 
 def total(running):
-    return sum(peer.progress.samples for peer in running)
+    return sum(peer.progress.data.samples for peer in running)
 
 
 def scatter(running):
@@ -64,7 +64,7 @@ def scatter(running):
 
 
 def weighted_mean(running, models):
-    return torch.tensor([peer.progress.samples / total(running) for peer in running]) @ models
+    return torch.tensor([peer.progress.data.samples / total(running) for peer in running]) @ models
 
 
 @pytest.mark.usefixtures("seldom_heartbeats")
@@ -89,7 +89,7 @@ async def test_the_total_grows_with_a_late_site_and_stays_while_one_is_away(peer
     async with peers() as start:
         a, b, c = await linked(start, 3, work_s=5.0)
         await a.job.spreader.submit(job)
-        await a.until(lambda: a.progress.round >= 2)
+        await a.until(lambda: a.progress.position.round >= 2)
         late = await start("late", work_s=5.0)
         await late.until(lambda: told(late))
         expected = [(total([a, b, c]), 3), (total([a, b, c, late]), 4)]
@@ -133,7 +133,7 @@ def claiming(monkeypatch, liar, text):
         notice = own(topic)
         if topic != RECORDS or notice is None:
             return notice
-        true = sizes.told(liar.job.posted.job, liar.progress.samples)
+        true = sizes.told(liar.job.posted.job, liar.progress.data.samples)
         return type(notice)(notice.peer, topic, notice.run, str(true), notice.proof)
 
     monkeypatch.setattr(liar.job.notices, "post", lie)
@@ -154,7 +154,7 @@ async def test_a_claim_of_a_billion_records_is_shown_and_bounded_by_a_robust_rul
         if not liars:
             assert shown["share"] > 0.999
             return
-        assert shown["counted"] <= max(peer.progress.samples for peer in honest)
+        assert shown["counted"] <= max(peer.progress.data.samples for peer in honest)
         assert "count, by the robust rule" in status(answer)
         for peer in honest:
             assert told(peer)[-1][0] <= total(honest) + shown["counted"]

@@ -132,7 +132,7 @@ async def test_mixing_continues_when_a_connection_becomes_slower(peers, small_jo
         two, job = await running(start, "ab", training(small_job, rounds=20))
         lines = Lines(dict.fromkeys(two, 5))
         await two[0].job.spreader.submit(job)
-        await two[0].until(lambda: two[0].progress.round >= 10, 3400)
+        await two[0].until(lambda: two[0].progress.position.round >= 10, 3400)
         lines.seconds = dict.fromkeys(lines.seconds, 20)
         for peer in two:
             await peer.until_state("finished", within_s=3400)
@@ -163,7 +163,7 @@ async def test_a_joining_peer_waits_for_its_first_model(peers, small_job, second
     async with peers() as start:
         job = training(small_job, rounds=100_000, checkpoint_every=10**6, evaluate_every=10**6)
         old = await start("a", job=job, work_s=20)
-        await old.until(lambda: old.progress.round >= 3)
+        await old.until(lambda: old.progress.position.round >= 3)
         new = await start("b")
         Lines({new: seconds})
         await new.until(lambda: new.saw("train.bootstrapped"), 1.2 * seconds + 60)
@@ -227,7 +227,7 @@ async def test_the_metrics_show_the_final_weights(peers, small_job):
     )
     async with peers() as start:
         old = await start("a", job=job, work_s=1)
-        await old.until(lambda: old.progress.round >= 10)
+        await old.until(lambda: old.progress.position.round >= 10)
         new = await start("b", work_s=1)
         await new.until_state("finished")
         weights = [row["weights"][old.id] for row in rows_of(new) if row["weights"]]
@@ -258,7 +258,7 @@ async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
         before = len(slow.saw("train.round"))
         await trio.sleep(27)
         assert {row["mixed"] for row in slow.saw("train.round")[before:]} == {0}
-        await slow.until(lambda: slow.progress.figures["mixed"], 60)
+        await slow.until(lambda: slow.progress.results.figures["mixed"], 60)
 
 
 @pytest.mark.long
@@ -270,11 +270,11 @@ async def test_two_slow_sites_do_not_hold_up_three_fast_ones_and_one_returns_soo
         fast, slow = five[0], five[4]
         Lines(dict(zip(five, (1, 1, 1, 10, 10), strict=True)))
         await fast.job.spreader.submit(job)
-        await fast.until(lambda: fast.progress.round >= 12)
+        await fast.until(lambda: fast.progress.position.round >= 12)
         assert sum(row["round_s"] for row in rows_of(fast)[-6:]) < 6 * 7
         slow.work_s = 2.0
         start.cut_off("e")
         await trio.sleep(40)
         start.cut_off()
         await slow.until(lambda: slow.overlay.links)
-        await slow.until(lambda: slow.progress.figures["mixed"], 25)
+        await slow.until(lambda: slow.progress.results.figures["mixed"], 25)

@@ -130,7 +130,7 @@ class World:
             await peer.call("job.approve", run=peer.job.run, members=ids)
 
     def check_accuracy(self):
-        accuracy = self.peers["a"].progress.figures.get("accuracy_after") or 0.0
+        accuracy = self.peers["a"].progress.results.figures.get("accuracy_after") or 0.0
         assert accuracy > self._accuracy - LOST_ACCURACY
         self._accuracy = max(accuracy, self._accuracy)
 
@@ -142,14 +142,17 @@ async def live_through(peers, kind, seed):
         for name in NAMES[:3]:
             await world.start(name, job if name == "a" else None)
         await world.check()
-        while max(peer.progress.round for peer in world.peers.values()) < job.training.rounds / 2:
+        while (
+            max(peer.progress.position.round for peer in world.peers.values())
+            < job.training.rounds / 2
+        ):
             await world.happen()
             await world.check()
             if job.privacy.secure_aggregation:
                 await world.approve_all()
         for peer in world.peers.values():
             await peer.until(lambda peer=peer: peer.progress.state == "finished")
-            assert peer.progress.figures["accuracy_after"] > 0.8
+            assert peer.progress.results.figures["accuracy_after"] > 0.8
         world.check_accuracy()
         if job.training.round_s:
             last = [peer.saw("train.round")[-1] for peer in world.peers.values()]

@@ -87,7 +87,7 @@ async def export(job: LocalJob, /, path: str, best: bool = False, run: str = "")
         found["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
     if not best:
         return found
-    reason = job.local.progress.not_chosen if run == job.run else ""
+    reason = job.local.progress.results.not_chosen if run == job.run else ""
     return found | await trio.to_thread.run_sync(
         lambda: about_export(target, wanted=BEST, not_chosen=reason)
     )
@@ -194,7 +194,9 @@ async def _gather(
         own.append(taken.round)
         await _write(folder / f"own.{number:03}", model)
         with trio.move_on_after(NEXT_ROUND_S if number + 1 < moments else 0):
-            while local.progress.round <= taken.round and local.progress.state == "training":
+            while (
+                local.progress.position.round <= taken.round and local.progress.state == "training"
+            ):
                 await local.changed()
     found = await run.fetch_models() if neighbours else {}
     names: dict[str, str] = {}
@@ -207,7 +209,9 @@ async def _gather(
         records = checkpoint_dir(job.config.data_dir, run.run) / RECORDS
         await trio.to_thread.run_sync(shutil.copy, records, folder / RECORDS)
     whole = await job.attachments.whole(posted.job, lambda reason: None)
-    whole = whole.prepared_by(local.progress.preparation).frozen_by(local.progress.freezing)
+    whole = whole.prepared_by(local.progress.data.preparation).frozen_by(
+        local.progress.model.freezing
+    )
     reach = reach_of(job.config, whole, folder)
     about = {
         "job": await trio.to_thread.run_sync(whole.to_json),
@@ -215,10 +219,10 @@ async def _gather(
         "data_dir": str(job.config.datasets),
         "names": names,
         "part": local.progress.part,
-        "round": local.progress.round + local.progress.earlier,
+        "round": local.progress.position.round + local.progress.position.earlier,
         "run": run.run,
-        "partners": local.progress.was_joint,
-        "fingerprint": local.progress.fingerprint,
+        "partners": local.progress.position.was_joint,
+        "fingerprint": local.progress.data.fingerprint,
         "least_records": local.least_records,
         "own": job.config.own_table(whole.name),
         "bases": str(job.config.bases_dir),

@@ -60,7 +60,7 @@ async def show(job: LocalJob, /) -> dict[str, Any]:
         "declared_by_script": job.is_declared_by_script or SCRIPT in causes,
         "uncounted": causes,
         "failed_epsilon": notice(await store.in_thread(failed_runs, store, job.config.data_dir)),
-        "samples": job.local.progress.samples,
+        "samples": job.local.progress.data.samples,
         "batch_size": None if settings is None else settings.training.batch_size,
         "steps": None if settings is None else settings.training.local_steps,
         "rounds": None if settings is None else settings.training.rounds,

@@ -105,7 +105,7 @@ async def stop(job: LocalJob, /) -> dict[str, Any]:
     await job.stop(True)
     return {
         "state": "stopped",
-        "checkpoint_round": job.local.progress.checkpoint_round,
+        "checkpoint_round": job.local.progress.checkpoint.round,
     }
 
 

@@ -61,7 +61,7 @@ def _uninvited(job: LocalJob) -> list[str]:
     """The sites without member and ticket. The first is the founder's, which may not have its
     certificate yet."""
     assert job.posted is not None
-    states = {site.name: site.state for site in job.local.progress.roster}
+    states = {site.name: site.state for site in job.local.progress.start.roster}
     sites = job.posted.job.study.sites[
         job.is_trained and not job.local.sites.of(job.local.overlay.my_id) :
     ]

@@ -76,7 +76,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
     state, progress, posted = node.steps.state, job.local.progress, job.posted
     step, me, invited = _step(node, job), node.overlay.my_id, None if posted else state.invited
     is_author = invited is None and not job.authors.own_objection()
-    absent = [] if progress.has_begun else missing(progress.roster)
+    absent = [] if progress.start.has_begun else missing(progress.start.roster)
     names = [site.name for site in absent]
     study = study_run(job)
     of_totals = study.stage().waits_for if study and step == "train" else ()
@@ -101,16 +101,16 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
                 "is_own": site.peer == me,
                 "expected": site.expected,
             }
-            for site in progress.roster
+            for site in progress.start.roster
         ],
         "waits_for": names or [*of_totals],
-        "round": progress.round,
+        "round": progress.position.round,
         "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
         "data": Path(path_of(job.config.data.source)).name,
         "answer": beside_answer(job) if step == "answer" else None,
         "may": {
             "choose_data": takes_data(job) and not is_summing(job),
-            "invite": bool(progress.roster and node.registrar and node.credentials.may_enrol),
+            "invite": bool(progress.start.roster and node.registrar and node.credentials.may_enrol),
             "begin_without": names if may_post and roster.could_begin(job, absent) else [],
             "repeat": may_post and step in ("train", "answer"),
             "cancel": bool(state.chosen or invited),
@@ -147,7 +147,7 @@ def _step(node: Node, job: LocalJob) -> str:
     stage = study.stage().state if study else "none"
     if stage == "done" or (stage == "none" and progress.state.startswith("finished")):
         return "answer"
-    has_begun = progress.has_begun or progress.round or progress.state == "training"
+    has_begun = progress.start.has_begun or progress.position.round or progress.state == "training"
     return "train" if has_begun else "wait"
 
 
@@ -158,7 +158,9 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
         return Headline("quiet", Message(OWN_TURN[step]))
     if step == "approve":
         return Headline("attention", Message("The study waits for your approval.", _why_again(job)))
-    own = [site.state for site in job.local.progress.roster if site.peer == node.overlay.my_id]
+    own = [
+        site.state for site in job.local.progress.start.roster if site.peer == node.overlay.my_id
+    ]
     if state == "stopped" and own == [Standing.NOT_APPROVED] and job.board.approval.run == job.run:
         # The supervisor has yet to notice.
         return Headline("quiet", Message("You have approved the study."))
@@ -178,7 +180,7 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
 
 def _awaited(node: Node, job: LocalJob) -> Message:
     """Name the sites for which the study waits. The page lists their states below."""
-    absent = missing(job.local.progress.roster)
+    absent = missing(job.local.progress.start.roster)
     others = [site for site in absent if site.peer != node.overlay.my_id]
     if not others:
         return Message("Your site is not ready yet.", page_text(absent[0].detail))

@@ -42,7 +42,9 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     if study is None:
         raise RpcError(Code.UNKNOWN_RUN, "there is no job yet, so there are no results")
     if run in ("", study.run):
-        run, answer, stage = study.run, study.answer, study.stage()
+        run = study.run
+        answer = study.answer
+        stage = study.stage()
     elif answer := await store.in_thread(stored_answer, store, run):
         stage = Stage("done")
     else:
@@ -62,10 +64,11 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
 async def _in_short(
     job: LocalJob, study: StudyRun, run: str, answer: dict[str, Any]
 ) -> dict[str, Any]:
-    found, progress = of_study(answer), job.local.progress
+    found = of_study(answer)
+    progress = job.local.progress
     is_finished = run == progress.run and progress.state == "finished" and study.job.trains
     if is_finished and not found.sentences and study.stage().state == "none":
-        found = of_one_site(progress.last or {}, progress.standing)
+        found = of_one_site(progress.results.last or {}, progress.health.standing)
         found = found if found.sentences else InShort([NO_FIGURE])
     try:
         asked = question(

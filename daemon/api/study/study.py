@@ -52,14 +52,17 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
     `min_peers` had to be lowered, or totals would reveal more (`asks_again`).
     The result is that of job.submit, with
     `min_peers`, the `sites` for which the version waits, and those that it begins `without`."""
-    settings, progress = _posted(job).job, job.local.progress
+    settings = _posted(job).job
+    progress = job.local.progress
     study = settings.study
     if not study.sites:
         raise job_invalid(NO_ROSTER)
     totals = study_run(job)
-    if progress.has_begun or (totals is not None and totals.group.keys):
+    if progress.start.has_begun or (totals is not None and totals.group.keys):
         raise refused(HAS_BEGUN)
-    names = _on_roster(without, study) if without else [s.name for s in missing(progress.roster)]
+    names = (
+        _on_roster(without, study) if without else [s.name for s in missing(progress.start.roster)]
+    )
     if not set(names) - set(study.without):
         raise refused(
             Message(
@@ -85,12 +88,15 @@ async def repeat(
     since are `added` to a roster. Those that have withdrawn, and those in `without`, are `dropped`.
     The result is that of job.submit, with these two, `min_peers`, all `sites`, those of them that
     are `away`, and the dropped ones that are `still_members`."""
-    posted, local = _posted(job), job.local
-    settings, study, roster = posted.job, posted.job.study, local.progress.roster
+    posted = _posted(job)
+    local = job.local
+    settings = posted.job
+    study = posted.job.study
+    roster = local.progress.start.roster
     if without and not study.sites:
         raise job_invalid(NO_ROSTER)
     is_fresh = settings.training.start == "fresh" or posted.version == 1
-    if continues and roster and not local.progress.has_begun and is_fresh:
+    if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
     learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
     new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
@@ -141,7 +147,8 @@ def _on_roster(typed: list[str], study: Study) -> list[str]:
 
 def _for_sites(job: Job, study: Study) -> Job:
     """The job with another roster. Raises RpcError if that is too short, or too long."""
-    count, before = len(study.expected), len(job.study.expected)
+    count = len(study.expected)
+    before = len(job.study.expected)
     if count < (least := fewest_sites(job) if before > 1 else 1):
         too_few = f"needs at least {least} sites, and {count} would be left."
         remedy = Remedy(

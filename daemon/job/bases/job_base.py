@@ -24,6 +24,7 @@ from daemon.job.state.local_peer import LocalPeer
 from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, BaseError, megabytes
 from gossipd.messages import Message
+from gossipd.quantities import duration
 from learner.job import reasons
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
@@ -38,7 +39,9 @@ class JobBase:
     def __init__(
         self, local: LocalPeer, board: JobBoard, config: Config, directory: BaseDirectory
     ) -> None:
-        self._local, self._board, self._config = local, board, config
+        self._local = local
+        self._board = board
+        self._config = config
         self._directory = directory
         self.base: Base | None = None
         self.digest = ""
@@ -113,7 +116,9 @@ class JobBase:
             self._local.touch()
 
     async def _fetch(self, arrival: Arrival) -> None:
-        local, began, had_problem = self._local, trio.current_time(), False
+        local = self._local
+        began = trio.current_time()
+        had_problem = False
         about = {"name": arrival.base.name, "size_bytes": arrival.base.size}
         while True:
             async with arrival.lock:
@@ -169,7 +174,9 @@ class JobBase:
     async def provide(self, peer: str, want: Want, *, in_turn: bool) -> Blob:
         """A piece of a file that the base `pins`. `in_turn`: after those that other neighbours have
         asked for. Raises FetchFailed."""
-        base, local, folder = self.base, self._local, self._directory.folder
+        base = self.base
+        local = self._local
+        folder = self._directory.folder
         if base is None or not self.pins(want.scope):  # another job has arrived
             raise FetchFailed(LACKS)
         record = local.overlay.members.get(peer)
@@ -183,7 +190,8 @@ class JobBase:
             raise FetchFailed(COMING if arrival.is_coming else LACKS)
         if arrival is None and not storage.is_whole(folder, base):
             raise FetchFailed(LACKS)
-        run, file = local.progress.run, next(one for one in base.files if one.sha256 == want.scope)
+        run = local.progress.run
+        file = next(one for one in base.files if one.sha256 == want.scope)
         if in_turn:
             await self._directory.turns.wait(peer)
         blob = await read_piece(storage.folder_of(folder, base) / file.name, file.size, want)
@@ -194,7 +202,8 @@ class JobBase:
 async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
     """The piece that a neighbour requests, from any of this peer's `jobs` that gives it. Raises
     FetchFailed."""
-    in_turn, refusal = any(job.is_training for job in jobs), FetchFailed(LACKS)
+    in_turn = any(job.is_training for job in jobs)
+    refusal = FetchFailed(LACKS)
     pinning = [job for job in jobs if job.pins(want.scope)]
     if any(job.is_gated for job in pinning):
         raise FetchFailed(GATED)
@@ -228,16 +237,11 @@ def described(base: Base | None, config: Config) -> dict[str, Any] | None:
 
 def progress_of(arrival: Arrival) -> str:
     """How far a base has come, as the reason why training has not started."""
-    name, size = arrival.base.name, megabytes(arrival.base.size)
+    name = arrival.base.name
+    size = megabytes(arrival.base.size)
     done = f"{100 * arrival.received // max(1, arrival.base.size)} % of {size}"
     if not arrival.source:
         so_far = f"{done} are here" if arrival.received else size
         return f"looking for a source of the base {name} ({so_far})"
-    left = "" if (left_s := arrival.left_s) is None else f", about {_duration(left_s)} left"
+    left = "" if (left_s := arrival.left_s) is None else f", about {duration(max(1, left_s))} left"
     return f"fetching the base {name} from {arrival.source}: {done}{left}"
-
-
-def _duration(seconds: float) -> str:
-    if seconds < 90:
-        return f"{max(1, round(seconds))} s"
-    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"

@@ -53,8 +53,13 @@ class AsyncExchange:
     )
 
     def __init__(self, setup: Setup) -> None:
-        local, nursery, run, ready = setup.local, setup.nursery, setup.run, setup.ready
-        self._local, self._run, self._job = local, run, setup.job
+        local = setup.local
+        nursery = setup.nursery
+        run = setup.run
+        ready = setup.ready
+        self._local = local
+        self._run = run
+        self._job = setup.job
         self._outbox = Outbox(
             layout=ready.layout,
             samples=ready.samples,
@@ -120,7 +125,9 @@ class AsyncExchange:
             return self._older_pairs.provide()
         progress = self._local.progress
         has_ended = progress.state.startswith("finished")
-        return await self._outbox.find(peer, want, completed=progress.round, has_ended=has_ended)
+        return await self._outbox.find(
+            peer, want, completed=progress.position.round, has_ended=has_ended
+        )
 
     # The steps of a round.
 
@@ -130,7 +137,8 @@ class AsyncExchange:
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round."""
-        previous, self.epoch = self.epoch, participants(self._local.overlay)
+        previous = self.epoch
+        self.epoch = participants(self._local.overlay)
         return previous not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
@@ -163,11 +171,13 @@ class AsyncExchange:
         local training before."""
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
-        mine, view = self._local.train_state(), self._local.view
+        mine = self._local.train_state()
+        view = self._local.view
         self._finished = view.finished(mine, linked)
         training = view.partners(mine, linked - {*self._finished}, lead=math.inf)
         self._partners = (*training, *self._finished)
-        self._round_s, began = local_s, trio.current_time()
+        self._round_s = local_s
+        began = trio.current_time()
         self._is_ending = number >= self._job.training.rounds
         done = await self._edges.finish() if self._is_ending else self._edges.take_completed()
         received = {e.peer: Received(e.offer.version, e.theirs, e.offer.layout) for e in done}
@@ -208,7 +218,8 @@ class AsyncExchange:
     def _accepts(self, peer: str) -> bool:
         """Whether to exchange with a neighbour that asks: one of the mixing graph that trains this
         run."""
-        local, graph = self._local, self._local.overlay.graph
+        local = self._local
+        graph = self._local.overlay.graph
         if self._is_ending or peer not in graph.topology.links(graph.me):
             return False
         return bool(local.view.partners(local.train_state(), {peer}, lead=math.inf))
@@ -223,7 +234,8 @@ class AsyncExchange:
         return HALF if self._is_older(peer) else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
-        given, sizes = self._row.get(peer), self._local.sizes
+        given = self._row.get(peer)
+        sizes = self._local.sizes
         if weighs_records(self._job):
             others = sorted({*self._partners} - {peer}, key=sizes.of, reverse=True)
             together = [peer, *(others[: self._at_once() - 1] if given is None else others)]

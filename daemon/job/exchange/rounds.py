@@ -69,9 +69,16 @@ class RoundExchange:
     )
 
     def __init__(self, setup: Setup) -> None:
-        local, nursery, run = setup.local, setup.nursery, setup.run
-        job, ready, take_model = setup.job, setup.ready, setup.take_model
-        self._local, self._run, self._job, self._ready = local, run, job, ready
+        local = setup.local
+        nursery = setup.nursery
+        run = setup.run
+        job = setup.job
+        ready = setup.ready
+        take_model = setup.take_model
+        self._local = local
+        self._run = run
+        self._job = job
+        self._ready = ready
         self._slow = SlowLines()
         self._exchanged: tuple[str, ...] = ()  # see Gathered
         self.epoch = 0  # a digest of the participating peers
@@ -131,7 +138,7 @@ class RoundExchange:
 
     def on_note(self, peer: str, note: Note) -> None:
         """A neighbour's message about a round."""
-        completed = self._local.progress.round
+        completed = self._local.progress.position.round
         match note:
             case Announce():
                 self._background.speeds.on_told(peer, note.line_s)
@@ -176,7 +183,9 @@ class RoundExchange:
             return await self._copies.find(peer, want)
         progress = self._local.progress
         has_ended = progress.state.startswith("finished")
-        return await self._outbox.find(peer, want, completed=progress.round, has_ended=has_ended)
+        return await self._outbox.find(
+            peer, want, completed=progress.position.round, has_ended=has_ended
+        )
 
     # The steps of a round.
 
@@ -198,7 +207,8 @@ class RoundExchange:
             if (note := view.announced(peer, number)) is not None:
                 self._pull(peer, note)
         self._ask(number)
-        previous, self.epoch = self.epoch, participants(self._local.overlay)
+        previous = self.epoch
+        self.epoch = participants(self._local.overlay)
         return previous not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
@@ -215,7 +225,8 @@ class RoundExchange:
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
         """Offer this peer's message, wait for the partners' messages, and mix them."""
-        number, copies = trained.round, self._copies
+        number = trained.round
+        copies = self._copies
         if trained.is_cut_off:
             self._withdraw_messages()  # no neighbour gets the message of this round
             gathered = Gathered()
@@ -264,7 +275,8 @@ class RoundExchange:
         self._announce(number, receivers, sizes.around(partners, row) if weighs else 0.0)
         if self._ready.message_bytes <= EARLY_BYTES and number < self._job.training.rounds:
             self._ask(number + 1, mixing=partners)
-        began, view = trio.current_time(), self._local.view
+        began = trio.current_time()
+        view = self._local.view
         early_s = view.early_s(partners, number, began)
         if self._copies is not None:
             await self._copies.prepare(
@@ -310,7 +322,9 @@ class RoundExchange:
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
         """This peer's row of the mixing matrix, the partners whose messages it mixes, and those
         that mix its message (the same partners unless the graph is directed)."""
-        overlay, view, mine = self._local.overlay, self._local.view, self._local.train_state()
+        overlay = self._local.overlay
+        view = self._local.view
+        mine = self._local.train_state()
         row, receivers = row_and_receivers(overlay.graph, number)
         linked = overlay.links.keys()
         return (
@@ -341,7 +355,9 @@ class RoundExchange:
     def _ask(self, number: int, mixing: Sequence[str] = ()) -> None:
         """Request the messages of round `number` from those who will probably be partners in it.
         `mixing`: the partners of the round before, if that is not complete."""
-        overlay, view, copies = self._local.overlay, self._local.view, self._copies
+        overlay = self._local.overlay
+        view = self._local.view
+        copies = self._copies
         for peer in overlay.graph.mixing(overlay.graph.me, number - 1):
             stream: str | None = self._stream(peer)
             if copies is not None and peer in mixing:

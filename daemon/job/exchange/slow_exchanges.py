@@ -49,8 +49,13 @@ class SlowExchanges:
         newest: Callable[[str], Blob | None],
     ) -> None:
         """`newest(peer)`: this peer's last message for a neighbour, whole."""
-        self._local, self._job, self._learner = setup.local, setup.job, setup.learner
-        self._inbox, self._slow, self._gathering, self._copies = inbox, slow, gathering, copies
+        self._local = setup.local
+        self._job = setup.job
+        self._learner = setup.learner
+        self._inbox = inbox
+        self._slow = slow
+        self._gathering = gathering
+        self._copies = copies
         self._partners: Sequence[str] = ()  # none in a job without such exchanges
         self.speeds = LineSpeeds(setup.local.view.is_blocked)
         self.edges = Edges(
@@ -141,7 +146,7 @@ class SlowExchanges:
         neighbours = len(self._local.view.states())
         duration_s = exchanged.duration_s * neighbours
         if self._copies is not None:  # from now on only changes are sent
-            round = self._local.progress.round + 1
+            round = self._local.progress.position.round + 1
             duration_s = self._copies.on_exchanged(exchanged, round, neighbours)
             if exchanged.peer not in self._local.overlay.links:
                 self._copies.forget(exchanged.peer)

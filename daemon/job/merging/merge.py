@@ -58,8 +58,12 @@ class MergeAtEnd:
         lies: bool,
     ) -> None:
         """`lies`: this peer attacks its neighbours, for tests of robustness."""
-        self._local, self._learner, self._job, self._lies = local, learner, job, lies
-        self._is_exact, self._left_out = not job.robust.active, frozenset[str]()
+        self._local = local
+        self._learner = learner
+        self._job = job
+        self._lies = lies
+        self._is_exact = not job.robust.active
+        self._left_out = frozenset[str]()
         self._fragments = job.gossip.fragments
         self._masses: list[float] = []  # by fragment, if records are weighted
         self.exchange = MergeExchange(
@@ -75,36 +79,45 @@ class MergeAtEnd:
         """Merge this peer's model with those of the others. `start_from` as in `Bootstrapper`.
         Returns the metrics, None if no other peer took part. Raises LearnerFailed,
         LearnerDied."""
-        local, began, traffic = self._local, trio.current_time(), self._local.overlay.traffic()
+        local = self._local
+        began = trio.current_time()
+        traffic = self._local.overlay.traffic()
         await self._links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
         first = step = self._begun(self.exchange.first_step(period)) * self._fragments
-        models, distance, quiet, agrees = 0, None, 0, False
-        merged = local.progress.merged = {"models": 0, "equal": False}
+        models = 0
+        distance = None
+        quiet = 0
+        agrees = False
+        merged = local.progress.results.merged = {"models": 0, "equal": False}
         while not self._is_over(step - first, quiet if agrees or self.exchange.is_alone else 0):
             await self._until_merging()
             step += 1
             done, digest = await self._step(step)
             if done.models and done.models.keys() == done.digests.keys():
                 await self._keep_lowest(step, done, digest)
-                quiet, agrees = 0, False
+                quiet = 0
+                agrees = False
                 continue
             apart = await self._average(step, done)
             if done.models:
                 distance = apart
-                models, quiet, agrees = models + 1, 0, False
+                models = models + 1
+                quiet = 0
+                agrees = False
                 merged["models"] = models
             elif not done.differs:
-                quiet, agrees = quiet + 1, agrees or done.agrees
+                quiet = quiet + 1
+                agrees = agrees or done.agrees
         agrees = agrees or await self._take_result(start_from)
         if not self.exchange.others_step:
-            local.progress.merged = None
+            local.progress.results.merged = None
             return None
         merged["equal"] = agrees
         seen, _ = await self._learner.call(Evaluate(), Evaluated)
         return RoundResult(
-            local.progress.round,
+            local.progress.position.round,
             accuracy_after=seen.accuracy,
             test_loss=seen.test_loss,
             reported=seen.figures or None,
@@ -120,7 +133,8 @@ class MergeAtEnd:
     @property
     def _graph(self) -> Topology:
         """The graph of the merge, without the members that say that they do not take part."""
-        local, overlay = self._local, self._local.overlay
+        local = self._local
+        overlay = self._local.overlay
         if self._is_exact and (overlay.graph.exact is None or self._left_out != local.left_out):
             self._left_out = local.left_out
             overlay.average_exactly(self._left_out)
@@ -158,11 +172,12 @@ class MergeAtEnd:
 
     async def _step(self, step: int) -> tuple[Step, str]:
         """Exchange models with the partners of a step. Also returns the digest of this peer's."""
-        local, learner = self._local, self._learner
+        local = self._local
+        learner = self._learner
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
         size = memoryview(message).nbytes // (1 + len(lie_to))
-        limit_s = max(LEAST_S, PATIENCE_ROUNDS * local.progress.pace_s)
+        limit_s = max(LEAST_S, PATIENCE_ROUNDS * local.progress.results.pace_s)
         done = await self.exchange.exchange(
             step,
             Outgoing.split(message, size, lie_to),
@@ -186,7 +201,8 @@ class MergeAtEnd:
 
     async def _average(self, step: int, done: Step) -> float | None:
         """Average with a step's models, if there are any. Returns how far they were apart."""
-        models, weights = done.models, self._weights(step, done)
+        models = done.models
+        weights = self._weights(step, done)
         own_weight = max(0.0, 1.0 - sum(weights[peer] for peer in models))
         payload: list[Payload] = list(models.values())
         command = Merge(step, own_weight, tuple(weights[peer] for peer in models), tuple(models))
@@ -209,7 +225,8 @@ class MergeAtEnd:
 
     def _weights(self, step: int, done: Step) -> dict[str, float]:
         """The weights of a step's models. Masses are averaged here, also between equal models."""
-        row, weighs = self._row(step), weighs_records(self._job)
+        row = self._row(step)
+        weighs = weighs_records(self._job)
         partners = {*done.models, *done.records} if weighs else done.models.keys()
         records = {peer: max(1.0, done.records.get(peer, 0.0)) for peer in sorted(partners)}
         if weighs and not self._is_exact:
@@ -224,11 +241,12 @@ class MergeAtEnd:
     async def _take_result(self, start_from: StartFrom) -> bool:
         """Take the model of the peers that have finished, unless this peer has the same. Returns
         whether it has that model afterwards."""
-        local, number = self._local, self._local.progress.round
+        local = self._local
+        number = self._local.progress.position.round
         finished = local.view.finished(local.train_state(), local.overlay.links)
         equal, others = self.exchange.compare(finished)
         if self._is_exact and others:
             is_taken = await start_from(others) is not None
-            local.progress.round = number
+            local.progress.position.round = number
             return is_taken
         return self._is_exact and bool(equal)

@@ -39,9 +39,11 @@ class BestModel:
     def __init__(self, local: LocalPeer, learner: Learner, folder: Path, by: str) -> None:
         """`folder` has the run's checkpoints; `by` is the job's `training.best_by`."""
         self._by, self._choice = by, Choice(by)
-        self._local, self._learner, self._path = local, learner, folder / FILE
+        self._local = local
+        self._learner = learner
+        self._path = folder / FILE
         self._next_at = -math.inf
-        local.progress.best = self._stored() if self._path.exists() else None
+        local.progress.results.best = self._stored() if self._path.exists() else None
 
     def _stored(self) -> Figures | None:
         """What is known of the model in the file, unless it was chosen on other data."""
@@ -49,8 +51,8 @@ class BestModel:
         known: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
         if known.get("run") != progress.run:
             return None
-        is_same = known.pop("fingerprint", progress.fingerprint) == progress.fingerprint
-        if not is_same or ("chosen_on" not in known and known["round"] <= progress.data_since):
+        is_same = known.pop("fingerprint", progress.data.fingerprint) == progress.data.fingerprint
+        if not is_same or ("chosen_on" not in known and known["round"] <= progress.data.since):
             try:
                 self._path.rename(self._path.with_name(SET_ASIDE))
             except OSError as error:
@@ -65,13 +67,16 @@ class BestModel:
 
     async def see(self, result: RoundResult) -> None:
         """After a round: keep the model if it is the best one."""
-        progress, choice = self._local.progress, self._choice
+        progress = self._local.progress
+        choice = self._choice
         choice.see(result)
-        chosen_on = choice.on if progress.best is None else progress.best["chosen_on"]
+        chosen_on = (
+            choice.on if progress.results.best is None else progress.results.best["chosen_on"]
+        )
         found = choice.score(result, chosen_on)
         if found is None or trio.current_time() < self._next_at:
             return
-        if progress.best is not None and found <= progress.best["score"]:
+        if progress.results.best is not None and found <= progress.results.best["score"]:
             return
         began = trio.current_time()
         part = self._path.with_suffix(".part")
@@ -91,7 +96,7 @@ class BestModel:
         figures = shown["figures"]
         if chosen_on == SAME:
             figures = {"loss": result.test_loss, "accuracy": result.accuracy_after}
-        progress.best = shown | {
+        progress.results.best = shown | {
             "run": progress.run,
             "round": result.round,
             "score": found,
@@ -99,7 +104,7 @@ class BestModel:
             "test_loss": figures.get("loss"),
             "accuracy": figures.get("accuracy"),
         }
-        stored = progress.best | {"fingerprint": progress.fingerprint}
+        stored = progress.results.best | {"fingerprint": progress.data.fingerprint}
         self._local.remember({STORED: json.dumps(stored)})
 
     async def see_taken(self, seen: Evaluated) -> None:

@@ -36,19 +36,24 @@ class Patience:
     """Notices when this peer's model has stopped improving."""
 
     def __init__(self, local: LocalPeer, wanted: Training, *, can_evaluate: bool) -> None:
-        self._local, self._progress, self._rounds = local, local.progress, wanted.patience
+        self._local = local
+        self._progress = local.progress
+        self._rounds = wanted.patience
         self._choice = Choice(wanted.best_by)
         self._begin("" if can_evaluate or not wanted.patience else "no records are held out")
 
     def _begin(self, why_off: str) -> None:
-        self._why_off, self._best, self._best_at = why_off, -math.inf, 0
+        self._why_off = why_off
+        self._best = -math.inf
+        self._best_at = 0
         self._propose(ABSTAINS if why_off else 0)
-        self._progress.patience_off = OFF.format(why_off) if why_off else ""
+        self._progress.ending.patience_off = OFF.format(why_off) if why_off else ""
 
     def add(self, result: RoundResult) -> Verdict:
         """Propose a last round, or withdraw the proposal. It stops nothing until all peers agree
         (`EarlyEnd`)."""
-        number, choice = result.round, self._choice
+        number = result.round
+        choice = self._choice
         if not self._rounds:
             return Verdict()
         is_new = choice.see(result)
@@ -58,17 +63,18 @@ class Patience:
         if self._why_off or (found := choice.score(result)) is None:
             return Verdict()
         if found > self._best:
-            self._best, self._best_at = found, number
+            self._best = found
+            self._best_at = number
             self._propose(0)
-        elif number - self._best_at >= self._rounds and not self._progress.ends_at:
-            pace_s = self._progress.pace_s
+        elif number - self._best_at >= self._rounds and not self._progress.ending.ends_at:
+            pace_s = self._progress.results.pace_s
             rounds = math.ceil(TOLD_S / pace_s) if pace_s else 0
             self._propose(number + max(LEAST_ROUNDS, rounds))
         return Verdict()
 
     def _propose(self, last_round: int) -> None:
-        if last_round != self._progress.ends_at:
-            self._progress.ends_at = last_round
+        if last_round != self._progress.ending.ends_at:
+            self._progress.ending.ends_at = last_round
             self._local.touch()
 
     def _why_not(self, choosing: Mapping[str, float | None]) -> str:
@@ -85,25 +91,28 @@ class EarlyEnd:
     """Agrees with the others on the last round."""
 
     def __init__(self, local: LocalPeer, notices: Notices) -> None:
-        self._local, self._notices = local, notices
+        self._local = local
+        self._notices = notices
 
     async def agree(self) -> None:
         """Send this peer's proposal, and set the last round once all agree, until cancelled."""
         local = self._local
         while True:
-            progress, last = local.progress, self._notices.own(END)
-            text = str(progress.ends_at or "")
+            progress = local.progress
+            last = self._notices.own(END)
+            text = str(progress.ending.ends_at or "")
             known = last.text if last is not None and last.run == progress.run else ""
-            if progress.is_ready and text != known and not progress.last_round:
+            if progress.is_ready and text != known and not progress.ending.last_round:
                 self._notices.post(END, text, run=progress.run)
-            if not progress.last_round and (decided := self._decided()):
-                progress.last_round = decided
+            if not progress.ending.last_round and (decided := self._decided()):
+                progress.ending.last_round = decided
                 local.touch()
             await local.news()
 
     def _decided(self) -> int:
         """The last round for all, 0 while any peer's model still improves."""
-        local, members = self._local, self._local.overlay.members
+        local = self._local
+        members = self._local.overlay.members
         told = {notice.peer: notice.text for notice in self._notices.about(END, local.progress.run)}
         trainers = {record.peer_id for record in members.live() if record.learner}
         trainers -= local.left_out

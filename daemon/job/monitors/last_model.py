@@ -21,12 +21,12 @@ async def evaluate_last(
     try:
         seen, _ = await learner.call(Evaluate(if_changed=True), Evaluated)
     except LearnerFailed as error:  # the next round meets it again; a pause or the end goes on
-        progress.last = None
+        progress.results.last = None
         local.report(
             "train.warning",
             {
                 "kind": "evaluation",
-                "round": progress.round,
+                "round": progress.position.round,
                 "reason": f"the last model has no figures: {error}",
             },
         )

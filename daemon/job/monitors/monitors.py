@@ -40,7 +40,8 @@ class Monitors:
         privacy_warning: Callable[[], Message],
     ) -> None:
         """`history`: the run's last stored rounds, oldest first."""
-        self._local, self._privacy_warning = local, privacy_warning
+        self._local = local
+        self._privacy_warning = privacy_warning
         self._trains_script = job.trains_script
         self._warnings: dict[str, Message] = {}  # by kind
         self.stop = False  # whether a monitor has ended the training
@@ -84,14 +85,15 @@ class Monitors:
 
     def on_finished(self, last: Scores | None) -> None:
         """Training has ended. `last` are the scores of its model, if they are known."""
-        local, progress = self._local, self._local.progress
-        model = [progress.run, progress.round]
+        local = self._local
+        progress = self._local.progress
+        model = [progress.run, progress.position.round]
         if self._trains_script:  # after a restart, the script is not there to evaluate again
             if (last := last or self._constant.scores) is not None:
                 local.remember({STORED: json.dumps([model, asdict(last)])})
             elif (known := json.loads(local.store.get(STORED, "[null]")))[0] == model:
                 last = Scores(**known[1])
-        self._take(self._constant.end(last), RoundResult(progress.round))
+        self._take(self._constant.end(last), RoundResult(progress.position.round))
         self._show()
 
     # Warnings that do not come from a round's result. The status has them after the next round.
@@ -101,7 +103,7 @@ class Monitors:
         if self._warnings.get(kind) == reason:
             return False
         self._warnings[kind] = reason
-        self._report(kind, reason, self._local.progress.round)
+        self._report(kind, reason, self._local.progress.position.round)
         return True
 
     def end_warning(self, kind: str) -> None:
@@ -140,15 +142,22 @@ class Monitors:
 
     def _show(self) -> None:
         progress = self._local.progress
-        progress.worse = self._warnings.get(WORSE, NO_MESSAGE)
-        progress.standing, progress.shortfall = self._constant.standing, self._constant.shortfall
-        first = [self._privacy_warning(), self._warnings.get(NO_BETTER, NO_MESSAGE), progress.worse]
+        progress.health.worse = self._warnings.get(WORSE, NO_MESSAGE)
+        progress.health.standing, progress.health.shortfall = (
+            self._constant.standing,
+            self._constant.shortfall,
+        )
+        first = [
+            self._privacy_warning(),
+            self._warnings.get(NO_BETTER, NO_MESSAGE),
+            progress.health.worse,
+        ]
         others = [text for kind, text in self._warnings.items() if kind not in (NO_BETTER, WORSE)]
-        progress.warnings = [*filter(None, [*first, *others])]
-        progress.is_harmed = self._constant.is_harmed
+        progress.health.warnings = [*filter(None, [*first, *others])]
+        progress.health.is_harmed = self._constant.is_harmed
         progress.follow_study()
-        progress.alone_rounds = self.alone_rounds
+        progress.health.alone_rounds = self.alone_rounds
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
-        if progress.slow != slow:
-            progress.slow = slow
+        if progress.health.slow != slow:
+            progress.health.slow = slow
             self._local.touch()

@@ -230,7 +230,7 @@ class ApprovalKeeper:
         if posted is None:
             return frozenset()
         progress = self._local.progress
-        starts_fresh = posted.job.training.start == "fresh" and not progress.round
+        starts_fresh = posted.job.training.start == "fresh" and not progress.position.round
         if starts_fresh or progress.state.startswith("finished"):
             return frozenset()
         return self._local.approvals.summed
@@ -261,9 +261,9 @@ class ApprovalKeeper:
         unapproved = self.uncounted()
         if not unapproved:
             return frozenset()
-        if progress.roster and not progress.has_begun:
+        if progress.start.roster and not progress.start.has_begun:
             # Before a study begins, the owner is asked only once: when all sites have joined.
-            have_all_joined = all(site.peer for site in progress.roster if site.expected)
+            have_all_joined = all(site.peer for site in progress.start.roster if site.expected)
             return unapproved if have_all_joined else frozenset()
 
         approved = self._local.approvals.current
@@ -272,7 +272,7 @@ class ApprovalKeeper:
             return frozenset()  # an approval would not help
         # Peers whose updates repeat sum only if all of them approved the same members.
         updates_repeat = progress.sums is not None and bool(progress.sums.repeats)
-        is_stuck = updates_repeat and not progress.round
+        is_stuck = updates_repeat and not progress.position.round
         has_too_few = len(approved.counted(present)) < approved.smallest
         return unapproved if is_stuck or has_too_few else frozenset()
 

@@ -52,7 +52,7 @@ class LeftOut:
         """Send this peer's reasons whenever they change, and track the others', until cancelled."""
         while True:
             self._post_if_changed(REASON, self._own_reason())
-            self._post_if_changed(SLOW, self._local.progress.slow)
+            self._post_if_changed(SLOW, self._local.progress.health.slow)
             self._update_local_state()
             await self._local.news()
 
@@ -104,7 +104,7 @@ class LeftOut:
             return reasons.PAUSED
         if progress.told:  # the training tasks have set a specific reason
             return progress.told
-        is_starting = progress.state == "starting" or progress.features is not None
+        is_starting = progress.state == "starting" or progress.start.features is not None
         if is_starting and posted is not None and posted.job.model.base:
             return reasons.PREPARING  # a pretrained model takes long to fetch and apply
         return DEFAULT_REASONS.get(progress.state, "")

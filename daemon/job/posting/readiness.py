@@ -57,7 +57,7 @@ FlagsByPeer = dict[str, list[str]]  # the flags of each member's notice, by peer
 
 
 class Readiness:
-    """Keeps `LocalPeer.ready`, `Progress.roster` and `Progress.has_begun` of one job."""
+    """Keeps `LocalPeer.ready`, `Progress.start` and `Progress.start.has_begun` of one job."""
 
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
@@ -77,7 +77,7 @@ class Readiness:
             posted = self._board.posted
             if posted is not None and (posted.job.study.sites or posted.job.peers_needed > 1):
                 self._update(posted)
-            waits = local.progress.roster and not local.progress.has_begun
+            waits = local.progress.start.roster and not local.progress.start.has_begun
             with trio.move_on_after(POLL_S if waits else math.inf):
                 await local.news()
 
@@ -111,10 +111,14 @@ class Readiness:
 
         ready = frozenset(peer for peer in flags if IS_READY in flags[peer])
         ready |= self._presumed_ready(job)
-        if (ready, roster, has_begun) != (local.ready, progress.roster, progress.has_begun):
+        if (ready, roster, has_begun) != (
+            local.ready,
+            progress.start.roster,
+            progress.start.has_begun,
+        ):
             local.ready = ready
-            progress.roster = roster
-            progress.has_begun = has_begun
+            progress.start.roster = roster
+            progress.start.has_begun = has_begun
             local.touch()
 
     # This peer.

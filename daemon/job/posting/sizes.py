@@ -39,9 +39,9 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
 def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) -> None:
     """Post this peer's number of records once its data are loaded, and whenever it changes."""
     progress = local.progress
-    if not (progress.is_ready and progress.samples):
+    if not (progress.is_ready and progress.data.samples):
         return
-    records = progress.samples
+    records = progress.data.samples
     tally = local.contribution.tally
     if tally is not None and tally.model_sha256 and tally.records:
         # The run has ended. Keep the number that it trained on, even if the data change.

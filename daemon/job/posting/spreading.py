@@ -81,7 +81,7 @@ class JobSpreader:
         """Return how long a whole model of `job` takes over the slowest link. None unless the
         current job has the same model and a speed was measured."""
         posted = self.board.posted
-        size_bytes = self._local.progress.model_bytes
+        size_bytes = self._local.progress.model.size_bytes
         sent = [link.speeds.sent for link in self._local.overlay.links.values()]
         speeds = [speed for speed in sent if speed]
         if posted is None or posted.job.model != job.model or not (speeds and size_bytes):

@@ -24,7 +24,9 @@ class Checkpoints:
     """The checkpoints of one run."""
 
     def __init__(self, local: LocalPeer, learner: Learner, *, job: Job) -> None:
-        self._local, self._learner, self._job = local, learner, job
+        self._local = local
+        self._learner = learner
+        self._job = job
         self._due_at = trio.current_time() + MAX_LOST_S
         self._is_postponed = False  # until the script has begun its next round
         # Of the model in the newest checkpoint, which an export writes when the learner has ended.
@@ -50,19 +52,21 @@ class Checkpoints:
 
         Before the first round, a training script's model is not saved: its owner may replace it by
         another one."""
-        progress, began = self._local.progress, trio.current_time()
-        self._due_at, self._is_postponed = began + MAX_LOST_S, False
-        if self._job.trains_script and not progress.round + progress.earlier:
+        progress = self._local.progress
+        began = trio.current_time()
+        self._due_at = began + MAX_LOST_S
+        self._is_postponed = False
+        if self._job.trains_script and not progress.position.round + progress.position.earlier:
             return
         self._local.rounds.hurry()  # a run that resumes here does not repeat these rounds
         try:
             saved, _ = await self._learner.call(SaveCheckpoint(evaluates), CheckpointSaved)
         except LearnerFailed as error:
-            progress.checkpoint_error = Message.of(error)
+            progress.checkpoint.error = Message.of(error)
             self._local.report("checkpoint.failed", {"reason": str(error)})
         else:
-            progress.checkpoint_round = saved.round
-            progress.checkpoint_error = NO_MESSAGE
+            progress.checkpoint.round = saved.round
+            progress.checkpoint.error = NO_MESSAGE
             self.figures = saved.figures or None
         duration_s = trio.current_time() - began
         self._due_at = began + max(MAX_LOST_S, SAVE_FACTOR * duration_s)

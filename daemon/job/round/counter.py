@@ -17,13 +17,15 @@ KEPT_RUNS = 20  # under TOGETHER
 
 
 class RoundCounter:
-    """Counts the rounds of one run in `Progress.round`."""
+    """Counts the rounds of one run in `Progress.position.round`."""
 
     def __init__(
         self, local: LocalPeer, exchange: Exchange, *, rounds: int, history: Sequence[RoundResult]
     ) -> None:
         """`rounds`: those of the job. `history`: the run's last stored rounds, oldest first."""
-        self._local, self._exchange, self._rounds = local, exchange, rounds
+        self._local = local
+        self._exchange = exchange
+        self._rounds = rounds
         # How often the current round has been repeated alone. The history of a joint model has a
         # round twice only after a return to a checkpoint.
         self.repeats = 0 if exchange.is_joint else repeats(history)
@@ -31,8 +33,10 @@ class RoundCounter:
     def partners(self) -> tuple[str, ...]:
         """The neighbours that train this run with this peer. In async mode, a peer that was cut off
         first jumps to the round of the others."""
-        local, exchange = self._local, self._exchange
-        mine, linked = local.train_state(), local.overlay.links.keys()
+        local = self._local
+        exchange = self._exchange
+        mine = local.train_state()
+        linked = local.overlay.links.keys()
         if exchange.lockstep:
             return local.view.partners(mine, linked, lead=exchange.lead)
         leaders = self.leaders() if self.repeats else {}
@@ -47,15 +51,17 @@ class RoundCounter:
     def counts(self, partners: Sequence[str]) -> bool:
         """Whether the current round counts. If there are leaders, this peer jumps to their round
         instead."""
-        mine, view = self._local.train_state(), self._local.view
-        if partners or not self._local.progress.was_joint:
+        mine = self._local.train_state()
+        view = self._local.view
+        if partners or not self._local.progress.position.was_joint:
             return True
         return view.progress(mine.run) > mine.round and not self.leaders()
 
     def end_round(self, number: int, *, counts: bool) -> None:
         """Round `number` is mixed."""
         if counts:
-            self._local.progress.round, self.repeats = number, 0
+            self._local.progress.position.round = number
+            self.repeats = 0
         elif not self._exchange.is_joint:  # there it was discarded, and has trained nothing
             self.repeats += 1
 
@@ -66,9 +72,10 @@ class RoundCounter:
 
     def remember_company(self, partners: Sequence[str], round_s: float) -> None:
         """Record with how many others this peer trains."""
-        local, progress = self._local, self._local.progress
-        progress.company = size_after(progress.company, local.trainers(), round_s)
-        if partners and not progress.was_joint:
-            progress.was_joint = True
+        local = self._local
+        progress = self._local.progress
+        progress.position.company = size_after(progress.position.company, local.trainers(), round_s)
+        if partners and not progress.position.was_joint:
+            progress.position.was_joint = True
             runs = [*local.store.get(TOGETHER).split(), progress.run][-KEPT_RUNS:]
             local.remember({TOGETHER: " ".join(runs)})

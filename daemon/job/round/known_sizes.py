@@ -24,14 +24,16 @@ class KnownSizes:
     """Lets all peers begin a run with the same sizes."""
 
     def __init__(self, local: LocalPeer, job: Job) -> None:
-        self._local, self._job = local, job
+        self._local = local
+        self._job = job
         self._is_first = are_told(job)
 
     async def before_round(self, work: Work) -> None:
         """Before the first round, wait for the sizes of the members that are about to train. Warn
         the owner of a script that has none."""
-        local, job = self._local, self._job
-        if weighs_records(job) and job.trains_script and local.progress.samples <= 1:
+        local = self._local
+        job = self._job
+        if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
             await work.warn(UNCOUNTED, NO_SAMPLES)
         began = trio.current_time()
         while self._is_first and self._lacks_some():
@@ -43,7 +45,8 @@ class KnownSizes:
         self._is_first = False
 
     def _lacks_some(self) -> bool:
-        local, overlay = self._local, self._local.overlay
+        local = self._local
+        overlay = self._local.overlay
         learners = {record.peer_id for record in overlay.members.live() if record.learner}
         return any(
             not local.trust.blocks(peer)

@@ -50,11 +50,20 @@ class Rounds:
     ) -> None:
         """`ledger` says which rounds train. `lies`: this peer attacks its neighbours, for tests of
         robustness."""
-        local, learner, job, ready = setup.local, setup.learner, setup.job, setup.ready
-        self._local, self._job, self._size_bytes = local, job, ready.message_bytes
-        self._exchange, self._work, self._counter = exchange, work, counter
+        local = setup.local
+        learner = setup.learner
+        job = setup.job
+        ready = setup.ready
+        self._local = local
+        self._job = job
+        self._size_bytes = ready.message_bytes
+        self._exchange = exchange
+        self._work = work
+        self._counter = counter
         self._spanning = exchange if isinstance(exchange, SpansRounds) else None
-        self._ledger, self._paces, self._lies = ledger, paces, lies
+        self._ledger = ledger
+        self._paces = paces
+        self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # in this round
         self._leaks = LeakMeter(local, learner, run=setup.run, job=job, ready=ready)
         self._evaluator = Evaluator(local, learner, job.training, ready)
@@ -70,7 +79,9 @@ class Rounds:
         """Run round `number`. It is complete only if it counts (`RoundCounter`). Returns None if it
         was discarded (`Exchange.is_joint`). `is_run_over`: see `Trained`. Raises LearnerFailed or
         LearnerDied."""
-        local, work, counter = self._local, self._work, self._counter
+        local = self._local
+        work = self._work
+        counter = self._counter
         await self._sizes.before_round(work)
         started = trio.current_time()
         before = self._unreported or (local.bytes_sent, local.bytes_received)
@@ -85,7 +96,7 @@ class Rounds:
         if self._exchange.is_joint:
             self._tell_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
-            local.contribution.on_steps(number, local.progress.samples)
+            local.contribution.on_steps(number, local.progress.data.samples)
             await self._ledger.on_steps()
         self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)
         partners = counter.partners()
@@ -103,7 +114,8 @@ class Rounds:
         if self._exchange.is_joint and not averaged.counts:
             self._unreported = before
             return None
-        self._unreported, partners = None, averaged.gathered.summed or partners
+        self._unreported = None
+        partners = averaged.gathered.summed or partners
         counter.remember_company(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
         await self._evaluator.after_mixing()
@@ -124,8 +136,8 @@ class Rounds:
     def _tell_spent(self, is_spent: bool) -> None:
         """Tell the neighbours whether this peer will add no more updates, when that changes."""
         local = self._local
-        if local.progress.is_spent != is_spent:
-            local.progress.is_spent = is_spent
+        if local.progress.position.is_spent != is_spent:
+            local.progress.position.is_spent = is_spent
             local.send_state()
             local.touch()
 
@@ -135,7 +147,8 @@ class Rounds:
         """Run the exchange, and measure the unmixed model meanwhile. `own` is this peer's message,
         if the neighbours' messages are to be compared with it (`twins`). `runs_ahead`: the next
         round begins meanwhile."""
-        measured, arrived = trio.Event(), trio.Event()
+        measured = trio.Event()
+        arrived = trio.Event()
         is_busy = measures_leaks or runs_ahead or self._evaluator.is_due
         failed_ahead: LearnerFailed | LearnerDied | None = None
 
@@ -183,7 +196,7 @@ class Rounds:
 
     async def _run_ahead(self, number: int, arrived: trio.Event) -> None:
         """Take the first steps of round `number`, unless the peers have agreed to end before it."""
-        is_beyond_end = 0 < self._local.progress.last_round < number
+        is_beyond_end = 0 < self._local.progress.ending.last_round < number
         if not is_beyond_end and await self._ledger.count_ahead(number):
             await self._work.run_ahead(arrived)
 
@@ -224,10 +237,14 @@ class Rounds:
     ) -> RoundResult:
         """The metrics of a round's training, exchange, mixing and evaluations. `started` and
         `counted` are the time and the bytes sent and received at its beginning."""
-        local, job, gathered, mixed = self._local, self._job, averaged.gathered, averaged.mixed
+        local = self._local
+        job = self._job
+        gathered = averaged.gathered
+        mixed = averaged.mixed
         before, after = self._evaluator.results
         own_weight, weights = final_weights(job, gathered, mixed)
-        ages, graph = gathered.ages.values(), local.overlay.graph
+        ages = gathered.ages.values()
+        graph = local.overlay.graph
         return RoundResult(
             number,
             neighbours=len(gathered.partners),

@@ -60,17 +60,21 @@ class Work:
         *,
         job: Job,
     ) -> None:
-        self._local, self._learner, self._job = local, learner, job
-        self._checkpoints, self._monitors = checkpoints, monitors
+        self._local = local
+        self._learner = learner
+        self._job = job
+        self._checkpoints = checkpoints
+        self._monitors = monitors
         self.ended = NO_MESSAGE  # in which round the training script has ended, if it has
-        self._moved_at, self._done_before = trio.current_time(), 0
+        self._moved_at = trio.current_time()
+        self._done_before = 0
         self._is_exchanging = False
 
     async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
         """Do a round's local training. Raises LearnerFailed, LearnerDied."""
         done, vectors = await self.call(command, LocalDone)
-        if done.samples not in (0, self._local.progress.samples):
-            self._local.progress.samples = done.samples
+        if done.samples not in (0, self._local.progress.data.samples):
+            self._local.progress.data.samples = done.samples
             self._local.touch()
         if not done.ended:
             self.ended = NO_MESSAGE
@@ -117,7 +121,8 @@ class Work:
     def exchanging(self, is_exchanging: bool = True) -> Iterator[None]:
         """During an exchange, this peer counts as working although its learner is idle. The
         exchange has its own time limits."""
-        before, self._is_exchanging = self._is_exchanging, is_exchanging
+        before = self._is_exchanging
+        self._is_exchanging = is_exchanging
         try:
             yield
         finally:
@@ -142,13 +147,15 @@ class Work:
 
     async def _between_batches(self, working: Working) -> None:
         local = self._local
-        local.progress.step, local.progress.steps = working.done, working.steps
+        local.progress.position.step = working.done
+        local.progress.position.steps = working.steps
         if local.pause:
             await self._pause()
         is_idle = self._job.trains_script and trio.current_time() - self._moved_at > NO_STEP_S
         self.enter_training(NO_STEP if is_idle else "")
         if working.done != self._done_before:  # a training script can be stuck in a step
-            self._moved_at, self._done_before = trio.current_time(), working.done
+            self._moved_at = trio.current_time()
+            self._done_before = working.done
         if self._checkpoints.is_due():
             await self._checkpoints.save()
 

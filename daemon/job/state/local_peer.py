@@ -80,14 +80,16 @@ class LocalPeer:
         self.contribution = Contribution(store, self._sees_older_trainer)
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
-        self.sent, self.planned_steps = sent, planned_steps
+        self.sent = sent
+        self.planned_steps = planned_steps
         self.paused = False  # the owner has paused training
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
         # Whether the training scripts of all other members have ended, and how many members have
         # left after that (`daemon.job.posting.left_out`). No peer waits for them.
-        self.others_ended, self.ended_and_left = False, 0
+        self.others_ended = False
+        self.ended_and_left = 0
         self.left_out = frozenset[str]()  # members that report that their models are not mixed
         self.preparing = frozenset[str]()  # the other live ones of them that are about to join
         self.ready = frozenset[str]()  # members that count as ready without a link (`readiness`)
@@ -101,7 +103,8 @@ class LocalPeer:
         self.shares_metrics = False  # with neighbours
         self.least_records = LEAST_RECORDS  # behind a figure that others get
         self._shared_at = -SHARE_S
-        self._changed, self._news = trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot()
+        self._changed = trio.lowlevel.ParkingLot()
+        self._news = trio.lowlevel.ParkingLot()
 
     @property
     def pause(self) -> str:
@@ -165,7 +168,8 @@ class LocalPeer:
         return 1 + self.ended_and_left + others
 
     def _sees_older_trainer(self) -> bool:
-        overlay, run = self.overlay, self.progress.run
+        overlay = self.overlay
+        run = self.progress.run
         return any(
             peer in overlay.links
             and overlay.version_of(peer) < STATEMENTS_SINCE
@@ -201,8 +205,9 @@ class LocalPeer:
     def have_too_few_updates(self, needed: int) -> bool:
         """Whether so many members are spent or have finished that no round can have `needed`
         updates any more, even if all return that are away."""
-        run, is_live = self.progress.run, self.overlay.members.is_live
-        spent = self.progress.is_spent + sum(
+        run = self.progress.run
+        is_live = self.overlay.members.is_live
+        spent = self.progress.position.is_spent + sum(
             state.run == run and (state.is_spent or state.state == "finished") and is_live(peer)
             for peer, state in self.view.states().items()
         )
@@ -234,8 +239,9 @@ class LocalPeer:
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
         """Enter what a member has fetched into the record of what was sent. A model is the weights
         at that moment, so it may have steps of the round after its version."""
-        what, progress = stream.partition(" ")[0], self.progress
-        until = min(blob.version + 1, progress.rounds) if what == "model" else 0
+        what = stream.partition(" ")[0]
+        progress = self.progress
+        until = min(blob.version + 1, progress.position.rounds) if what == "model" else 0
         size = memoryview(blob.data).nbytes
         self.bytes_sent += size
         self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
@@ -256,7 +262,7 @@ class LocalPeer:
                 what = "job"
             case _:
                 return
-        self.sent.add(peer, progress.run, what, round=progress.round, size=size)
+        self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)
 
     def enter(self, state: str, reason: Message | str = "", told: str = "") -> None:
         """Enter a state of training, and tell the neighbours if it changed. `told`: the
@@ -265,8 +271,11 @@ class LocalPeer:
         reason = Message.of(reason)
         if (progress.state, progress.reason) == (state, reason):
             return
-        has_changed, is_told = progress.state != state, progress.told == told
-        progress.state, progress.reason, progress.told = state, reason, told
+        has_changed = progress.state != state
+        is_told = progress.told == told
+        progress.state = state
+        progress.reason = reason
+        progress.told = told
         if has_changed:
             self.report("train.state", {"state": state, "reason": str(reason)})
             self.send_state()
@@ -281,19 +290,22 @@ class LocalPeer:
     def share_metrics(self, held_out: int, trained_on: int) -> None:
         """Tell the neighbours this peer's accuracy on `held_out` groups, and its loss on the
         `trained_on` records of the last round (0: not known), as far as its owner allows it."""
-        progress, now = self.progress, trio.current_time()
+        progress = self.progress
+        now = trio.current_time()
         if not self.shares_metrics or now - self._shared_at < SHARE_S:
             return
         self._shared_at = now
         # A script's count is a lower bound: below the limit, it says nothing.
-        if not held_out and progress.counted >= self.least_records:
-            held_out = progress.counted
+        if not held_out and progress.results.counted >= self.least_records:
+            held_out = progress.results.counted
         # The groups of the training records are not counted: few held-out ones stand for them.
         values = [
-            self._unless_too_few("accuracy", progress.figures.get("accuracy_after"), held_out),
+            self._unless_too_few(
+                "accuracy", progress.results.figures.get("accuracy_after"), held_out
+            ),
             self._unless_too_few(
                 TRAINING_LOSS,
-                progress.figures.get("loss"),
+                progress.results.figures.get("loss"),
                 min(trained_on, held_out or trained_on),
             ),
         ]
@@ -304,7 +316,7 @@ class LocalPeer:
     def _unless_too_few(self, name: str, value: float | None, groups: int) -> float | None:
         """A figure of so many groups, if others may get it. The owner is told once if not."""
         why = NO_MESSAGE if value is None else why_withheld(name, self.least_records, groups)
-        not_shared = self.progress.not_shared
+        not_shared = self.progress.results.not_shared
         if not why:
             not_shared.pop(name, None)
             return value
@@ -318,25 +330,29 @@ class LocalPeer:
         """This peer's state of training. Until the learner is ready, the round is 0."""
         progress = self.progress
         if not progress.is_ready:
-            run, state, freezing = progress.run, progress.state, progress.freezing
-            return TrainState(run, state, 0, "", "", 0, progress.earlier, freezing=freezing)
+            run = progress.run
+            state = progress.state
+            freezing = progress.model.freezing
+            return TrainState(
+                run, state, 0, "", "", 0, progress.position.earlier, freezing=freezing
+            )
         return TrainState(
             progress.run,
             progress.state,
-            progress.round,
-            progress.layout,
-            progress.layout_text,
-            0 if progress.is_private else about(progress.samples),
-            progress.round + progress.earlier,
-            progress.company,
-            progress.facts,
-            progress.preparation,
-            progress.depends_on_preparation,
-            progress.frozen,
-            progress.freezing,
-            progress.changes_in_version_3,
-            progress.meaning,
-            progress.is_spent,
+            progress.position.round,
+            progress.model.layout,
+            progress.model.layout_text,
+            0 if progress.is_private else about(progress.data.samples),
+            progress.position.round + progress.position.earlier,
+            progress.position.company,
+            progress.data.facts,
+            progress.data.preparation,
+            progress.data.depends_on_preparation,
+            progress.model.frozen,
+            progress.model.freezing,
+            progress.data.changes_in_version_3,
+            progress.data.meaning,
+            progress.position.is_spent,
         )
 
     # The store.

@@ -9,6 +9,7 @@ from typing import Any, Literal
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
 from gossipd.messages import NO_MESSAGE, Message, Remedy
+from gossipd.quantities import duration
 from learner.protocol.messages import Evaluated
 
 SMOOTHING = 0.05  # the share of the newest round
@@ -37,11 +38,7 @@ class Features:
         count = f"{self.done:,} of {self.total:,}"
         if self.left_s is None:
             return count
-        if self.left_s < 90:
-            return f"{count}, about {max(1, round(self.left_s))} s left"
-        if self.left_s < 5400:
-            return f"{count}, about {self.left_s / 60:.0f} min left"
-        return f"{count}, about {self.left_s / 3600:.1f} h left"
+        return f"{count}, about {duration(max(1, self.left_s))} left"
 
 
 @dataclass(slots=True)
@@ -58,180 +55,244 @@ class Sums:
 
 
 @dataclass(slots=True)
-class Progress:
-    """The newest figures; None means not known yet. Accuracies are fractions, times in seconds."""
+class Start:
+    """What the first round waits for. Written by `readiness`, `features` and `first_weights`."""
 
-    run: str = ""  # the name of the job's run
-    is_ready: bool = False  # whether the learner has loaded its data and model
-    state: str = "idle"
-    reason: Message = NO_MESSAGE
-    told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
-    slow: str = ""  # why this peer is slow, in the same form
-    worse: Message = NO_MESSAGE  # how much the model has got worse
-    standing: Standing = ""
-    shortfall: Message = NO_MESSAGE  # cause and remedy, if the standing is unclear or behind
-    failing: Message = NO_MESSAGE  # while the learner fails repeatedly (`failures`)
-    author: str = ""  # the name of the job's author, '' for this peer's owner
-    round: int = 0
-    rounds: int = 0
-    step: int = 0  # completed batches of the round's local work, during long rounds
-    steps: int = 0
     features: Features | None = None  # while the learner computes them
-    awaited: tuple[str, ...] = ()  # the names of preparing members for which the first round waits
-    roster: tuple[Site, ...] = ()  # the sites of a study (`readiness`)
-    has_begun: bool = False  # whether it waits for them no more
-    warnings: list[Message] = field(default_factory=list)
-    pace_s: float = 0.0  # duration of a round, smoothed
-    round_at: float | None = None  # when this daemon's last round ended, in Unix time
-    alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
-    earlier: int = 0  # rounds in which earlier runs trained the model
-    first_weights: str = ""  # whose a training script has started from (`first_weights`)
-    company: float = 0.0  # how many peers have trained together lately (`network_splits`)
-    was_joint: bool = False  # whether this peer has trained this run with others
-    is_spent: bool = False  # see messages.TrainState
-    part: int | None = None
-    samples: int = 0
-    is_private: bool = False  # the job is: no peer gets the number of samples, not even roughly
+    awaited: tuple[str, ...] = ()  # the names of members that still compute theirs
+    roster: tuple[Site, ...] = ()  # the sites of a study
+    has_begun: bool = False  # whether the study waits for them no more
+    first_weights: str = ""  # whose weights a training script has started from
+
+
+@dataclass(slots=True)
+class LoadedModel:
+    """The model that the learner has loaded; see messages.TrainState. Written by `configuration`
+    and `run`."""
+
     layout: str = ""
     layout_text: str = ""
-    model_bytes: int = 0  # of a whole model, 0 if it is not known yet
-    facts: str = ""  # see messages.TrainState, also for the next two
+    size_bytes: int = 0  # 0 if it is not known yet
+    frozen: str = ""
+    freezing: int = 0
+
+
+@dataclass(slots=True)
+class LoadedData:
+    """The data that the learner has loaded. Written by `configuration`."""
+
+    samples: int = 0  # a training script can change it in any round
+    held_out: int = 0  # groups of held-out records, 0 if that is not known
+    notes: tuple[str, ...] = ()
+    fingerprint: str = ""  # of this peer's records; it is never sent
+    since: int = 0  # the rounds up to this one were evaluated on other data
+    changed: str = ""  # how the data have changed during the run, '' if they have not
+    # The neighbours compare these with their own; see messages.TrainState.
+    facts: str = ""
+    meaning: str = ""
     preparation: int = 0
     depends_on_preparation: bool = False
     changes_in_version_3: bool = False
-    meaning: str = ""  # see messages.TrainState, also for the next two
-    frozen: str = ""
-    freezing: int = 0
-    notes: tuple[str, ...] = ()  # on this peer's data
-    fingerprint: str = ""  # of this peer's records; it is never sent
-    held_out: int = 0  # groups of held-out records, 0 if that is not known
+
+
+@dataclass(slots=True)
+class Position:
+    """How far the run is. Set when a model is loaded or taken over, and moved on by the rounds."""
+
+    round: int = 0
+    rounds: int = 0
+    earlier: int = 0  # rounds in which earlier runs trained the model
+    step: int = 0  # completed batches of the round's local work, during long rounds
+    steps: int = 0
+    company: float = 0.0  # how many peers have trained together lately (`network_splits`)
+    was_joint: bool = False  # whether this peer has trained this run with others
+    is_spent: bool = False  # see messages.TrainState
+
+
+@dataclass(slots=True)
+class Results:
+    """The newest figures, written after rounds, evaluations and the merge. None: not known yet."""
+
+    figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
+    pace_s: float = 0.0  # duration of a round, smoothed
     counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
     not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a figure's name
-    data_since: int = 0  # the rounds up to this one were evaluated on other data
-    data_changed: str = ""  # how the data have changed during the run, '' if they have not
-    # From the end of the last round on: how many models this peer has exchanged to merge them, and
-    # whether all peers have the same.
-    merged: dict[str, Any] | None = None
     best: dict[str, Any] | None = None  # round and figures of the best model (`best_model`)
     last: dict[str, Any] | None = None  # the same of the last model (`last_model`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
-    patience_off: str = ""  # why `training.patience` does not count here, '' if it does
-    sums: Sums | None = None  # None unless the run has masked sums
-    learner_pid: int | None = None
-    figures: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
-    checkpoint_round: int | None = None
-    checkpoint_error: Message = NO_MESSAGE
+    # From the end of the last round on: how many models this peer has exchanged to merge them, and
+    # whether all peers have the same.
+    merged: dict[str, Any] | None = None
 
-    ends_at: int = 0  # the round in which this peer would end (`daemon.job.monitors.early_end`)
-    last_round: int = 0  # the round in which all peers end, once they have agreed
+
+@dataclass(slots=True)
+class Health:
+    """What is wrong with the run. Written by `monitors` and `failures`."""
+
+    warnings: list[Message] = field(default_factory=list)
+    slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
+    alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
+    worse: Message = NO_MESSAGE  # how much the model has got worse
+    standing: Standing = ""
+    shortfall: Message = NO_MESSAGE  # cause and remedy, if the standing is unclear or behind
+    is_harmed: bool = False  # whether dead units or mixing explain the `shortfall`
+    failing: Message = NO_MESSAGE  # while the learner fails repeatedly
+
+
+@dataclass(slots=True)
+class Ending:
+    """When the run ends. Written by `early_end` and the training loop."""
+
+    ends_at: int = 0  # the round in which this peer would end early
+    last_round: int = 0  # the round in which all peers end early, once they have agreed
+    patience_off: str = ""  # why `training.patience` does not count here, '' if it does
     may_resume: bool = False  # after `finished alone`: training goes on if the others return
 
-    is_harmed: bool = False  # whether dead units or mixing explain the `shortfall`
+
+@dataclass(slots=True)
+class Checkpoint:
+    """The last saved round, and why no later one could be saved. Written by `checkpoints`."""
+
+    round: int | None = None
+    error: Message = NO_MESSAGE
+
+
+@dataclass(slots=True)
+class Progress:
+    """The state of one job at this peer. Accuracies are fractions, times are in seconds."""
+
+    run: str = ""  # the name of the job's run
+    author: str = ""  # the name of the job's author, '' for this peer's owner
+    state: str = "idle"
+    reason: Message = NO_MESSAGE
+    told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
+    round_at: float | None = None  # when this daemon's last round ended, in Unix time
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
+
+    # Each new learner sets these.
+    learner_pid: int | None = None
+    is_ready: bool = False  # whether it has loaded its data and model
+    part: int | None = None  # of a partitioned data set
+    is_private: bool = False  # the job is: no peer gets the number of samples, not even roughly
+
+    # Each new run replaces these.
+    start: Start = field(default_factory=Start)
+    model: LoadedModel = field(default_factory=LoadedModel)
+    data: LoadedData = field(default_factory=LoadedData)
+    position: Position = field(default_factory=Position)
+    results: Results = field(default_factory=Results)
+    health: Health = field(default_factory=Health)
+    ending: Ending = field(default_factory=Ending)
+    checkpoint: Checkpoint = field(default_factory=Checkpoint)
+    sums: Sums | None = None  # None unless the run has masked sums
 
     def follow_study(self) -> None:
         """One site's held-out records must not advise against a model that the study finds good.
         Cross-validation judges other models, so signs of harm to this one stay."""
-        is_harmed = self.is_harmed or self.worse
-        if self.shortfall and self.ahead_in and self.ahead_in == self.run and not is_harmed:
-            self.warnings = [text for text in self.warnings if text != self.shortfall]
-            self.standing, self.shortfall = "unclear", SEE_STUDY
+        is_harmed = self.health.is_harmed or self.health.worse
+        if self.health.shortfall and self.ahead_in and self.ahead_in == self.run and not is_harmed:
+            self.health.warnings = [
+                text for text in self.health.warnings if text != self.health.shortfall
+            ]
+            self.health.standing = "unclear"
+            self.health.shortfall = SEE_STUDY
 
     def begin_run(self, run: str, author: str = "") -> None:
-        """Another job begins: reset the figures of the last one."""
-        self.run, self.author, self.slow, self.worse = run, author, "", NO_MESSAGE
-        self.failing, self.standing, self.shortfall = NO_MESSAGE, "", NO_MESSAGE
+        """Forget the last run, because another one begins."""
+        self.run = run
+        self.author = author
         if self.state != "off":
-            self.state, self.reason = "idle", Message("a new job has arrived")
-        self.round = self.rounds = self.earlier = self.samples = self.step = self.steps = 0
-        self.pace_s = self.company = 0.0
-        self.was_joint, self.features, self.awaited = False, None, ()
-        self.ends_at = self.last_round = 0
-        self.is_spent = self.has_begun = False
-        self.roster = ()
-        self.layout = self.layout_text = self.facts = self.meaning = ""
-        self.preparation, self.depends_on_preparation = 0, False
-        self.changes_in_version_3 = False
-        self.frozen, self.freezing = "", 0
-        self.model_bytes = self.held_out = self.data_since = 0
-        self.counted, self.not_shared = 0, {}
-        self.fingerprint = self.data_changed = ""
-        self.notes, self.merged, self.best, self.last = (), None, None, None
-        self.not_chosen = self.patience_off = self.first_weights = ""
-        self.warnings, self.alone_rounds = [], 0
-        self.figures, self.sums = {}, None
-        self.checkpoint_round, self.checkpoint_error = None, NO_MESSAGE
+            self.state = "idle"
+            self.reason = Message("a new job has arrived")
+        self.start = Start()
+        self.model = LoadedModel()
+        self.data = LoadedData()
+        self.position = Position()
+        self.results = Results()
+        self.health = Health()
+        self.ending = Ending()
+        self.checkpoint = Checkpoint()
+        self.sums = None
 
     def add(self, result: RoundResult) -> None:
         """A round has ended. The metrics of the last evaluation stay until the next one."""
         newest = {key: value for key, value in result.to_json().items() if value is not None}
         if result.reported:
-            newest["reported"] = {**self.figures.get("reported", {}), **result.reported}
-        self.figures |= newest
+            newest["reported"] = {**self.results.figures.get("reported", {}), **result.reported}
+        self.results.figures |= newest
         if result.accuracy_after is not None:
-            self.counted = result.seen.counted if result.seen is not None else 0
+            self.results.counted = result.seen.counted if result.seen is not None else 0
         if result.seen is not None:
             self.on_evaluated(result.seen, is_mixed=False)
-        self.round_at, round_s = time.time(), result.round_s or 0.0
-        self.pace_s += (round_s - self.pace_s) * (SMOOTHING if self.pace_s else 1.0)
+        self.round_at = time.time()
+        round_s = result.round_s or 0.0
+        self.results.pace_s += (round_s - self.results.pace_s) * (
+            SMOOTHING if self.results.pace_s else 1.0
+        )
 
     def on_evaluated(self, seen: Evaluated, *, is_mixed: bool = True) -> None:
         """The last model was evaluated. `is_mixed`: its figures also replace those after the last
         round's mixing."""
-        self.last = seen.last or None
+        self.results.last = seen.last or None
         if not seen.last:
             return
-        self.not_chosen = seen.not_chosen
+        self.results.not_chosen = seen.not_chosen
         if is_mixed:
-            self.figures |= {"accuracy_after": seen.accuracy, "test_loss": seen.test_loss}
-            self.counted = seen.counted
+            self.results.figures |= {"accuracy_after": seen.accuracy, "test_loss": seen.test_loss}
+            self.results.counted = seen.counted
             if seen.figures:
-                self.figures["reported"] = {**self.figures.get("reported", {}), **seen.figures}
+                self.results.figures["reported"] = {
+                    **self.results.figures.get("reported", {}),
+                    **seen.figures,
+                }
 
     @property
     def left_s(self) -> float | None:
         """The estimated time until the last round, None while this peer does not train."""
-        if self.state != "training" or not self.pace_s:
+        if self.state != "training" or not self.results.pace_s:
             return None
-        return (self.rounds - self.round) * self.pace_s
+        return (self.position.rounds - self.position.round) * self.results.pace_s
 
     def to_json(self) -> dict[str, Any]:
         """The figures as returned by the control API, where parts are numbered from 1."""
         return {
             "state": self.state,
             "reason": str(self.reason),
-            "round": self.round,
-            "rounds": self.rounds,
+            "round": self.position.round,
+            "rounds": self.position.rounds,
             "left_s": self.left_s,
-            "step": self.step,
-            "steps": self.steps,
-            "features": self.features and asdict(self.features),
-            "roster": {"begun": self.has_begun, "sites": [site.to_json() for site in self.roster]}
-            if self.roster
+            "step": self.position.step,
+            "steps": self.position.steps,
+            "features": self.start.features and asdict(self.start.features),
+            "roster": {
+                "begun": self.start.has_begun,
+                "sites": [site.to_json() for site in self.start.roster],
+            }
+            if self.start.roster
             else None,
-            "warnings": [str(warning) for warning in self.warnings],
-            "standing": self.standing,
-            "shortfall": str(self.shortfall),
-            "alone_rounds": self.alone_rounds,
-            "earlier_rounds": self.earlier,
-            "first_weights": self.first_weights,
+            "warnings": [str(warning) for warning in self.health.warnings],
+            "standing": self.health.standing,
+            "shortfall": str(self.health.shortfall),
+            "alone_rounds": self.health.alone_rounds,
+            "earlier_rounds": self.position.earlier,
+            "first_weights": self.start.first_weights,
             "part": None if self.part is None else self.part + 1,
-            "samples": self.samples,
-            "layout": self.layout,
-            "model": self.layout_text,
-            "preparation": self.preparation or None,
-            "data_notes": list(self.notes),
-            "data_since": self.data_since,
-            "data_changed": self.data_changed,
-            "merged": self.merged,
-            "last": self.last,
-            "best": self.best,
-            "not_chosen": self.not_chosen,
-            "patience_off": self.patience_off,
-            "not_shared": [str(why) for why in self.not_shared.values()],
+            "samples": self.data.samples,
+            "layout": self.model.layout,
+            "model": self.model.layout_text,
+            "preparation": self.data.preparation or None,
+            "data_notes": list(self.data.notes),
+            "data_since": self.data.since,
+            "data_changed": self.data.changed,
+            "merged": self.results.merged,
+            "last": self.results.last,
+            "best": self.results.best,
+            "not_chosen": self.results.not_chosen,
+            "patience_off": self.ending.patience_off,
+            "not_shared": [str(why) for why in self.results.not_shared.values()],
             "learner_pid": self.learner_pid,
-            "learner_problem": str(self.failing),
-            "checkpoint_round": self.checkpoint_round,
-            "checkpoint_error": str(self.checkpoint_error),
-            **{name: self.figures.get(name) for name in IN_STATUS},
+            "learner_problem": str(self.health.failing),
+            "checkpoint_round": self.checkpoint.round,
+            "checkpoint_error": str(self.checkpoint.error),
+            **{name: self.results.figures.get(name) for name in IN_STATUS},
         }

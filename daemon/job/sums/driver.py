@@ -34,7 +34,9 @@ class Driver:
     offered update."""
 
     def __init__(self, local: LocalPeer, *, run: str, rounds: int) -> None:
-        self._local, self._run, self._approved = local, run, local.approvals.current
+        self._local = local
+        self._run = run
+        self._approved = local.approvals.current
         self.agreement = Agreement(
             local.overlay.my_id,
             run=run,
@@ -54,7 +56,8 @@ class Driver:
         self._listeners: set[str] = set()  # the members that get this peer's
         self._expected = frozenset[str]()
         self._has_donors = False
-        self._step, self._moved_at = 0, trio.current_time()
+        self._step = 0
+        self._moved_at = trio.current_time()
         self._timer = trio.CancelScope()
 
     async def run(self) -> None:
@@ -75,33 +78,39 @@ class Driver:
 
     def handle(self, event: Event) -> None:
         """Give the agreement an event, and perform its effects."""
-        local, agreement, now = self._local, self.agreement, trio.current_time()
+        local = self._local
+        agreement = self.agreement
+        now = trio.current_time()
         if isinstance(event, (events.Offered, events.Summed, events.Holds)):
-            self.mask, self.given_up, self._is_summing = None, None, False
+            self.mask = None
+            self.given_up = None
+            self._is_summing = False
         for effect in agreement.handle(event, now):
             if isinstance(effect, Tell):
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
                 continue
             if isinstance(effect, Mask):
-                self.mask, self._is_summing = effect, True
+                self.mask = effect
+                self._is_summing = True
             else:
-                self.given_up, self._is_summing = effect, False
+                self.given_up = effect
+                self._is_summing = False
             local.touch_round()
         self._timer.deadline = agreement.wake_at
         # During a sum, the members that complete it first are ahead for a moment.
-        had_donors, self._has_donors = (
-            self._has_donors,
-            bool(not self._is_summing and agreement.donors),
-        )
+        had_donors = self._has_donors
+        self._has_donors = bool(not self._is_summing and agreement.donors)
         if self._has_donors and not had_donors:
             local.touch()
 
     def follow(self) -> None:
         """Tell the agreement what has changed at this peer, and in the others' states."""
-        local, state = self._local, self._local.progress.state
+        local = self._local
+        state = self._local.progress.state
         linked = {peer for peer in local.overlay.links if not local.trust.blocks(peer)}
-        before, self._listeners = self._listeners, set() if state == "starting" else linked
+        before = self._listeners
+        self._listeners = set() if state == "starting" else linked
         for peer in sorted(before - self._listeners):
             self.handle(events.Unlinked(peer))
         for peer in sorted(self._listeners - before):
@@ -175,7 +184,8 @@ class Driver:
         ]
 
     def _follow_states(self, linked: Collection[str]) -> None:
-        mine, expected = self._local.train_state(), set()
+        mine = self._local.train_state()
+        expected = set()
         for peer in sorted(linked):
             if (state := self._local.view.state(peer)) is None:
                 continue
@@ -201,8 +211,8 @@ class Driver:
 
     def _works(self) -> bool:
         progress = self._local.progress
-        if self.waits or progress.state != "training" or progress.step != self._step:
-            self._step = progress.step
+        if self.waits or progress.state != "training" or progress.position.step != self._step:
+            self._step = progress.position.step
             self.on_moved()
         return trio.current_time() - self._moved_at < STUCK_S
 

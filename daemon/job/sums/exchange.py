@@ -63,7 +63,9 @@ class SumExchange:
     lead = 0  # a member that is a round ahead has another model
 
     def __init__(self, setup: Setup) -> None:
-        self._setup, self._local, self._job = setup, setup.local, setup.job
+        self._setup = setup
+        self._local = setup.local
+        self._job = setup.job
         self._driver = Driver(setup.local, run=setup.run, rounds=setup.job.training.rounds)
         self._facts = Facts(setup.local, setup.run)
         self._served = Served()
@@ -90,9 +92,9 @@ class SumExchange:
     async def take_up_model(self) -> None:
         """Tell the others which joint model the learner has."""
         self.on_model_replaced()
-        self._driver.handle(events.Holds(await self._describe(self._local.progress.round)))
+        self._driver.handle(events.Holds(await self._describe(self._local.progress.position.round)))
         self._has_model = True
-        self._driver.has_rounds = self._local.progress.round < self._job.training.rounds
+        self._driver.has_rounds = self._local.progress.position.round < self._job.training.rounds
         self._driver.follow()
 
     def on_model_replaced(self) -> None:
@@ -108,7 +110,7 @@ class SumExchange:
         """A share, a slice or the joint model. Raises FetchFailed."""
         if want.stream.partition(" ")[0] in (SHARE, SLICE):
             return await self._served.find(peer, want)
-        return await self._models.find(peer, want, completed=self._local.progress.round)
+        return await self._models.find(peer, want, completed=self._local.progress.position.round)
 
     def on_note(self, peer: str, note: Note) -> None:
         """A member's note for the agreement."""
@@ -145,7 +147,9 @@ class SumExchange:
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
         """Add this peer's update to the sum of a group, or discard it."""
-        driver, number, began = self._driver, trained.round, trio.current_time()
+        driver = self._driver
+        number = trained.round
+        began = trio.current_time()
         offered, _ = await self._call(commands.OfferSum(number), commands.SumOffered)
         incoming = Incoming(
             self._local,
@@ -177,7 +181,8 @@ class SumExchange:
     async def finish_run(self) -> bool:
         """Take part no longer, and stay until the slower members have completed the last sum: the
         daemon may end with the run."""
-        driver, last = self._driver, self._last
+        driver = self._driver
+        last = self._last
         driver.has_rounds = False
         driver.follow()
         while last is not None and driver.still_summing(last):
@@ -191,7 +196,7 @@ class SumExchange:
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
-        joint = Joint(number - 1, local.progress.earlier, offered.digest)
+        joint = Joint(number - 1, local.progress.position.earlier, offered.digest)
         self._facts.sums.repeats = offered.repeats
         self._driver.follow()
         self._driver.handle(events.Offered(joint, ready, bool(offered.repeats)))
@@ -199,7 +204,8 @@ class SumExchange:
     async def _sum(self, trained: Trained, incoming: Incoming, *, repeats: bool) -> str:
         """Agree on a group, and go on until the learner has the sum or the agreement has given up.
         Returns the problem that this peer has found, or ''."""
-        driver, number = self._driver, trained.round
+        driver = self._driver
+        number = trained.round
         await self._wait(lambda: driver.mask is not None or trained.is_run_over())
         if driver.mask is None and driver.given_up is None:
             driver.withdraw()
@@ -252,11 +258,14 @@ class SumExchange:
         self, trained: Trained, incoming: Incoming, mix: Mixer, *, began: float
     ) -> Averaged:
         """Make the sum the next joint model. `began`: the end of the local training."""
-        driver, me, mask = self._driver, self._local.overlay.my_id, self._driver.mask
+        driver = self._driver
+        me = self._local.overlay.my_id
+        mask = self._driver.mask
         assert mask is not None
         total = sum(ready.weight for ready in mask.members.values())
         weights = {peer: ready.weight / total for peer, ready in mask.members.items()}
-        own_weight, others = weights.pop(me), tuple(weights)
+        own_weight = weights.pop(me)
+        others = tuple(weights)
         gathered = Gathered(
             weights=weights,
             own_weight=own_weight,
@@ -286,7 +295,8 @@ class SumExchange:
             self._facts.on_discarded(trained.round, given_up, problem)
         averaged = await mix(Gathered(), counts=False)
         if problem:
-            delay_s, self._delay_s = self._delay_s, max(FIRST_DELAY_S, 2 * self._delay_s)
+            delay_s = self._delay_s
+            self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
             with self._facts.waiting(), trio.move_on_after(min(delay_s, MOST_DELAY_S)):
                 while delay_s and not (self._local.pause or self.leaders()):
                     self._facts.show(Waiting({}, f"the last sums have failed: {problem}"))
@@ -299,7 +309,8 @@ class SumExchange:
         self, is_done: Callable[[], bool], waiting: Callable[[], Waiting] | None = None
     ) -> bool:
         """Wait for other members. Returns False if the agreement has given the update up."""
-        driver, shown_at = self._driver, trio.current_time() + SHOWN_S
+        driver = self._driver
+        shown_at = trio.current_time() + SHOWN_S
         driver.waits = True
         try:
             while driver.given_up is None and not is_done():
@@ -321,11 +332,12 @@ class SumExchange:
 
     async def _describe(self, completed: int) -> Joint:
         described, _ = await self._call(commands.DescribeJoint(), commands.JointDescribed)
-        return Joint(completed, self._local.progress.earlier, described.digest)
+        return Joint(completed, self._local.progress.position.earlier, described.digest)
 
     def _new_outbox(self) -> Outbox:
         """One that never gets a round's message, and so serves only the joint model."""
-        ready, take_model = self._setup.ready, self._setup.take_model
+        ready = self._setup.ready
+        take_model = self._setup.take_model
         return Outbox(
             layout=ready.layout, samples=ready.samples, take_model=take_model, rounds=lambda: 1
         )

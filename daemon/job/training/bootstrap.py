@@ -70,7 +70,10 @@ class Bootstrapper:
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
         self._goes_first = goes_first
-        self._local, self._learner, self._run, self._ready = local, learner, run, ready
+        self._local = local
+        self._learner = learner
+        self._run = run
+        self._ready = ready
         self._tensors = tensors
         self._liars = job.robust.liars if job.robust.active else 0
         self._rounds, self._parts = job.training.rounds, model_parts(job)
@@ -97,9 +100,11 @@ class Bootstrapper:
         neighbours. Of two peers that begin at the same time, the one that does not go first has to
         change. A peer without a trained model first takes over its neighbours' preparation of the
         data, and raises LearnerFailed (anew) to load them again."""
-        view, liars = self._local.view, self._liars
+        view = self._local.view
+        liars = self._liars
         if not mine.trained and not self._names_preparation:
-            states, store = self._local.view.states().values(), self._local.store
+            states = self._local.view.states().values()
+            store = self._local.store
             if version := preparation.of_neighbours(mine, states, liars=liars):
                 await store.in_thread(preparation.change, store, self._run, version)
         if mine.round == 0 and (other := of_other_layout(view, mine, self._goes_first, liars)):
@@ -110,7 +115,7 @@ class Bootstrapper:
         """How this peer's model differs from a neighbour's, for the user."""
         where = f"at {self._local.name_of(peer)}"
         if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
-            mine = self._local.progress.preparation
+            mine = self._local.progress.data.preparation
             return preparation.difference(self._local.name_of(peer), version, mine)
         try:
             with trio.fail_after(STATES_S):
@@ -131,7 +136,8 @@ class Bootstrapper:
     def round_of_less_trained(self, mine: TrainState) -> int | None:
         """The neighbours' round if they have started this run, but their models were trained for
         fewer rounds than this peer's own from an earlier run. The peer then keeps its model."""
-        view, others = self._local.view, self._donors(1)
+        view = self._local.view
+        others = self._donors(1)
         if mine.round or len(others) <= self._liars:
             return None
         round = view.progress(self._run, liars=self._liars)
@@ -173,10 +179,11 @@ class Bootstrapper:
     def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
         """Continue at the round of these neighbours, and return it. The models that they sent are
         of round `at_least`, and they may have continued since."""
-        view, progress = self._local.view, self._local.progress
+        view = self._local.view
+        progress = self._local.progress
         rounds = sorted((view.round_of(peer) for peer in leaders), reverse=True)
-        progress.round = max(at_least, rounds[self._liars])
-        return progress.round
+        progress.position.round = max(at_least, rounds[self._liars])
+        return progress.position.round
 
     async def start_from(self, donors: Sequence[str]) -> int | None:
         """Start from the average of the donors' models. Returns the round to continue at, None if
@@ -194,12 +201,12 @@ class Bootstrapper:
         if self._ready.keeps_sum:
             self._local.overlay.describe_me()
         if self._is_joint:
-            round = self._local.progress.round = command.round
+            round = self._local.progress.position.round = command.round
         else:
             round = self.take_up_round(donors, at_least=command.round)
         results = {"accuracy": reply.accuracy, "test_loss": reply.test_loss}
         progress = self._local.progress
-        progress.earlier = command.earlier
+        progress.position.earlier = command.earlier
         await evaluate_last(self._local, self._learner)
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)
@@ -227,7 +234,7 @@ class Bootstrapper:
             return None
         # Ignore the `liars` highest rounds, which may be false.
         newest = sorted((d.round for d in models.values()), reverse=True)[self._liars]
-        if self._is_joint and newest < self._local.progress.round:
+        if self._is_joint and newest < self._local.progress.position.round:
             return None  # the donor has gone back to a checkpoint since it told its round
         view = self._local.view
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())

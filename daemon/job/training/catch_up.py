@@ -37,9 +37,13 @@ class CatchUp:
         bootstrapper: Bootstrapper,
         first: FirstWeights,
     ) -> None:
-        self._local, self._job = setup.local, setup.job
-        self._exchange, self._counter, self._bootstrapper = exchange, counter, bootstrapper
-        self._first, self._continues = first, setup.ready.continues
+        self._local = setup.local
+        self._job = setup.job
+        self._exchange = exchange
+        self._counter = counter
+        self._bootstrapper = bootstrapper
+        self._first = first
+        self._continues = setup.ready.continues
         self._retry_at = 0.0
 
     async def start(self, mine: TrainState) -> None:
@@ -76,7 +80,7 @@ class CatchUp:
 
     def goes_back(self, leaders: tuple[str, ...]) -> bool:
         """Whether the `leaders` are at an earlier round, so that the run has to begin anew."""
-        return max(map(self._local.view.round_of, leaders)) < self._local.progress.round
+        return max(map(self._local.view.round_of, leaders)) < self._local.progress.position.round
 
     async def follow(self, leaders: tuple[str, ...]) -> bool:
         """Continue at the round of the `leaders`, with this peer's model or from theirs. Returns
@@ -85,7 +89,7 @@ class CatchUp:
         if self._keeps_model(leaders):
             self._rejoin(leaders)
             return True
-        local.report("train.behind", {"round": local.progress.round})
+        local.report("train.behind", {"round": local.progress.position.round})
         if (round := await self._bootstrapper.start_from(leaders)) is None:
             self._retry_at = trio.current_time() + RETRY_S
             local.enter("training")
@@ -99,14 +103,16 @@ class CatchUp:
         states = [self._local.view.state(peer) for peer in leaders]
         return (
             self._job.exchanges_over_rounds
-            and self._local.progress.was_joint
+            and self._local.progress.position.was_joint
             and any(state is not None and state.state in ACTIVE_STATES for state in states)
         )
 
     def _rejoin(self, leaders: tuple[str, ...]) -> None:
         """Jump to the round of the `leaders` with this peer's own model."""
-        before = self._local.progress.round
+        before = self._local.progress.position.round
         self._counter.end_round(self._bootstrapper.take_up_round(leaders), counts=True)
-        self._exchange.on_rounds_skipped(self._local.progress.round - before)
-        self._local.report("train.rejoined", {"round": self._local.progress.round, "from": before})
+        self._exchange.on_rounds_skipped(self._local.progress.position.round - before)
+        self._local.report(
+            "train.rejoined", {"round": self._local.progress.position.round, "from": before}
+        )
         self._local.send_state()

@@ -49,8 +49,11 @@ class Configuration:
     def __init__(
         self, local: LocalPeer, board: JobBoard, config: Config, attachments: Attachments
     ) -> None:
-        self._local, self._board, self._config = local, board, config
-        self._store, self._attachments = local.store, attachments
+        self._local = local
+        self._board = board
+        self._config = config
+        self._store = local.store
+        self._attachments = attachments
         self._site: str | None = None  # what the last learner was told
 
     def folder(self, posted: PostedJob) -> Path:
@@ -68,7 +71,8 @@ class Configuration:
 
     def _site_in(self, job: Job) -> str:
         """This peer's site, if the model has an intercept or a baseline hazard for it."""
-        me, sites = self._local.overlay.my_id, self._local.sites
+        me = self._local.overlay.my_id
+        sites = self._local.sites
         named = job.model.site_intercepts or (job.study.sites if job.data.task.has_events else ())
         return next((one for one in named if me in sites.members_of(one)), "")
 
@@ -89,8 +93,8 @@ class Configuration:
             )
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
-        self._local.progress.freezing = await freezing.choose(self._local, posted, runs)
-        job = job.prepared_by(preparation).frozen_by(self._local.progress.freezing)
+        self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
+        job = job.prepared_by(preparation).frozen_by(self._local.progress.model.freezing)
         if config.data.source:
             # This peer's own data set is not partitioned.
             job = dataclasses.replace(
@@ -186,16 +190,20 @@ class Configuration:
     ) -> Start:
         """Take over the learner's reply (`ready`, `tensors`), and read what is stored about the
         run. Raises LearnerFailed."""
-        local, progress = self._local, self._local.progress
+        local = self._local
+        progress = self._local.progress
         ready = await self._prepared(ready, choice)
         if ready.device and not ready.device_warning:
             local.remember({"device": ready.device})
         local.enter("starting")  # leave the state "no script"
-        progress.facts, progress.frozen = await self._facts(posted.run, ready), ready.frozen
-        progress.meaning = ready.meaning
-        if ready.notes and ready.notes != progress.notes:
+        progress.data.facts, progress.model.frozen = (
+            await self._facts(posted.run, ready),
+            ready.frozen,
+        )
+        progress.data.meaning = ready.meaning
+        if ready.notes and ready.notes != progress.data.notes:
             local.report("data.notes", {"run": posted.run, "notes": list(ready.notes)})
-        progress.notes = ready.notes
+        progress.data.notes = ready.notes
         has_changed = await self._note_data(posted.run, ready)
         await self._note_start(ready)
         history = await self._history(posted.run) if ready.round else []
@@ -220,22 +228,27 @@ class Configuration:
         LearnerFailed."""
         notes = await self._store.in_thread(choice.confirm, ready)
         progress = self._local.progress
-        progress.preparation = choice.version
-        progress.depends_on_preparation = ready.depends_on_preparation
-        progress.changes_in_version_3 = ready.changes_in_version_3
+        progress.data.preparation = choice.version
+        progress.data.depends_on_preparation = ready.depends_on_preparation
+        progress.data.changes_in_version_3 = ready.changes_in_version_3
         return dataclasses.replace(ready, notes=(*ready.notes, *notes))
 
     async def _note_data(self, run: str, ready: Configured) -> bool:
         """Show what the learner says of this peer's data, and report a change once. Returns whether
         that was now."""
-        local, progress = self._local, self._local.progress
-        progress.fingerprint, progress.held_out = ready.fingerprint, ready.test_groups
-        progress.data_since, progress.data_changed = ready.data_since, ready.data_changed
+        local = self._local
+        progress = self._local.progress
+        progress.data.fingerprint = ready.fingerprint
+        progress.data.held_out = ready.test_groups
+        progress.data.since = ready.data_since
+        progress.data.changed = ready.data_changed
         change = f"{run} {ready.data_since} {ready.fingerprint}"
         if not ready.data_changed or await self._store.in_thread(self._store.get, CHANGE) == change:
             return False
-        progress.figures = {k: v for k, v in progress.figures.items() if k not in OF_HELD_OUT}
-        progress.worse = NO_MESSAGE
+        progress.results.figures = {
+            k: v for k, v in progress.results.figures.items() if k not in OF_HELD_OUT
+        }
+        progress.health.worse = NO_MESSAGE
         about = {"run": run, "round": ready.data_since, "message": ready.data_changed}
         local.report("data.changed", about)
         local.remember({CHANGE: change})

@@ -31,19 +31,24 @@ class Ending:
         monitors: Monitors,
         work: Work,
     ) -> None:
-        self._local, self._job, self._exchange = setup.local, setup.job, exchange
-        self._counter, self._monitors, self._work = counter, monitors, work
+        self._local = setup.local
+        self._job = setup.job
+        self._exchange = exchange
+        self._counter = counter
+        self._monitors = monitors
+        self._work = work
 
     def is_due(self) -> bool:
         """Whether training ends."""
-        done = self._local.progress.round + self._counter.repeats
+        done = self._local.progress.position.round + self._counter.repeats
         is_over = done >= self._job.training.rounds or self._monitors.stop
         return is_over or self.is_agreed or self._lacks_updates
 
     @property
     def reason(self) -> str:
         """Why the run ends before its last round, '' if it does not or has converged."""
-        job, done = self._job, self._local.progress.round
+        job = self._job
+        done = self._local.progress.position.round
         if self._have_scripts_ended:
             return f"all training scripts have ended, after {done} rounds"
         if self.is_early:
@@ -62,8 +67,10 @@ class Ending:
         """Whether no peer's model has got better for long (`monitors.early_end`). In async jobs
         peers are in different rounds, so each ends at once."""
         progress = self._local.progress
-        is_last = progress.round >= progress.last_round or not self._exchange.lockstep
-        return is_last and progress.last_round > 0
+        is_last = (
+            progress.position.round >= progress.ending.last_round or not self._exchange.lockstep
+        )
+        return is_last and progress.ending.last_round > 0
 
     @property
     def _have_scripts_ended(self) -> bool:

@@ -29,12 +29,14 @@ MEMORY = Remedy(
 
 
 class Failures:
-    """The successive failures of one job's learners. Sets `Progress.failing`."""
+    """The successive failures of one job's learners. Sets `Progress.health.failing`."""
 
     def __init__(self, local: LocalPeer, log_file: Path) -> None:
         """`log_file` has the learner's output."""
-        self._local, self._log_file = local, log_file
-        self._run, self._count = "", 0
+        self._local = local
+        self._log_file = log_file
+        self._run = ""
+        self._count = 0
         self._last: deque[tuple[float, int]] = deque(maxlen=REPEATS)  # seconds lived, and round
 
     @property
@@ -48,7 +50,7 @@ class Failures:
         if run != self._run:
             self.forget()
         self._run, self._count = run, self._count + 1
-        self._last.append((lived_s, progress.round))
+        self._last.append((lived_s, progress.position.round))
         if self._count < REPEATS:
             return
         verb = "died" if isinstance(error, LearnerDied) else "failed"
@@ -61,7 +63,7 @@ class Failures:
             message = message.with_remedies(MEMORY)
         if not message.remedies:
             message = message.with_remedies(f"look for the cause in {self._log_file}")
-        progress.failing = message
+        progress.health.failing = message
 
     async def await_recovery(self) -> None:
         """Runs beside a learner, and forgets the failures once it has recovered."""
@@ -70,7 +72,7 @@ class Failures:
         progress, (lives_s, rounds) = self._local.progress, zip(*self._last, strict=True)
         await trio.sleep(min(2 * max(lives_s), LONGEST_PROOF_S))
         while not progress.is_ready or (  # noqa: ASYNC110 (the end of a round wakes no task)
-            progress.state in WORKING and progress.round <= max(rounds)
+            progress.state in WORKING and progress.position.round <= max(rounds)
         ):
             await trio.sleep(LOOK_S)
         self.forget()
@@ -78,5 +80,5 @@ class Failures:
     def forget(self) -> None:
         """The failures are over, or another problem is shown in their place."""
         self._count = 0
-        self._local.progress.failing = NO_MESSAGE
+        self._local.progress.health.failing = NO_MESSAGE
         self._last.clear()

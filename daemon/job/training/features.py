@@ -38,14 +38,16 @@ NAMED = 3  # members in a sentence
 async def follow(local: LocalPeer, working: Working) -> None:
     """Show how far the learner is with the features, and wait while training is paused."""
     features = Features(working.done, working.steps, working.left_s)
-    is_first = local.progress.features is None
-    local.progress.features = features if working.done < working.steps else None
+    is_first = local.progress.start.features is None
+    local.progress.start.features = features if working.done < working.steps else None
     if is_first:
         local.touch()  # another job may have its turn by now
     while pause := local.pause:
         local.enter("paused", pause)
         await local.changed()
-    local.enter("starting", f"computing features: {features}" if local.progress.features else "")
+    local.enter(
+        "starting", f"computing features: {features}" if local.progress.start.features else ""
+    )
 
 
 async def tidy(config: Config, current: Callable[[], Job | None]) -> None:
@@ -70,24 +72,26 @@ class FirstRound:
     def __init__(self, local: LocalPeer, run: str, job: Job) -> None:
         self._local, self._run, self._has_roster = local, run, bool(job.study.sites)
         self._liars = job.robust.liars if job.robust.active else 0
-        self._began, self._preparing_until = trio.current_time(), math.inf
+        self._began = trio.current_time()
+        self._preparing_until = math.inf
         self._fetching_until = math.inf if job.trains_script else -math.inf
         self.until = math.inf
 
     def sites(self) -> str:
         """For which sites of a roster it waits (`daemon.job.posting.readiness`), or ''."""
         progress = self._local.progress
-        if not self._has_roster or progress.has_begun:
+        if not self._has_roster or progress.start.has_begun:
             return ""
-        return f"the study waits for {in_words(missing(progress.roster)) or 'its sites'}"
+        return f"the study waits for {in_words(missing(progress.start.roster)) or 'its sites'}"
 
     def waits(self) -> str:
         """For whom it waits, '' if it does not."""
         return self._waits_for_records() or self._waits_for_weights()
 
     def _waits_for_weights(self) -> str:
-        local, now = self._local, trio.current_time()
-        if local.progress.round or not any(
+        local = self._local
+        now = trio.current_time()
+        if local.progress.position.round or not any(
             (state.run, state.state) == (self._run, "bootstrapping") and peer in local.overlay.links
             for peer, state in local.view.states().items()
         ):
@@ -96,16 +100,17 @@ class FirstRound:
         return "a neighbour is fetching the first weights" if now < self.until else ""
 
     def _waits_for_records(self) -> str:
-        local, now = self._local, trio.current_time()
-        local.progress.awaited = ()
-        if local.progress.round or not local.preparing or self._have_others_begun():
+        local = self._local
+        now = trio.current_time()
+        local.progress.start.awaited = ()
+        if local.progress.position.round or not local.preparing or self._have_others_begun():
             return ""
         if len(local.preparing) <= self._liars and self._preparing_until == math.inf:
             self._preparing_until = now + max(LAST_ONES_S, now - self._began)
         self.until = self._preparing_until
         if now >= self.until:
             return ""
-        names = local.progress.awaited = tuple(sorted(map(local.name_of, local.preparing)))
+        names = local.progress.start.awaited = tuple(sorted(map(local.name_of, local.preparing)))
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
         return f"the records of {', '.join(names[:NAMED])}{more} are not prepared yet"
 

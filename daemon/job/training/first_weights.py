@@ -51,10 +51,14 @@ class FirstWeights:
         self, local: LocalPeer, learner: Learner, *, run: str, job: Job, founder: str | None
     ) -> None:
         """`founder` is the job's author, None in a network without certificates."""
-        self._local, self._learner, self._run, self._job = local, learner, run, job
-        self._founder, self._me = founder, local.overlay.my_id
+        self._local = local
+        self._learner = learner
+        self._run = run
+        self._job = job
+        self._founder = founder
+        self._me = local.overlay.my_id
         stored = json.loads(local.store.get(STORED, "{}")) if job.trains_script else {}
-        local.progress.first_weights = stored["text"] if stored.get("run") == run else ""
+        local.progress.start.first_weights = stored["text"] if stored.get("run") == run else ""
 
     def goes_first(self, peer: str) -> bool:
         """Whether a neighbour's model counts rather than this peer's, if both begin together."""
@@ -66,7 +70,8 @@ class FirstWeights:
     async def choose(self, start_from: StartFrom, *, is_joint: bool = False) -> None:
         """Take a neighbour's weights by `start_from`, or wait until this peer's own count.
         `is_joint` as in `Exchange`."""
-        local, began = self._local, trio.current_time()
+        local = self._local
+        began = trio.current_time()
         local.send_state()  # it has a layout now, by which the others know that a script is here
         while not (self._job.robust.active and self._job.robust.liars):
             begun = local.view.donors(local.train_state(), 0, trained=False)
@@ -102,7 +107,7 @@ class FirstWeights:
                 await self._learner.call(told, ScriptTold)
 
     def _show(self, text: str) -> None:
-        self._local.progress.first_weights = text
+        self._local.progress.start.first_weights = text
         self._local.remember({STORED: json.dumps({"run": self._run, "text": text})})
 
     def _as_giver(self, donor: str) -> str:
@@ -118,7 +123,8 @@ class FirstWeights:
 
     def _awaited(self, waited_s: float) -> str | None:
         """For whose weights this peer waits, as the reason of its state; None if its own count."""
-        overlay, mine = self._local.overlay, self._local.train_state()
+        overlay = self._local.overlay
+        mine = self._local.train_state()
         states = {p: s for p, s in self._local.view.states().items() if s.run == self._run}
         ready = {peer for peer, state in states.items() if state.layout and mine.fits(state)}
         if any(states[peer].state == "bootstrapping" for peer in ready):
@@ -147,7 +153,9 @@ class FirstWeights:
     ) -> str:
         """Why this peer waits for the founder's script, '' if it does not. `ready`: the neighbours
         with a script like this peer's."""
-        local, overlay, founder = self._local, self._local.overlay, self._founder
+        local = self._local
+        overlay = self._local.overlay
+        founder = self._founder
         trains = {
             member.record.peer_id
             for member in overlay.members.members()

@@ -26,7 +26,8 @@ from learner.metadata.checkpoint_facts import FREEZING, NoCheckpoint, read_meani
 async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) -> int:
     """The version, or 0 if it makes no difference to the job. `runs`: those that it may go on with,
     the last saved first."""
-    job, model = posted.job, posted.job.model
+    job = posted.job
+    model = posted.job.model
     if not job.depends_on_freezing or model.freezing:
         return model.freezing
     trained = [saved for saved in runs if saved.facts and saved.facts.trained]
@@ -55,7 +56,7 @@ def refusal(local: LocalPeer, model: Model) -> str:
     is_random = (has_body or model.name.startswith("torchvision:")) and not model.base
     overlay = local.overlay
     has_older = any(overlay.version_of(peer) < FREEZING_SINCE for peer in overlay.links)
-    may_go_on = has_older or AS_RELEASED in (model.freezing, local.progress.freezing)
+    may_go_on = has_older or AS_RELEASED in (model.freezing, local.progress.model.freezing)
     return model.random_body() if is_random and model.freezes and not may_go_on else ""
 
 

@@ -31,9 +31,13 @@ class JointModel:
         first: FirstWeights,
     ) -> None:
         """`start_from` as in `Bootstrapper`."""
-        self._local, self._job, self._continues = setup.local, setup.job, setup.ready.continues
-        self._exchange, self._counter = exchange, counter
-        self._start_from, self._first = start_from, first
+        self._local = setup.local
+        self._job = setup.job
+        self._continues = setup.ready.continues
+        self._exchange = exchange
+        self._counter = counter
+        self._start_from = start_from
+        self._first = first
         self._taken = "", -1  # the last donor, and the round of its model
 
     async def start(self, mine: TrainState) -> None:
@@ -68,9 +72,10 @@ class JointModel:
     async def follow(self, leaders: tuple[str, ...]) -> bool:
         """Take the model of one of the `leaders`. Returns True also if it did not arrive: there may
         be other leaders, and an update of an outdated model is of no use."""
-        local, donor = self._local, self._in_turn(leaders)[0]
-        is_first = not local.progress.round
-        local.report("train.behind", {"round": local.progress.round})
+        local = self._local
+        donor = self._in_turn(leaders)[0]
+        is_first = not local.progress.position.round
+        local.report("train.behind", {"round": local.progress.position.round})
         if (round := await self._take([donor])) is None:
             self._exchange.on_not_given(donor)
             return True
@@ -78,7 +83,7 @@ class JointModel:
         if self._taken == (donor, round) and donor in self.leaders():
             self._exchange.on_not_given(donor)
         self._taken = donor, round
-        if is_first and (round or local.progress.earlier):
+        if is_first and (round or local.progress.position.earlier):
             await self._first.on_joined([donor], round)
         elif is_first:
             await self._first.on_replaced(f"those of {local.name_of(donor)}")
@@ -86,7 +91,8 @@ class JointModel:
 
     async def _take(self, donors: Sequence[str]) -> int | None:
         """Take the model of the only donor. Returns its round, None if this peer keeps its own."""
-        local, progress = self._local, self._local.progress
+        local = self._local
+        progress = self._local.progress
         before = progress.state, progress.reason, progress.told
         if (round := await self._start_from(donors)) is None:
             local.enter(*before)  # the others would wait for a peer that is bootstrapping

@@ -103,11 +103,22 @@ class Loop:
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
-        local, learner, job, ready = setup.local, setup.learner, setup.job, start.ready
-        self._local, self._learner, self._nursery = local, learner, setup.nursery
-        self._run, self._job, self._ready = setup.run, job, ready
-        self._exchange, self._merging, self._checkpoints = exchange, merging, checkpoints
-        self._ledger, self._round_lock, self._await_script = ledger, round_lock, start.await_script
+        local = setup.local
+        learner = setup.learner
+        job = setup.job
+        ready = start.ready
+        self._local = local
+        self._learner = learner
+        self._nursery = setup.nursery
+        self._run = setup.run
+        self._job = job
+        self._ready = ready
+        self._exchange = exchange
+        self._merging = merging
+        self._checkpoints = checkpoints
+        self._ledger = ledger
+        self._round_lock = round_lock
+        self._await_script = start.await_script
         self._links_until = trio.current_time() + FIRST_LINK_S if start.was_joint else -math.inf
         history = start.history
         self._last = history[-1] if history else RoundResult()
@@ -159,9 +170,9 @@ class Loop:
                     continue
             if self._has_no_next_sum:
                 continue
-            before = progress.round
+            before = progress.position.round
             if (result := await self._round(before + 1)) is not None:
-                completed = progress.round if progress.round > before else None
+                completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
                 await self._checkpoints.end_round(completed)
         self._ledger.release()
@@ -184,14 +195,18 @@ class Loop:
         """Wait while training is paused, members prepare for the first round, fewer than
         `min_peers` peers are present, an external topology has no graph for them, or this peer is
         in no group; then enter the state `training`."""
-        local, wanted, graph = self._local, self._job.peers_needed, self._local.overlay.graph
+        local = self._local
+        wanted = self._job.peers_needed
+        graph = self._local.overlay.graph
         is_evaluated = (
-            not local.progress.round + local.progress.earlier
+            not local.progress.position.round + local.progress.position.earlier
         )  # not a model before training
         while True:
             unsure = await self._ledger.unsure()  # first, because changes meanwhile would be missed
-            present, problem = local.trainers(), graph.topology.problem
-            ready, sites = local.ready_trainers() if wanted > 1 else 1, self._first_round.sites()
+            present = local.trainers()
+            problem = graph.topology.problem
+            ready = local.ready_trainers() if wanted > 1 else 1
+            sites = self._first_round.sites()
             if not is_evaluated and (local.pause or sites or ready < wanted):
                 await evaluate_last(local, self._learner)
                 is_evaluated = True
@@ -245,7 +260,7 @@ class Loop:
         training script may have unfrozen layers that the others do not train."""
         local = self._local
         await self._warn_of_preparation()
-        if local.progress.round == 0:
+        if local.progress.position.round == 0:
             async with self._layout_errors():
                 await self._bootstrapper.check_layout(local.train_state())
         elif self._job.trains_script and self._counter.repeats >= MISSED_ROUNDS:
@@ -255,7 +270,8 @@ class Loop:
 
     async def _warn_of_preparation(self) -> None:
         """Warn while a neighbour prepares its data with another version of the preparation."""
-        local, mine = self._local, self._local.train_state()
+        local = self._local
+        mine = self._local.train_state()
         others = local.view.prepare_otherwise(mine) if mine.trained else {}
         if (peer := next(iter(others), None)) is None:
             self._monitors.end_warning(PREPARATION)
@@ -289,7 +305,7 @@ class Loop:
                 raise
             wait = self._await_script
             attached, _ = await self._learner.call(AwaitScript(), ScriptAttached, between=wait)
-            self._local.progress.samples = attached.samples
+            self._local.progress.data.samples = attached.samples
             self._local.touch()
             self._ledger.replan()  # another script may be private in another way
             await self._exchange.take_up_model()
@@ -298,22 +314,25 @@ class Loop:
 
     def _record(self, result: RoundResult) -> None:
         """Show, report and store a result."""
-        local, row, self._last = self._local, result.to_json(), result
+        local = self._local
+        row = result.to_json()
+        self._last = result
         local.progress.add(result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
         # A loss reveals something about the records. That of a time to an event rests on the few
         # events of a round, which are not counted.
         if not self._job.privacy.active and not self._job.data.task.has_events:
-            last = local.progress.last or {}  # only its evaluations tell a script's records
-            held_out = local.progress.held_out or last.get("groups", 0)
+            last = local.progress.results.last or {}  # only its evaluations tell a script's records
+            held_out = local.progress.data.held_out or last.get("groups", 0)
             local.share_metrics(held_out, self._records_of_round(result))
         local.events.add("train.round", {"round": result.round, **row})
         local.rounds.add(self._run, result.round, row)
 
     def _records_of_round(self, result: RoundResult) -> int:
         """How many different records a round trains on; 0 if a script does not say."""
-        training, samples = self._job.training, self._local.progress.samples
+        training = self._job.training
+        samples = self._local.progress.data.samples
         if self._job.trains_script:
             return samples if samples > 1 else 0
         if training.local_epochs:
@@ -325,8 +344,9 @@ class Loop:
 
     def _why_already_finished(self) -> str:
         """Why a new job has no rounds left to train, '' if it has some."""
-        earlier, rounds = self._ready.continues, self._job.training.rounds
-        if not earlier or self._local.progress.round < rounds:
+        earlier = self._ready.continues
+        rounds = self._job.training.rounds
+        if not earlier or self._local.progress.position.round < rounds:
             return ""
         return (
             f"run {earlier} has trained the {rounds} rounds of this job already; to continue,"
@@ -335,7 +355,9 @@ class Loop:
 
     async def _end(self, reason: str) -> None:
         """After the last round: complete the open exchanges, finish, merge, save, and report."""
-        job, progress, is_joint = self._job, self._local.progress, self._exchange.is_joint
+        job = self._job
+        progress = self._local.progress
+        is_joint = self._exchange.is_joint
         while is_joint and (leaders := self._catch_up.leaders()):
             await self._catch_up.follow(leaders)
         reason = self._ending.reason or reason
@@ -358,7 +380,7 @@ class Loop:
         final, _ = await self._learner.call(HashModel(), ModelHashed)
         self._local.contribution.on_end(final.sha256)
         if job.trains_script:
-            done = reason or f"{progress.round} of {job.training.rounds} rounds are done"
+            done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
             await self._learner.call(TellScript("finish", done), ScriptTold)
         self._report_end(reason)
 
@@ -385,12 +407,14 @@ class Loop:
 
     def _report_end(self, reason: str) -> None:
         """Report that the job is finished, and whether this peer was alone at the end."""
-        local, monitors, number = self._local, self._monitors, self._local.progress.round
+        local = self._local
+        monitors = self._monitors
+        number = self._local.progress.position.round
         if monitors.is_alone or self._counter.repeats:
             why = monitors.alone_warning or Message(
                 "the other peers were away at the end", page="the other sites were away at the end"
             )
-            local.progress.may_resume = self._may_resume
+            local.progress.ending.may_resume = self._may_resume
             local.enter("finished alone", why)
             data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
             local.report("train.finished_alone", data)
@@ -402,7 +426,7 @@ class Loop:
     def _may_resume(self) -> bool:
         """A training script has ended, so it does not go on."""
         is_over = self._monitors.stop or self._ending.is_early or self._job.trains_script
-        return not is_over and self._local.progress.round < self._job.training.rounds
+        return not is_over and self._local.progress.position.round < self._job.training.rounds
 
     async def _until_others_return(self) -> None:
         """After a job that this peer finished alone, wait until it can go on with others."""

@@ -83,9 +83,16 @@ class Run:
         start: Start,
         notices: Notices,
     ) -> None:
-        run, job, ready = start.posted.run, start.posted.job, start.ready
-        self._local, self._job, self._learner, self._nursery = local, job, learner, nursery
-        self._ready, self._folder, self._tensors = ready, start.folder, start.tensors
+        run = start.posted.run
+        job = start.posted.job
+        ready = start.ready
+        self._local = local
+        self._job = job
+        self._learner = learner
+        self._nursery = nursery
+        self._ready = ready
+        self._folder = start.folder
+        self._tensors = start.tensors
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
         self.run = run
         self._waiting: set[trio.CancelScope] = set()  # requests that came ahead of their message
@@ -97,7 +104,7 @@ class Run:
         self.merging = merging.exchange
         self.exchanges: Exchanges = (self.exchange, self.merging)
         self.checkpoints = Checkpoints(local, learner, job=job)
-        local.progress.was_joint = start.was_joint
+        local.progress.position.was_joint = start.was_joint
         self._report_start()
         self.ledger = Ledger(local, learner, run=run, job=job, owner=start.owner)
         self._loop = Loop(
@@ -113,13 +120,18 @@ class Run:
 
     def _report_start(self) -> None:
         """Report the model and round from which this run starts."""
-        local, ready, progress = self._local, self._ready, self._local.progress
-        progress.round, progress.rounds = ready.round, self._job.training.rounds
-        progress.samples, progress.is_private = ready.samples, self._job.privacy.active
-        progress.layout, progress.layout_text = ready.layout, ready.layout_text
-        progress.model_bytes = BYTES_PER_VALUE * ready.dimension
-        progress.earlier = ready.trained - ready.round
-        progress.is_ready, progress.last, progress.is_spent = True, None, False
+        local = self._local
+        ready = self._ready
+        progress = self._local.progress
+        progress.position.round, progress.position.rounds = ready.round, self._job.training.rounds
+        progress.data.samples, progress.is_private = ready.samples, self._job.privacy.active
+        progress.model.layout = ready.layout
+        progress.model.layout_text = ready.layout_text
+        progress.model.size_bytes = BYTES_PER_VALUE * ready.dimension
+        progress.position.earlier = ready.trained - ready.round
+        progress.is_ready = True
+        progress.results.last = None
+        progress.position.is_spent = False
         local.touch()
         if ready.round:
             self._restart_sums()
@@ -160,7 +172,8 @@ class Run:
 
     async def fetch_models(self) -> dict[str, Donation]:
         """The newest models of all neighbours that have one, by peer."""
-        ready, local = self._ready, self._local
+        ready = self._ready
+        local = self._local
         donors = local.view.donors(local.train_state(), 0)
         return await ModelDownloads(
             local.overlay,
@@ -230,7 +243,8 @@ class Run:
         return taken.round, vector
 
     async def _import(self, path: str, file: Path) -> Imported:
-        local, progress = self._local, self._local.progress
+        local = self._local
+        progress = self._local.progress
         async with self._round_lock:
             if progress.state in NOT_SERVING:
                 reason = f"this peer is {progress.state}; import a model once it trains"
@@ -244,7 +258,7 @@ class Run:
                 await self.ledger.note_uncounted(IMPORT)
             await evaluate_last(local, self._learner)
         results = {"accuracy": imported.accuracy, "test_loss": imported.test_loss}
-        progress.earlier = imported.trained - imported.round
+        progress.position.earlier = imported.trained - imported.round
         local.report("model.imported", {"path": path, "round": imported.round, **results})
         await self.checkpoints.save()
         return imported

@@ -1,4 +1,4 @@
-"""Run a job in a learner process, and restart the learner after a failure.
+"""Decide when a job's learner runs, and restart it after a failure.
 
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
@@ -12,8 +12,6 @@ Rules kept here:
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import trio
@@ -23,37 +21,22 @@ from daemon.job.bases.job_base import JobBase
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
-from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
-from daemon.job.processes.reach import reach_of
+from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.training import features
-from daemon.job.training.checkpoint_folders import (
-    drop_older_checkpoints,
-    saved_runs,
-    trained_before,
-)
 from daemon.job.training.configuration import Configuration
 from daemon.job.training.data_part import PartImpossible
 from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
+from daemon.job.training.launcher import Launcher, StartLearner
 from daemon.job.training.places import Places
-from daemon.job.training.preparation import Choice
 from daemon.job.training.run import Run
-from gossipd.inputs.preparation import UNNAMED
 from gossipd.messages import Message, Remedy
 from learner.job import reasons
 from learner.protocol.messages import (
-    Configured,
-    ReadRows,
-    RowsRead,
     ScriptTold,
     TellScript,
-    Working,
 )
-from learner.sandbox.confinement import Reach
-
-StartLearner = Callable[[str, Reach | None], AbstractAsyncContextManager[Learner]]
 
 # The delay before a learner is restarted. It doubles up to the maximum, and is reset after the
 # learner has run for STABLE_S.
@@ -64,7 +47,6 @@ STABLE_S = 120.0
 PERMANENT = ("job", "layout", "checkpoint")
 FINISHED = ("finished", "finished alone")
 IN_TURN = "another job of this peer has its turn (learner.jobs_at_once)"
-FOR_TOTALS = "the job has no model, and its totals are not complete"
 APPROVE = Remedy(
     "look at it and approve it with: gossipctl job approve", page="look at it and approve it"
 )
@@ -89,23 +71,35 @@ class Supervisor:
     ) -> None:
         """`start_learner` opens a new learner for a run. It ends with its block, and is confined to
         the files of its `Reach` if it gets one."""
-        self.current: Run | None = None
         self._local = local
         self._board = board
         self._config = config
         self._store = local.store
-        self._start_learner = start_learner
         self._configuration = Configuration(local, board, config, attachments)
-        self._places, self._base, self._notices = places, base, notices
+        self._places = places
+        self._base = base
         self._rests = ""  # a finished run whose learner was ended to make room for another job
         self.script = ScriptProcess(local, board, config)
         self._stopped = False
         self._extension = extension
-        self._is_configured = False  # whether the learner could load the job
-        self._failing_run = ""  # a run that the learner could not load, while it is retried
         self._failures = Failures(local, config.data_dir / "learner.log")
+        self._launcher = Launcher(
+            local,
+            config,
+            start_learner,
+            configuration=self._configuration,
+            script=self.script,
+            failures=self._failures,
+            notices=notices,
+            extension=extension,
+        )
         self._job_scope: trio.CancelScope | None = None
         self._learner_ended: trio.Event | None = None  # of the last learner that was started
+
+    @property
+    def current(self) -> Run | None:
+        """The run, while a learner has loaded it."""
+        return self._launcher.current
 
     async def restore(self) -> None:
         """Restore whether the owner stopped training."""
@@ -129,13 +123,14 @@ class Supervisor:
     async def obey(self) -> None:
         """End the learner when the job is stopped at all peers or another job has its turn, and
         start it again when the job continues. Runs until cancelled."""
-        local, was_stopped = self._local, ""
+        local = self._local
+        was_stopped = ""
         while True:
             is_done = local.progress.state in FINISHED and not self._extension.needs_learner
             if is_done:
                 self._places.want(self._config.job, None)
-            if local.progress.features is not None and not self._places.has(self._config.job):
-                local.progress.features = None  # it goes on with them in its next turn
+            if local.progress.start.features is not None and not self._places.has(self._config.job):
+                local.progress.start.features = None  # it goes on with them in its next turn
                 self.restart()
             if self.current is not None and not self._places.has(self._config.job):
                 self._rests = self.current.run if is_done else ""
@@ -163,23 +158,25 @@ class Supervisor:
     async def save(self, *, evaluates: bool = False) -> None:
         """Save a checkpoint, also in the middle of a round, before the learner ends. If it
         `evaluates`, the checkpoint gets its model's figures, which the status then shows."""
-        run, progress = self.current, self._local.progress
+        run = self.current
+        progress = self._local.progress
         if run is None or progress.state in ("starting", "bootstrapping"):
             return
         # If a signal to the process group ended the learner too, it has already saved.
         with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
             with contextlib.suppress(LearnerDied):
                 await run.checkpoints.save()  # first, so that a slow evaluation loses no work
-                if evaluates and run.checkpoints.figures is None and not progress.checkpoint_error:
+                if evaluates and run.checkpoints.figures is None and not progress.checkpoint.error:
                     await run.checkpoints.save(evaluates=True)
         if scope.cancelled_caught:
-            reason = f"the learner does not answer; saved is round {progress.checkpoint_round or 0}"
+            reason = f"the learner does not answer; saved is round {progress.checkpoint.round or 0}"
             self._local.report("checkpoint.skipped", {"reason": reason})
 
     async def finish_script(self, reason: str) -> None:
         """Tell the training script that it is finished. If this daemon has started it, end it after
         it had time to save."""
-        posted, save_s = self._board.posted, 0.0
+        posted = self._board.posted
+        save_s = 0.0
         if self.current is not None and posted is not None and posted.job.trains_script:
             with (
                 contextlib.suppress(LearnerDied, LearnerFailed),
@@ -202,14 +199,14 @@ class Supervisor:
                     wait_s = FIRST_RESTART_S
                 # Not counted as repeated failures: a job that cannot be loaded and a missing
                 # script, because the state shows both until they are solved.
-                is_failing = isinstance(error, LearnerFailed) and not self._is_configured
+                is_failing = isinstance(error, LearnerFailed) and not self._launcher.is_configured
                 is_script = isinstance(error, LearnerFailed) and error.kind == "script"
                 if is_script or (is_failing and not self._failures.have_begun):
                     self._failures.forget()
                 else:
                     self._failures.add(posted.run, error, lived_s=lived_s)
-                    is_failing = is_failing or bool(self._local.progress.failing)
-                self._failing_run = posted.run if is_failing else ""
+                    is_failing = is_failing or bool(self._local.progress.health.failing)
+                self._launcher.failing_run = posted.run if is_failing else ""
                 self._report_retry(error, wait_s)
                 await trio.sleep(wait_s)
                 wait_s = min(2 * wait_s, MAX_RESTART_S)
@@ -219,8 +216,8 @@ class Supervisor:
         local = self._local
         if isinstance(error, LearnerDied):
             local.report("learner.died", {"reason": str(error), "restart_in_s": wait_s})
-            if local.progress.failing:
-                local.enter("failed", local.progress.failing, reasons.FAILED)
+            if local.progress.health.failing:
+                local.enter("failed", local.progress.health.failing, reasons.FAILED)
             else:
                 local.enter("starting", f"the learner died: {error}", reasons.FAILED)
             return
@@ -234,7 +231,9 @@ class Supervisor:
 
     async def _next_job(self) -> PostedJob:
         """Wait for a job that may run here."""
-        local, places, job = self._local, self._places, self._config.job
+        local = self._local
+        places = self._places
+        job = self._config.job
         while True:
             posted = self._board.posted
             obstacle = self._obstacle(posted) or self._base.obstacle()
@@ -278,7 +277,7 @@ class Supervisor:
         error: BaseException = LearnerDied("it ended by itself")
         self._learner_ended = trio.Event()
         try:
-            await (self._run_learner if posted.job.trains else self._run_without_model)(posted)
+            await self._launcher.run(posted)
             return None
         except* (LearnerDied, LearnerFailed, PartImpossible) as group:
             error = _first(group)
@@ -295,97 +294,18 @@ class Supervisor:
         if isinstance(error, LearnerFailed):
             # A model that cannot be built is permanent; one that diverged restarts from a
             # checkpoint.
-            return error.kind in PERMANENT or (error.kind == "model" and not self._is_configured)
+            return error.kind in PERMANENT or (
+                error.kind == "model" and not self._launcher.is_configured
+            )
         return isinstance(error, PartImpossible)
-
-    async def _run_learner(self, posted: PostedJob) -> None:
-        """Run one learner on a job; ends with LearnerDied, LearnerFailed or cancellation, or
-        returns if the run begins anew."""
-        local, progress, configuration = self._local, self._local.progress, self._configuration
-        runs = await self._store.in_thread(saved_runs, self._config.data_dir)
-        continuable = await configuration.continuable(posted, runs)
-        progress.earlier = trained_before(posted.job, continuable, run=posted.run)
-        choice = await self._store.in_thread(Choice, self._store, posted, continuable)
-        if self._failing_run != posted.run:  # else the reason stays until the job can be loaded
-            local.enter("starting")  # the neighbours wait for a peer that loads a trained model
-        try:
-            reach = reach_of(self._config, posted.job, configuration.folder(posted))
-            async with (
-                self._start_learner(posted.run, reach) as learner,
-                trio.open_nursery() as nursery,
-            ):
-                nursery.start_soon(_watch, learner)
-                nursery.start_soon(self._failures.await_recovery)
-                progress.learner_pid = learner.pid
-                try:
-                    self._is_configured = False
-                    command = await configuration.command(posted, continuable, choice.version)
-                    ready, tensors = await learner.call(
-                        command, Configured, between=self._while_loading
-                    )
-                    self._is_configured = True
-                    start = await configuration.start(
-                        posted, ready, tensors, choice=choice, await_script=self._await_script
-                    )
-                    self.current = Run(local, learner, nursery, start, self._notices)
-                    local.report("learner.started", {"pid": learner.pid, "run": posted.run})
-                    # Only now: if the newest checkpoint is damaged, the learner loads an older one.
-                    await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
-                    nursery.start_soon(self._extension.compute, learner)
-                    await self.current.train()
-                    nursery.cancel_scope.cancel()
-                finally:
-                    # Before the nursery closes, because the learner cannot answer after it.
-                    if self.current is not None and progress.run == posted.run:
-                        progress.last = self.current.checkpoints.figures
-                    self.current, progress.is_ready = None, False
-        finally:
-            progress.learner_pid = progress.features = None
-
-    async def _run_without_model(self, posted: PostedJob) -> None:
-        """The same for a job that has only totals. Those of a script need no learner."""
-        local = self._local
-        progress = local.progress
-        try:
-            if posted.job.has_statistics and not self._extension.is_complete:
-                if self._failing_run != posted.run:
-                    local.enter("starting")
-                version = posted.job.data.preparation or UNNAMED
-                told = await self._configuration.command(posted, [], version)
-                async with self._start_learner(posted.run, None) as learner:
-                    progress.learner_pid, self._is_configured = learner.pid, False
-                    await learner.call(ReadRows(told.job, told.source, told.own), RowsRead)
-                    progress.is_ready = self._is_configured = True
-                    local.enter("waiting", FOR_TOTALS)
-                    await self._extension.compute(learner)
-            self._failures.forget()
-            progress.learner_pid, progress.is_ready = None, True
-            while not self._extension.is_complete:
-                local.enter("waiting", FOR_TOTALS)
-                await local.news()
-            with contextlib.suppress(OSError):  # only so that `gossipctl model list` names the run
-                await trio.Path(self._configuration.folder(posted)).mkdir(parents=True)
-            local.enter("finished")
-            await trio.sleep_forever()
-        finally:
-            progress.learner_pid, progress.is_ready = None, False
-
-    async def _while_loading(self, working: Working) -> None:
-        """The learner pauses before it is ready."""
-        if working.steps:
-            await features.follow(self._local, working)
-        else:
-            await self._await_script(working)
-
-    async def _await_script(self, working: Working) -> None:
-        """The learner waits for a training script."""
-        self.script.needed(working.no_script)
 
     async def _wait_for_user(self, error: BaseException) -> None:
         """Report that the job cannot run here, and wait until it is stopped or replaced."""
-        kind, told = "data", reasons.NO_PART
+        kind = "data"
+        told = reasons.NO_PART
         if isinstance(error, LearnerFailed):
-            kind, told = error.kind, _told(error)
+            kind = error.kind
+            told = _told(error)
         self._local.enter("failed", Message.of(error), told)
         self._local.report("train.failed", {"kind": kind, "reason": str(error)})
         self._places.want(self._config.job, None)
@@ -395,11 +315,6 @@ class Supervisor:
 def _told(error: LearnerFailed) -> str:
     """The reason for the other peers."""
     return error.told or {"data": reasons.UNREADABLE, "layout": reasons.MODEL}.get(error.kind, "")
-
-
-async def _watch(learner: Learner) -> None:
-    """Detect that a learner has ended while no command is running."""
-    raise await learner.died()
 
 
 def _first(group: BaseExceptionGroup[Any]) -> BaseException:

@@ -32,7 +32,7 @@ def beside_answer(job: LocalJob) -> View:
     warnings, evaluation = cautions(answer), answer.get("evaluation") or {}
     if evaluation and (fit := answer.get("regression_fit")) and fit["failure"]:
         warnings.append(f"There is no regression: {fit['failure']}.")
-    main = (evaluation or job.local.progress.last or {}).get("main", "")
+    main = (evaluation or job.local.progress.results.last or {}).get("main", "")
     meanings = [
         MEANINGS.get(main),
         on_within(evaluation),

@@ -87,7 +87,9 @@ class StudyRun:
     """The totals and the answer of one posted job, across the restarts of its learner."""
 
     def __init__(self, local: LocalPeer, notices: Notices, posted: PostedJob, folder: Path) -> None:
-        self._local, self.job, self.run = local, posted.job, posted.run
+        self._local = local
+        self.job = posted.job
+        self.run = posted.run
         self._journal = Journal(folder, posted.run)
         self.group = FixedGroup(local, notices, posted, self._journal)
         self.totals = Totals(local, self.group, self._journal)
@@ -122,7 +124,9 @@ class StudyRun:
         self._scope.cancel()
 
     async def _link_until_all_end(self) -> None:
-        overlay, group, has_changed = self._local.overlay, self.group, False
+        overlay = self._local.overlay
+        group = self.group
+        has_changed = False
         while not self._scope.cancel_called and self._unfinished():
             if self.answer:
                 group.tell(ended_after=self.answer["totals"])
@@ -161,7 +165,8 @@ class StudyRun:
         """Wait for the end of training, and compute the answer. Raises LearnerDied."""
         if self.answer or not has_answer(self.job):
             return
-        local, group = self._local, self.group
+        local = self._local
+        group = self.group
         self._fail(NO_MESSAGE)
         while self._is_outside or not self._is_due:
             await local.news()
@@ -183,21 +188,24 @@ class StudyRun:
     def _is_due(self) -> bool:
         progress = self._local.progress
         if not self.job.trains:
-            return progress.has_begun or self.job.statistics.script
-        is_alone_for_good = progress.state == "finished alone" and not progress.may_resume
+            return progress.start.has_begun or self.job.statistics.script
+        is_alone_for_good = progress.state == "finished alone" and not progress.ending.may_resume
         return progress.state == "finished" or is_alone_for_good
 
     @property
     def _is_outside(self) -> bool:
         """Also true of a member that has replaced another one after the end."""
-        states, own = self.group.states(), self.group.own
+        states = self.group.states()
+        own = self.group.own
         if not own or states[own].key or not any(one.ended_after for one in states.values()):
             return not own
         return not self.answer and not self._journal.has("keys")
 
     async def end(self, answer: dict[str, Any]) -> None:
         """This site needs no more totals. Raises StoreFailed."""
-        sites, store, count = self.group.sites, self._local.store, self.totals.count
+        sites = self.group.sites
+        store = self._local.store
+        count = self.totals.count
         answer = answer | {"sites": list(sites), "masked": len(sites) > 2, "totals": count}
         kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
         await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
@@ -217,11 +225,14 @@ class StudyRun:
         """As `Totals.add`, but the work goes on if the caller is cancelled. Raises TotalFailed."""
         asked = number, terms, label
         if self._asked != asked:
-            self._asked, self._given = asked, None
+            self._asked = asked
+            self._given = None
             self._local.touch()
         while self._given is None or self._asked != asked:
             await self._local.news()
-        given, self._asked, self._given = self._given, None, None
+        given = self._given
+        self._asked = None
+        self._given = None
         if isinstance(given, TotalFailed):
             raise given
         return given
@@ -286,5 +297,5 @@ class StudyRun:
         return Stage("computing", Message(text + needs), awaited)
 
     def _why_absent(self, name: str) -> str:
-        roster = self._local.progress.roster
+        roster = self._local.progress.start.roster
         return next((s.state for s in roster if s.name == name and s.state != Standing.READY), "")

@@ -26,7 +26,7 @@ class Always(dict):
         self._peer, self._since = peer, since
 
     def pop(self, command, default):
-        return self.get(command) if self._peer.progress.round >= self._since else None
+        return self.get(command) if self._peer.progress.position.round >= self._since else None
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ async def test_the_owner_is_told_all_the_time_until_the_learner_has_recovered(
             await trio.sleep(work_s / 4)
         assert [occasion for occasion, _ in calls] == ["left out"]
         one.faults = {}
-        await one.until(lambda: not str(one.progress.failing), 1000)
+        await one.until(lambda: not str(one.progress.health.failing), 1000)
         assert (problems(one), one.progress.state) == ([], "training")
         nursery.cancel_scope.cancel()
 
@@ -91,7 +91,7 @@ async def test_single_deaths_with_recoveries_between_them_are_no_problem(peers, 
     async with peers() as start:
         one = await start("a", job=training(job, checkpoint_every=1), work_s=10)
         for rounds in (1, 4, 11):
-            await one.until(lambda: one.progress.round >= rounds)  # noqa: B023
+            await one.until(lambda: one.progress.position.round >= rounds)  # noqa: B023
             one.learner.die()
             await trio.sleep(1)
             assert problems(one) == []

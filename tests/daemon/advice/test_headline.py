@@ -120,7 +120,7 @@ async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_j
         job = dataclasses.replace(small_job, training=training, partition=Partition("iid", 5))
         a = await start("a", job=job)
         others = [await start(name) for name in "bcde"]
-        await a.until(lambda: len(a.overlay.links) == 4 and a.progress.figures.get("mixed"))
+        await a.until(lambda: len(a.overlay.links) == 4 and a.progress.results.figures.get("mixed"))
         assert said(a) == ("good", "Training goes well.", "")
         start.cut_off("a")
         await a.until(lambda: "cut off" in said(a)[1], 10)
@@ -157,7 +157,12 @@ async def test_a_finished_peer_says_whether_its_last_model_is_the_best(peers, sm
         a = await start("a", job=small_job)
         await a.until_state("finished")
         assert said(a)[:2] == ("good", "Training is finished.")
-        a.progress.worse = Message("the accuracy has fallen to 70 %", "around round 2 it was 95 %")
+        a.progress.health.worse = Message(
+            "the accuracy has fallen to 70 %", "around round 2 it was 95 %"
+        )
         tone, sentence, advice = said(a)
-        assert (tone, sentence) == ("attention", f"Training is finished, but {a.progress.worse!s}.")
+        assert (tone, sentence) == (
+            "attention",
+            f"Training is finished, but {a.progress.health.worse!s}.",
+        )
         assert "gossipctl model export --best FILE" in advice

@@ -87,7 +87,7 @@ async def test_it_hides_no_other_trouble(peers, job, join_old):
         assert "bob does not train" in headline(a.node, a.job).sentence
         progress.reason = Message("the loss is not finite")
         assert headline(a.node, a.job).sentence == "The loss is not finite."
-        progress.checkpoint_error = Message("no space")
+        progress.checkpoint.error = Message("no space")
         assert "cannot be saved" in headline(a.node, a.job).sentence
 
 

@@ -41,9 +41,9 @@ def node(tmp_path):
 @pytest.fixture
 def busy(node):
     """A node that knows every figure."""
-    node.local.progress.state, node.local.progress.round = "training", 7
+    node.local.progress.state, node.local.progress.position.round = "training", 7
     node.local.progress.round_at = 2e9
-    node.local.progress.figures = {
+    node.local.progress.results.figures = {
         "loss": 0.5, "accuracy_before": 0.8, "accuracy_after": 0.9, "consensus_distance": 1e-9,
         "round_s": 0.5, "wait_s": 0.1, "mixed": 3, "reported": {"perplexity": 12.0},
     }  # fmt: skip
@@ -92,7 +92,7 @@ def test_the_names_of_the_first_release_are_served_as_well(busy):
 
 
 def test_a_script_cannot_make_any_number_of_series(busy):
-    busy.local.progress.figures["reported"] = {f"f{n}": 1.0 for n in range(1000)}
+    busy.local.progress.results.figures["reported"] = {f"f{n}": 1.0 for n in range(1000)}
     assert render(busy).count("gossipd_reported{") == MAX_REPORTED
 
 

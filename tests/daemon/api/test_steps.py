@@ -79,7 +79,7 @@ async def founder(start, **form):
     peer = await start("a")
     await choose(peer, ward())
     await peer.call("steps.submit", form=STUDY | form)
-    await peer.until(lambda: peer.progress.roster and peer.progress.roster[0].peer)
+    await peer.until(lambda: peer.progress.start.roster and peer.progress.start.roster[0].peer)
     return peer
 
 

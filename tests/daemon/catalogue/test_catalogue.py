@@ -43,26 +43,26 @@ def trainers(peer):
 
 
 def round_of(peer):
-    return 0 if of(peer) is None else of(peer).local.progress.round
+    return 0 if of(peer) is None else of(peer).local.progress.position.round
 
 
 @pytest.mark.long
 async def test_two_jobs_train_beside_each_other(peers):
     async with peers() as start:
         a, b, c = [await begun(start, name) for name in "abc"]
-        await c.until(lambda: c.progress.round > 3)
+        await c.until(lambda: c.progress.position.round > 3)
         await a.catalogue.add(SECOND, Terms())
         await c.until(lambda: of(b) is not None and of(c) is not None)
         assert trainers(a) == [a.id]
         await b.catalogue.join(of(b), Terms(joined=True))
-        await b.until(lambda: round_of(b) > 5 and of(b).local.progress.figures.get("mixed"))
+        await b.until(lambda: round_of(b) > 5 and of(b).local.progress.results.figures.get("mixed"))
         assert trainers(b) == sorted([a.id, b.id])
         assert {of(a).local.progress.part, of(b).local.progress.part} == {0, 1}
         # Who does not take part has neither a learner for it nor messages about its rounds.
         assert of(c).local.progress.state == "off"
         assert of(c).local.view.states() == {}
-        before = a.progress.round
-        await a.until(lambda: a.progress.round > before + 3)  # the first job goes on
+        before = a.progress.position.round
+        await a.until(lambda: a.progress.position.round > before + 3)  # the first job goes on
 
 
 @pytest.mark.long
@@ -80,7 +80,7 @@ async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypa
             now = training(a)
             assert now.count(True) == 1
             await b.until(lambda now=now: training(a) == now[::-1], 2 * TURN_S)
-        assert a.progress.round > 10
+        assert a.progress.position.round > 10
         assert round_of(b) > 10
         # One that is more important does not wait for its turn.
         await b.catalogue.join(of(b), Terms(joined=True, priority=1))
@@ -98,7 +98,7 @@ async def test_a_crash_in_one_job_costs_the_other_no_round(peers):
         await b.until(lambda: of(b).local.events.since(0, prefix="learner.died"))
         await b.until(lambda: round_of(b) > 10)
         assert not b.saw("learner.died")
-        assert b.progress.alone_rounds == a.progress.alone_rounds == 0
+        assert b.progress.health.alone_rounds == a.progress.health.alone_rounds == 0
 
 
 @pytest.mark.long

@@ -21,8 +21,12 @@ async def test_a_record_has_who_took_part_and_what_was_sent(peers, small_job):
         await a.until_state("finished")
         found = await a.call("job.record")
         assert found["members"][b.id] == {"name": "b", "records": 512, "left_out": ""}
-        assert (found["peer"], found["name"], found["records"]) == (a.id, "a", a.progress.samples)
-        assert found["best"] == a.progress.best
+        assert (found["peer"], found["name"], found["records"]) == (
+            a.id,
+            "a",
+            a.progress.data.samples,
+        )
+        assert found["best"] == a.progress.results.best
         assert {"gossipd", "protocol", "torch", "python", "system"} <= found["versions"][0].keys()
         assert {entry["what"] for entry in found["sent"]} >= {"round"}
         assert all((e["peer"], e["name"]) == (b.id, "b") for e in found["sent"])

@@ -44,7 +44,7 @@ def two_jobs(peers, small_job):
             await a.job.submit(
                 dataclasses.replace(small_job, name="later", model=Model("mlp"), training=long)
             )
-            await a.until(lambda: a.progress.round > 3)
+            await a.until(lambda: a.progress.position.round > 3)
             table = method_table(a.node, a.job)
 
             async def call(method, **parameters):
@@ -91,7 +91,7 @@ async def test_the_current_model_is_there_while_training_is_stopped(two_jobs, tm
         path = tmp_path / "m.safetensors"
         await call("model.export", path=str(path))
         assert safetensors.torch.load_file(path)
-        assert (await call("model.evaluate"))["round"] == a.progress.checkpoint_round
+        assert (await call("model.evaluate"))["round"] == a.progress.checkpoint.round
 
 
 @pytest.mark.long

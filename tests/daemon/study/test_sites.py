@@ -165,7 +165,7 @@ async def test_changed_data_end_figures_and_allow_no_subtraction(peers, small_jo
         a = await finished(start, small_job)
 
         async def change(fingerprint):
-            a.progress.fingerprint = fingerprint
+            a.progress.data.fingerprint = fingerprint
             a.local.touch()
             await trio.testing.wait_all_tasks_blocked()
 

@@ -83,7 +83,7 @@ async def test_the_models_converge_and_their_sum_does_not_change(peers, job, nam
         running = await all_of(start, job, scrambled(starts))
         running[0].work_s = 1.0  # ten times slower than the others
         for peer in running:
-            await peer.until(lambda peer=peer: peer.progress.round >= 10)
+            await peer.until(lambda peer=peer: peer.progress.position.round >= 10)
         await pause_all(running)
         for peer in running:
             await peer.until(lambda peer=peer: not exchange_of(peer)._edges._open)
@@ -93,7 +93,7 @@ async def test_the_models_converge_and_their_sum_does_not_change(peers, job, nam
         models = torch.stack([peer.model() for peer in running])
         spread = float((models - models.mean(0)).norm())
         assert spread < 0.01 * float((torch.stack(list(starts.values())) - before / 4).norm())
-        assert running[1].progress.round > 3 * running[0].progress.round
+        assert running[1].progress.position.round > 3 * running[0].progress.position.round
 
 
 @pytest.mark.long
@@ -110,7 +110,7 @@ async def test_quick_peers_are_not_alone_beside_a_slow_one_which_learns_from_the
         await quick.until_state("finished")
         assert quick.progress.state == "finished"
         assert [one["kind"] for one in quick.saw("train.warning")] == ["no better"]  # rate 0
-        done = slow.progress.round
+        done = slow.progress.position.round
         assert done < 10
         await slow.until_state("finished")
         rows = slow.store.rounds(slow.progress.run, since=done + 2, limit=99)
@@ -124,7 +124,7 @@ async def test_a_peer_without_partners_trains_alone(peers, job):
     async with peers() as start:
         peer = await start("a", job=lonely)
         await peer.until_state("finished")
-        assert peer.progress.figures["neighbours"] == 0
+        assert peer.progress.results.figures["neighbours"] == 0
 
 
 # Neighbours that speak version 12 or 13, in jobs with ad-psgd.
@@ -134,7 +134,7 @@ async def test_a_peer_without_partners_trains_alone(peers, job):
 async def test_a_model_is_given_once_between_two_mixings(peers, job):
     async with peers() as start:
         running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))
-        await running[0].until(lambda: running[0].progress.round >= 3)
+        await running[0].until(lambda: running[0].progress.position.round >= 3)
         await pause_all(running)
         exchange, run = exchange_of(running[0]), running[0].job.running().run
         want = Want(1, run, MODEL_TO_AVERAGE, -1)
@@ -149,7 +149,7 @@ async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job
     async with peers() as start:
         running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))
         one = running[0]
-        await one.until(lambda: one.progress.round >= 3)
+        await one.until(lambda: one.progress.position.round >= 3)
         await pause_all(running)
         asked = []
 
@@ -161,5 +161,5 @@ async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job
         for number in range(1000):
             exchange_of(one).on_note(IDS[1], Paired(one.progress.run, number))
         await one.until(lambda: len(asked) == MAX_STEPS)
-        gathered = await exchange_of(one)._gather(one.progress.round + 1, 0.0)
+        gathered = await exchange_of(one)._gather(one.progress.position.round + 1, 0.0)
         assert gathered.steps == (bytearray(4),) * MAX_STEPS

@@ -52,7 +52,7 @@ class Local(LocalPeer):
         self.delays, self.still, self.told = {}, {}, []
         self.trust.refuse = lambda *told: pytest.fail(f"refused: {told}")
         self.progress.run, self.progress.is_ready = RUN, True
-        self.progress.state, self.progress.layout = "training", LAYOUT
+        self.progress.state, self.progress.model.layout = "training", LAYOUT
 
     async def fetch(self, peer, scope, stream, version, *, check, progress, ahead=False):
         """Send chunk by chunk; stop after the number of chunks in `still`."""
@@ -96,7 +96,7 @@ class Rounds:
             self.local.view.on_announce(peer, Announce(RUN, self.number, MIX, 4))
         self.local.touch()
         await self.exchange.before_training(self.number)
-        self.local.progress.round = self.number - 1
+        self.local.progress.position.round = self.number - 1
         gathered = await gathered_in(self.exchange, self.number)
         assert gathered.partners == tuple(PEERS)
         return gathered.waited_s, "".join(sorted(peer[0] for peer in gathered.received))

@@ -42,7 +42,7 @@ class Site:
 
     async def play(self, slow=""):
         """A round in which the neighbours with these letters find the connection slow."""
-        self.local.progress.round, self.number = self.number, self.number + 1
+        self.local.progress.position.round, self.number = self.number, self.number + 1
         for peer, line_s in self.told_s.items():
             note = Announce(RUN, self.number, SLOW if peer[0] in slow else MIX, 4, line_s=line_s)
             state = TrainState(RUN, "training", self.number - 1, LAYOUT, "a model", 100)

@@ -105,26 +105,29 @@ async def test_the_last_models_figures_are_those_of_its_export_between_evaluatio
     job, path = changed(small_job, rounds=100_000, evaluate_every=1000), tmp_path / "m"
     async with peers() as start:
         a = await start("a", job=job)
-        await a.until(lambda: a.progress.round >= 2)
+        await a.until(lambda: a.progress.position.round >= 2)
         await a.call("model.export", path=str(tmp_path / "early"))
-        await a.until(lambda: a.progress.round >= 5)
+        await a.until(lambda: a.progress.position.round >= 5)
         if how == "stop":
             await a.job.stop(True)
             await a.until_state("stopped")
             (path, *_) = sorted(tmp_path.glob("a/checkpoints/*/checkpoint-*"), reverse=True)
             facts = read_meaning(path)
-            assert pair(facts["figures"]) == pair(a.progress.last["figures"])
-            assert a.progress.last["round"] == a.progress.checkpoint_round
+            assert pair(facts["figures"]) == pair(a.progress.results.last["figures"])
+            assert a.progress.results.last["round"] == a.progress.checkpoint.round
             return
         a.job.pause(True)
         await a.until_state("paused")
         if how == "import":
-            paused = a.progress.last
+            paused = a.progress.results.last
             await a.call("model.import", path=str(tmp_path / "early"))
-            assert a.progress.last["figures"]["auroc"] != paused["figures"]["auroc"]
+            assert a.progress.results.last["figures"]["auroc"] != paused["figures"]["auroc"]
         await a.call("model.export", path=str(path))
-        assert pair(a.progress.last["figures"]) == on_records(path, held_out(job))
-        assert gossipd.load(path).facts["figures"]["auroc"] == a.progress.last["figures"]["auroc"]
+        assert pair(a.progress.results.last["figures"]) == on_records(path, held_out(job))
+        assert (
+            gossipd.load(path).facts["figures"]["auroc"]
+            == a.progress.results.last["figures"]["auroc"]
+        )
 
 
 async def test_a_best_model_of_an_earlier_release_is_marked_and_one_of_other_data_set_aside(
@@ -134,22 +137,25 @@ async def test_a_best_model_of_an_earlier_release_is_marked_and_one_of_other_dat
         a = await start("a", job=small_job)
         await a.until_state("finished")
         (kept,) = tmp_path.glob(f"a/checkpoints/*/{FILE}")
-        store, today = a.local.store, a.progress.best
+        store, today = a.local.store, a.progress.results.best
 
         def after_restart():
             BestModel(a.local, None, kept.parent, "loss")
-            return a.progress.best
+            return a.progress.results.best
 
         assert after_restart() == json.loads(json.dumps(today))
         stored = store.get(STORED)
         old = {"run": a.progress.run, "round": 4, "test_loss": 0.5, "accuracy": 0.9}
         store.put({STORED: json.dumps(old)})
         assert old.items() <= after_restart().items()
-        assert (a.progress.best["chosen_on"], a.progress.best["score"]) == (SAME, -0.5)
+        assert (a.progress.results.best["chosen_on"], a.progress.results.best["score"]) == (
+            SAME,
+            -0.5,
+        )
         assert TOO_GOOD in dict(progress(a.progress.to_json()))["best model"]
 
         store.put({STORED: stored})
-        a.progress.fingerprint = "other records"
+        a.progress.data.fingerprint = "other records"
         assert after_restart() is None
         assert (kept.exists(), kept.with_name(SET_ASIDE).exists()) == (False, True)
         answer = await a.call("model.export", path=str(tmp_path / "m"), best=True)

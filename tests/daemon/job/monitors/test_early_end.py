@@ -32,19 +32,19 @@ async def test_all_peers_end_in_the_same_round_when_nobody_gets_better(peers, jo
         for peer in (a, *others):
             await peer.until_state("finished")
             assert str(peer.progress.reason) == "no model has got better for 5 rounds"
-            assert peer.progress.best["round"] + 5 <= peer.progress.round < 1000
+            assert peer.progress.results.best["round"] + 5 <= peer.progress.position.round < 1000
         if mode == "sync":
-            assert len({peer.progress.round for peer in (a, *others)}) == 1
-            assert a.progress.merged["equal"]
-        rounds = others[0].progress.round
+            assert len({peer.progress.position.round for peer in (a, *others)}) == 1
+            assert a.progress.results.merged["equal"]
+        rounds = others[0].progress.position.round
         others[0].vanish()
         again = await start("bob")
         await again.until_state("finished")
-        assert again.progress.round == rounds
+        assert again.progress.position.round == rounds
         a.signer = None
         found = headline(a.node, a.job)
         assert found.tone == "good"
-        assert f"It is of round {a.progress.best['round']}." in found.advice
+        assert f"It is of round {a.progress.results.best['round']}." in found.advice
 
 
 def test_patience_begins_anew_with_a_lower_loss():
@@ -53,9 +53,9 @@ def test_patience_begins_anew_with_a_lower_loss():
     patience = Patience(local, Training(patience=3), can_evaluate=True)
     for number, loss in enumerate([0.9, 0.5, None, 0.6, 0.7], 1):
         patience.add(RoundResult(number, test_loss=loss))
-    assert progress.ends_at == 5 + LEAST_ROUNDS
+    assert progress.ending.ends_at == 5 + LEAST_ROUNDS
     patience.add(RoundResult(6, test_loss=0.4))
-    assert not progress.ends_at
+    assert not progress.ending.ends_at
 
 
 def halves(number, choosing, groups=40):
@@ -70,8 +70,8 @@ def test_patience_counts_on_the_records_that_choose_if_their_figures_may_leave(l
     patience = Patience(local, Training(patience=3), can_evaluate=True)
     for number in range(1, 6):
         patience.add(halves(number, 0.5))
-    assert progress.ends_at == ends_at
-    assert ("share.least_records is 50" in progress.patience_off) == (ends_at == ABSTAINS)
+    assert progress.ending.ends_at == ends_at
+    assert ("share.least_records is 50" in progress.ending.patience_off) == (ends_at == ABSTAINS)
 
 
 def test_without_held_out_samples_a_peer_leaves_it_to_the_others():
@@ -81,7 +81,7 @@ def test_without_held_out_samples_a_peer_leaves_it_to_the_others():
         Training(patience=3),
         can_evaluate=False,
     )
-    assert progress.ends_at
+    assert progress.ending.ends_at
 
 
 @pytest.mark.parametrize(

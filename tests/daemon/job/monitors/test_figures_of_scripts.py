@@ -39,7 +39,7 @@ async def test_a_scripts_best_model_says_on_which_records_it_was_chosen(
         await a.job.spreader.submit(script_job(evaluate_every=1))
         await a.until_state("finished")
         script.ended()
-        best, last = a.progress.best, a.progress.last
+        best, last = a.progress.results.best, a.progress.results.last
         answer = await a.call("model.export", path=str(tmp_path / "best"), best=True)
         await a.call("model.export", path=str(tmp_path / "last"))
     assert (best["round"], best["chosen_on"]) == (1, chosen_on)

@@ -103,7 +103,7 @@ async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
         await linked(author, slow, other)
         await author.job.spreader.submit(trained(small_job, rounds=100_000))
         await slow.until_state("training")
-        slow.local.progress.slow = reasons.SLOW_WORK
+        slow.local.progress.health.slow = reasons.SLOW_WORK
         slow.local.touch()
         await author.until(lambda: left_out(author.job))
         assert left_out(author.job)[0].found.startswith("slow is slow: it computes longer")

@@ -71,7 +71,7 @@ async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(pee
         for peer in (a, b):
             await peer.until(lambda peer=peer: peer.progress.state == "stopped")
             assert str(peer.progress.reason) == "for everybody, by a"
-            assert peer.progress.checkpoint_round == peer.progress.round > 0
+            assert peer.progress.checkpoint.round == peer.progress.position.round > 0
         assert a.job.left_out.members() == {}
         a.job.orders.give(GO_ON)
         for peer in (a, b):

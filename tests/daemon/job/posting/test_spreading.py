@@ -205,7 +205,7 @@ async def test_a_new_job_gets_a_wire_format_that_suits_the_line_and_all_neighbou
     await peer.jobs.submit(Job())
     peer.overlay.links = {"b": SimpleNamespace(speeds=SimpleNamespace(sent=speed))}
     peer.overlay.version_of = lambda _: version
-    peer.jobs._local.progress.model_bytes = 1_000_000
+    peer.jobs._local.progress.model.size_bytes = 1_000_000
     choice = peer.jobs.wire_for(job)
     assert choice.wire == wire
     assert reason in choice.reason

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.job.round.checkpoints import MAX_LOST_S, Checkpoints
+from daemon.job.state.progress import Checkpoint, Position, Progress
 from learner.job.settings import Job, Model, Training
 from learner.protocol.messages import CheckpointSaved
 
@@ -25,7 +26,7 @@ def checkpoints(clock):
     """Checkpoints after every round: checkpoints(model's name) gives them and their learner."""
 
     def make(model):
-        progress = SimpleNamespace(round=1, earlier=0, checkpoint_round=0, checkpoint_error="")
+        progress = Progress(position=Position(round=1), checkpoint=Checkpoint(round=0))
         job = Job(model=Model(model), training=Training(checkpoint_every=1))
         learner = Saver()
         local = SimpleNamespace(progress=progress, rounds=SimpleNamespace(hurry=lambda: None))

@@ -42,13 +42,13 @@ async def begin(start, names, job, *, work_s=1.0):
 
 
 async def reach(peer, number):
-    await peer.until(lambda: peer.progress.round >= number)
+    await peer.until(lambda: peer.progress.position.round >= number)
 
 
 async def finish(started):
     """All end with the same bits, after all rounds, and not alone."""
     for peer in started:
-        await peer.until(lambda peer=peer: peer.progress.round == ROUNDS)
+        await peer.until(lambda peer=peer: peer.progress.position.round == ROUNDS)
         await peer.until_state("finished")
     for peer in started:
         assert peer.progress.state == "finished"
@@ -61,7 +61,7 @@ def on_command(peer, kind, number, action):
     learner, call = peer.learner, peer.learner.call
 
     async def watched(command, *arguments, **options):
-        if isinstance(command, kind) and peer.progress.round + 1 == number:
+        if isinstance(command, kind) and peer.progress.position.round + 1 == number:
             learner.call = call
             await action()
         return await call(command, *arguments, **options)
@@ -165,7 +165,7 @@ async def test_below_the_smallest_group_members_wait_and_say_for_whom(peers, job
         await trio.sleep(20)
         assert [peer.progress.state for peer in three] == ["waiting", "waiting", "paused"]
         assert str(a.progress.reason).endswith("it waits for c")
-        assert [peer.progress.round for peer in three] == [2, 2, 2]
+        assert [peer.progress.position.round for peer in three] == [2, 2, 2]
         assert sum(isinstance(command, RunLocal) for command in a.learner.commands) == 3
         b.job.pause(True)  # in the middle of its wait
         await b.until_state("paused", within_s=1)
@@ -192,7 +192,7 @@ async def test_a_pause_in_the_middle_of_a_sum_takes_effect_after_it(peers, job):
 
         on_command(d, Mask, 3, pause)
         await finish(others)
-        assert (d.progress.state, d.progress.round) == ("paused", 3)
+        assert (d.progress.state, d.progress.position.round) == ("paused", 3)
         assert [row["mixed"] for row in rows_of(others[0])][2:] == [3, 2, 2, 2]
         d.job.pause(False)
         await finish(four)
@@ -209,8 +209,8 @@ async def test_a_slow_line_is_waited_for_and_named(peers, job):
         await a.until(lambda: a.progress.sums.awaited)
         assert a.progress.sums.awaited == {d.id: "is still sending"}
         assert str(a.progress.reason) == "the sum waits: d is still sending"
-        await reach(a, a.progress.round + 1)
-        await a.until(lambda: len(rows_of(a)) == a.progress.round)
+        await reach(a, a.progress.position.round + 1)
+        await a.until(lambda: len(rows_of(a)) == a.progress.position.round)
         assert a.progress.sums.slow == (d.id,)
         assert rows_of(a)[-1]["wait_s"] > SILENT_S
         lines.seconds[d.id] = 0.01
@@ -334,7 +334,10 @@ async def test_an_added_job_sums_beside_the_first_one(peers, job, small_job):
             first, added = peer.catalogue.jobs()
             await peer.until(lambda added=added: added.local.progress.state == "finished")
             assert first.local.progress.sums is None
-            assert (added.local.progress.round, added.local.progress.sums.counting) == (ROUNDS, 3)
+            assert (added.local.progress.position.round, added.local.progress.sums.counting) == (
+                ROUNDS,
+                3,
+            )
             models.append((await added.running().ask(Snapshot(), SnapshotTaken))[1])
         assert models[0] == models[1] == models[2]
 

@@ -80,7 +80,7 @@ async def test_a_daemon_that_crashes_costs_one_round_and_returns(peers, job, ste
     async with peers() as start:
         *others, d = await begin(start, "abcd", job, work_s=WORK_S)
         await crash(d, step, 2)
-        await others[0].until(lambda: others[0].progress.round == 3, SILENT_S + 3 * WORK_S)
+        await others[0].until(lambda: others[0].progress.position.round == 3, SILENT_S + 3 * WORK_S)
         again = await start("d", work_s=WORK_S)
         await finish([*others, again])
         assert d.id in others[0].progress.sums.group
@@ -97,8 +97,8 @@ async def test_a_member_that_is_cut_off_costs_one_round_and_returns(peers, job, 
             start.cut_off("d")
 
         await in_step(d, step, 2, cut)
-        await others[0].until(lambda: others[0].progress.round == 3, SILENT_S + 3 * WORK_S)
-        assert d.progress.round <= 2  # it does not train on alone
+        await others[0].until(lambda: others[0].progress.position.round == 3, SILENT_S + 3 * WORK_S)
+        assert d.progress.position.round <= 2  # it does not train on alone
         start.cut_off()
         await finish(four)
         assert d.id in others[0].progress.sums.group
@@ -115,7 +115,9 @@ async def test_a_learner_that_hangs_costs_one_round_and_follows_later(
         *others, d = four = await begin(start, "abcd", job)
         wakes = trio.Event()
         await in_step(d, step, 2, wakes.wait)
-        await others[0].until(lambda: others[0].progress.round >= 3, STUCK_S + 3 * SILENT_S)
+        await others[0].until(
+            lambda: others[0].progress.position.round >= 3, STUCK_S + 3 * SILENT_S
+        )
         wakes.set()
         await finish(four)
         check_cost(others)

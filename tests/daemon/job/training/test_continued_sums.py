@@ -69,7 +69,7 @@ async def test_a_members_own_earlier_model_is_never_the_start(peers, small_job):
             await a.job.submit(job)
         # An author that has no earlier run is not refused.
         assert await first_models(running, job) == initial
-        assert not any(peer.progress.earlier for peer in running)
+        assert not any(peer.progress.position.earlier for peer in running)
         await a.job.submit(secure(small_job, rounds=1, start="fresh"))
         await one_model_of(running)
 
@@ -86,16 +86,16 @@ async def test_of_different_joint_models_all_continue_the_latest(peers, small_jo
     async with peers() as start:
         a, b, c, d = await members(start, "abcd")
         await a.job.submit(secure(small_job, rounds=3))
-        await d.until(lambda: d.progress.round == 1)
+        await d.until(lambda: d.progress.position.round == 1)
         await d.job.stop(True)
         last = await one_model([a, b, c], 3)
         await a.job.submit(secure(small_job, rounds=4, min_peers=5, **change))
         await d.until(lambda: d.job.run == a.job.run)
         await d.job.stop(False)
         await d.until(lambda: d.progress.state == "waiting" and bits(d) == last)
-        assert d.progress.round + d.progress.earlier == 3
+        assert d.progress.position.round + d.progress.position.earlier == 3
         await one_model([a, b, c, d, new := await member(start, "e")], 4)
-        assert {peer.progress.earlier for peer in (a, d, new)} == {3 if change else 0}
+        assert {peer.progress.position.earlier for peer in (a, d, new)} == {3 if change else 0}
 
 
 @pytest.mark.long
@@ -130,4 +130,4 @@ async def test_personal_layers_of_a_secure_run_do_not_leave(peers, small_job):
         # An author without that run is not refused, and the members start anew.
         first = await first_models(running, personal(plain(small_job, min_peers=5)))
         assert first == [first[0]] * 3
-        assert not any(peer.progress.earlier for peer in running)
+        assert not any(peer.progress.position.earlier for peer in running)

@@ -83,7 +83,7 @@ async def test_without_the_founders_script_the_lowest_id_counts(
             await founder.call("train.stop")
         assert await final_value(lowest, scripts[0]) == 50 - STEPS
         assert await final_value(other, scripts[1]) == 50 - STEPS
-        assert other.progress.first_weights == f"those of {lowest.config.node.name}"
+        assert other.progress.start.first_weights == f"those of {lowest.config.node.name}"
 
 
 async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, monkeypatch, capsys):
@@ -96,7 +96,7 @@ async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, mo
         await founder.until(lambda: founder.progress.state.startswith("finished"))
         assert late.ended().model["w"].tolist() == script.ended().model["w"].tolist()
         whose = f"the model after round 3, from {other.config.node.name}"
-        assert founder.progress.first_weights == whose
+        assert founder.progress.start.first_weights == whose
         assert f"replaced by {whose}" in capsys.readouterr().err
 
 
@@ -141,4 +141,4 @@ async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
         await founder.job.spreader.submit(script_job(min_peers=2))
         await other.until_state("waiting")
         assert await final_value(founder, late) == -STEPS
-        assert "who had begun before this script attached" in founder.progress.first_weights
+        assert "who had begun before this script attached" in founder.progress.start.first_weights

@@ -63,12 +63,15 @@ async def one_model(running, rounds=None):
     """Wait until all have finished the current run with the same bits, and return these."""
 
     def have_one():
-        ends = {(peer.progress.state, peer.progress.run, peer.progress.round) for peer in running}
-        is_over = ends == {("finished", running[0].job.run, running[0].progress.round)}
+        ends = {
+            (peer.progress.state, peer.progress.run, peer.progress.position.round)
+            for peer in running
+        }
+        is_over = ends == {("finished", running[0].job.run, running[0].progress.position.round)}
         return is_over and len(set(map(bits, running))) == 1
 
     await running[0].until(have_one, within_s=90)
-    assert rounds in (None, running[0].progress.round)
+    assert rounds in (None, running[0].progress.position.round)
     for peer in running:
         assert not sent(peer, OfferMerge)
         assert all(len(command.weights) == 1 for command in sent(peer, Bootstrap))
@@ -119,7 +122,7 @@ async def test_a_joiner_takes_one_donors_model_before_it_trains_and_is_summed(pe
         await running[0].job.submit(secure(small_job, rounds=6))
         for peer in running:
             peer.work_s = 1.0
-        await running[0].until(lambda: running[0].progress.round >= 1)
+        await running[0].until(lambda: running[0].progress.position.round >= 1)
         late = await member(start, "d")
         await one_model([*running, late], 6)
         commands = [type(command) for command in late.learner.commands]
@@ -144,9 +147,9 @@ async def test_a_returning_peer_does_not_keep_its_model(peers, small_job, away):
     async with peers() as start:
         a, *_, d = running = await members(start, "abcd")
         await a.job.submit(secure(small_job, rounds=8))
-        await d.until(lambda: d.progress.round >= 1)
+        await d.until(lambda: d.progress.position.round >= 1)
         start.cut_off("d") if away == "cut off" else await d.job.stop(True)
-        await a.until(lambda: a.progress.round >= 3)
+        await a.until(lambda: a.progress.position.round >= 3)
         for peer in running:
             peer.work_s = 5.0
         start.cut_off() if away == "cut off" else await d.job.stop(False)
@@ -214,7 +217,7 @@ async def test_of_all_scripts_only_one_gives_its_weights_and_only_to_enough(peer
                 await fetch_model(asking, asked)
         await one_model(running, 3)
         assert [script.ended().model["w"].tolist() for script in scripts] == [[100 - 6] * 4] * 3
-        assert first.config.node.name in late.progress.first_weights
+        assert first.config.node.name in late.progress.start.first_weights
 
 
 # The end.
@@ -225,7 +228,7 @@ async def test_a_member_that_misses_the_last_sum_gets_it_from_finished_peers(pee
     async with peers() as start:
         a, b, c = await members(start, "abc")
         await a.job.submit(secure(small_job, rounds=3))
-        await c.until(lambda: c.progress.round == 1)
+        await c.until(lambda: c.progress.position.round == 1)
         before(c, OpenSum, lambda command: command.round == 3 and c.vanish())
         for peer in (a, b):
             await peer.until_state("finished")
@@ -233,8 +236,8 @@ async def test_a_member_that_misses_the_last_sum_gets_it_from_finished_peers(pee
         again = await member(start, "c")
         await one_model([a, again], 3)
         assert not sent(again, RunLocal)
-        assert again.progress.checkpoint_round == 3
-        assert again.progress.last["round"] == again.progress.best["round"] == 3
+        assert again.progress.checkpoint.round == 3
+        assert again.progress.results.last["round"] == again.progress.results.best["round"] == 3
 
 
 @pytest.mark.long
@@ -242,7 +245,7 @@ async def test_two_groups_that_have_finished_apart_end_with_one_model(peers, sma
     async with peers() as start:
         running = await members(start, "abcdef")
         await running[0].job.submit(secure(small_job, rounds=4))
-        await running[0].until(lambda: running[0].progress.round == 1)
+        await running[0].until(lambda: running[0].progress.position.round == 1)
         start.cut_off("a", "b", "c")
         apart = {await one_model(running[:3], 4), await one_model(running[3:], 4)}
         assert len(apart) == 2
@@ -271,7 +274,7 @@ async def test_all_end_early_with_the_same_bits(peers, small_job, training, lr):
             peer.work_s = 1.0
         await running[0].job.submit(job)
         await one_model(running)
-        assert 2 <= running[0].progress.round < 20
+        assert 2 <= running[0].progress.position.round < 20
         assert len({str(peer.progress.reason) for peer in running}) == 1
 
 
@@ -311,7 +314,7 @@ async def test_a_private_run_ends_when_a_discarded_round_has_used_up_the_budget(
     async with peers() as start:
         a, _, c = running = await members(start, "abc")
         await a.job.submit(secure(job, rounds=5))
-        await c.until(lambda: c.progress.round == 1)
+        await c.until(lambda: c.progress.position.round == 1)
         c.faults[AddShares] = LearnerDied("killed by SIGKILL")
         await one_model(running, 4)
         assert "privacy budgets are spent" in str(a.progress.reason)
@@ -331,7 +334,7 @@ async def test_exports_are_the_joint_model_and_an_import_is_refused(peers, small
         for peer, file in zip((a, b), files, strict=True):
             await peer.call("model.export", path=str(file))
         torch.testing.assert_close(*map(safetensors.torch.load_file, files), rtol=0, atol=0)
-        assert a.progress.best["round"] == 2
+        assert a.progress.results.best["round"] == 2
         await a.call("model.export", path=str(files[0]), best=True)
         torch.testing.assert_close(*map(safetensors.torch.load_file, files), rtol=0, atol=0)
         assert not a.local.influence
@@ -341,7 +344,7 @@ async def test_exports_are_the_joint_model_and_an_import_is_refused(peers, small
         found = compared(tmp_path, 60, train=(ALONE,), only=("accuracy",))
         assert found["partners"]
         assert found["models"]["last"]["figures"]["accuracy"]["value"] == pytest.approx(
-            a.progress.last["figures"]["accuracy"]
+            a.progress.results.last["figures"]["accuracy"]
         )
 
         with pytest.raises(RpcError, match="would go to the others unmasked"):

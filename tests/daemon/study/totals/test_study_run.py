@@ -173,11 +173,11 @@ async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
     async with peers() as start:
         north, *_ = sites = await started(start, job)
         await results(sites)
-        north.progress.shortfall = advice = Message("it is no better", "submit it again")
-        north.progress.warnings = [advice, Message("another warning")]
+        north.progress.health.shortfall = advice = Message("it is no better", "submit it again")
+        north.progress.health.warnings = [advice, Message("another warning")]
         for is_harmed in (True, False):
-            north.progress.is_harmed = is_harmed
-            assert advice in north.progress.warnings
+            north.progress.health.is_harmed = is_harmed
+            assert advice in north.progress.health.warnings
             await study_run(north.job).end({"standing": "ahead"})
         status = await north.call("train.status")
         assert status["warnings"] == ["another warning"]

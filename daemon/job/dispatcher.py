@@ -1,0 +1,140 @@
+"""Pass the overlay's events and the neighbours' messages to the parts of one job."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from daemon.job.posting.notices import Notices
+from daemon.job.posting.orders import Orders
+from daemon.job.posting.spreading import JobSpreader
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import (
+    Announce,
+    Fetched,
+    InJob,
+    JobOffer,
+    JobRequest,
+    JobState,
+    MergeStep,
+    Note,
+    Notice,
+    Passed,
+    Shared,
+    TrainState,
+)
+from daemon.job.state.neighbours import DuplicateAnnouncement
+from daemon.job.state.trust import DUPLICATE
+from daemon.job.training.run import Exchanges
+from daemon.job.training.supervisor import Supervisor
+from overlay.wire.codec import WireError
+
+
+class Dispatcher:
+    """Knows which part of a job needs which event or message."""
+
+    def __init__(
+        self,
+        local: LocalPeer,
+        spreader: JobSpreader,
+        notices: Notices,
+        orders: Orders,
+        supervisor: Supervisor,
+    ) -> None:
+        self._local = local
+        self._spreader = spreader
+        self._notices = notices
+        self._orders = orders
+        self._supervisor = supervisor
+
+    def follow(self, kind: str, data: dict[str, Any]) -> None:
+        """Act on an event of a member or a link."""
+        if kind == "member.revoked":
+            self._spreader.check_author()
+            self._orders.obey()
+        if kind == "link.down" and "peer" in data and self._may_return(data):
+            self._local.view.on_lost(data["peer"])
+        elif kind in ("link.down", "member.dead", "member.expired") and "peer" in data:
+            self._local.view.forget(data["peer"])
+            for exchange in self.exchanges:
+                exchange.on_lost(data["peer"])
+
+    def _may_return(self, link: dict[str, Any]) -> bool:
+        """Whether a link was lost by itself, so that both peers connect again at once."""
+        return bool(link.get("lost")) and self._local.overlay.members.is_live(link["peer"])
+
+    def on_note(self, peer: str, note: Note) -> None:
+        """A neighbour's message about this job. Raises WireError if it is invalid."""
+        local = self._local
+        run = self._supervisor.current
+        is_blocked = local.trust.blocks(peer)
+        now = trio.current_time()
+        match note:
+            case JobState() | JobRequest() | JobOffer():
+                if not is_blocked:
+                    self._spreader.on_note(peer, note)
+            case TrainState():
+                self._check_round(note)
+                if local.view.on_state(
+                    peer, note.from_version(local.overlay.version_of(peer)), now
+                ):
+                    for exchange in self.exchanges:
+                        exchange.on_restarted(peer)
+            case Shared():
+                local.view.on_shared(peer, note)
+            case Notice():
+                if not is_blocked:
+                    self._notices.on_note(peer, note)
+                    self._orders.obey()
+            case MergeStep() | Fetched():
+                if isinstance(note, MergeStep):
+                    local.view.on_merging(peer, note)
+                if not is_blocked and run is not None and note.run == run.run:
+                    run.merging.on_note(peer, note)
+            case InJob():
+                pass  # the catalogue has opened the envelope; one inside it means nothing
+            case _:  # all other messages are for the exchange
+                is_relevant = self._update_view(peer, note, now)
+                if is_relevant and not is_blocked and run is not None and note.run == run.run:
+                    run.exchange.on_note(peer, note)
+                local.touch_round()
+                return
+        local.touch()
+
+    @property
+    def exchanges(self) -> Exchanges:
+        """The exchanges of the current run."""
+        run = self._supervisor.current
+        return () if run is None else run.exchanges
+
+    def _update_view(self, peer: str, note: Note, now: float) -> bool:
+        """Record a neighbour's message about a round. Returns whether the run may need it."""
+        view = self._local.view
+        if isinstance(note, Passed):
+            view.on_passed(peer, note)
+        if not isinstance(note, Announce):
+            return True
+        self._check_round(note)
+        try:
+            return view.on_announce(peer, note, now)
+        except DuplicateAnnouncement as error:
+            self._local.trust.refuse(peer, DUPLICATE, str(error))
+            return False
+
+    def _check_round(self, note: TrainState | Announce) -> None:
+        """Raises WireError for a round beyond the job's last one, which would mislead all peers."""
+        posted = self._spreader.board.posted
+        if posted is None or note.run != posted.run:
+            return
+        if note.round > posted.job.training.rounds:
+            raise WireError(f"round {note.round} of {posted.job.training.rounds}")
+
+    def linked(self, peer: str) -> None:
+        """Tell a new neighbour the current job and this peer's state of training."""
+        self._spreader.on_linked(peer)
+        self._notices.on_linked(peer)
+        self._local.view.on_linked(peer)
+        self._local.send(peer, self._local.train_state())
+        for exchange in self.exchanges:
+            exchange.on_linked(peer)
