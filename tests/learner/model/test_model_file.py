@@ -48,6 +48,13 @@ def test_what_was_exported_is_read_back(path, model):
     assert all(torch.equal(found[name], t) for name, t in model.state_dict().items())
 
 
+@pytest.mark.long
+def test_an_export_with_the_largest_header_of_safetensors_is_read_back(path, model):
+    checkpoint.export(path, model, {"inputs": ["x" * 99_990_000]})
+    assert model_file.checkpoint_facts(path) is None
+    assert model_file.load(path, model.state_dict()).keys() == model.state_dict().keys()
+
+
 def test_a_file_with_other_metadata_is_read(path, model):
     safetensors.torch.save_file(model.state_dict(), path, metadata={"format": "pt", "by": "me"})
     assert model_file.load(path, model.state_dict())
