@@ -81,11 +81,12 @@ def test_a_cross_site_post_is_refused(control):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_slow_loris_is_cut_while_another_client_is_served(control):
     heads = [socket.create_connection(control.address) for _ in range(30)]
     began, served = time.monotonic(), 0
     try:
-        while heads and time.monotonic() - began < 4 * HEAD_LIMIT_S:
+        while heads and time.monotonic() - began < HEAD_LIMIT_S + 2:
             for sock in list(heads):
                 try:
                     sock.send(b"P")
