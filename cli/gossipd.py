@@ -9,6 +9,7 @@ import sys
 
 from cli.arguments import ShowVersion, complete
 from cli.printable import accept_all_text
+from gossipd.launch import module_command
 from gossipd.printable import escape_output
 
 
@@ -68,8 +69,7 @@ def _become_lab(arguments: list[str]) -> None:
 
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
-    # -P: a module of the current folder may be called `learner` as well.
-    program = [sys.executable, "-P", "-m", "learner.experiments"]
+    program = module_command("learner.experiments")
     # It prints text from outside as well, for which `accept_all_text` has no effect there.
     output = {"PYTHONIOENCODING": f"{sys.stdout.encoding}:backslashreplace"}
     os.execve(sys.executable, [*program, *arguments], {**os.environ, **output})

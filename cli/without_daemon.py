@@ -22,6 +22,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, UNREACHABLE, ControlError, Target, data_dir_of
+from gossipd.launch import module_command
 
 Run = Callable[[Target, argparse.Namespace], None]
 
@@ -104,7 +105,7 @@ def _reader(data_dir: Path) -> Iterator[Path]:
         try:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipctl-"))
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "daemon.reader", str(data_dir), folder],
+                [*module_command("daemon.reader"), str(data_dir), folder],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 start_new_session=True,  # Ctrl-C is for the command; the reader ends after it

@@ -20,5 +20,9 @@ __path__ = pkgutil.extend_path(
     [_here if _is_in_folder else os.path.join(_here, "daemon")], __name__
 )
 
-if importlib.util.find_spec("daemon.daemon") is not None:
-    DaemonContext = importlib.import_module("daemon.daemon").DaemonContext
+
+def __getattr__(name: str) -> object:
+    # Only on demand: a user's package `daemon` may have a module of this name too.
+    if name == "DaemonContext" and importlib.util.find_spec("daemon.daemon") is not None:
+        return importlib.import_module("daemon.daemon").DaemonContext
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,7 +1,8 @@
 """Train your own PyTorch script in a gossipd network, and control a daemon from Python.
 
 This is the only package of gossipd that other programs import. It imports no other package of
-gossipd, because scripts often have modules called `cli` or `learner` themselves.
+gossipd, because scripts often have modules called `cli` or `learner` themselves. (`launch` starts
+gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
     daemon = gossipd.connect()            # then daemon.call("train.status")

@@ -23,11 +23,12 @@ from types import FrameType
 from typing import Any
 
 from gossipd.client import ControlError, Target, call
+from gossipd.launch import python_arguments
 
 STOP_S = 6.0
 JOB_S = 60.0  # until a new member has the job
 POLL_S = 0.05
-GOSSIPD = ("-m", "cli.gossipd")
+GOSSIPD = tuple(python_arguments("cli.gossipd"))
 
 
 class PeerFailed(Exception):

@@ -32,6 +32,7 @@ from cli.local.progress import Progress
 from cli.tables import percent
 from cli.terminal import elapsed
 from gossipd.client import ControlError
+from gossipd.launch import module_command
 
 PEERS = 5
 PARTS = PEERS + 1  # the last part is for the new peer
@@ -157,7 +158,7 @@ class Demo:
         job.write_text(job_from_toml(self._job.read_text(), source="demo").to_json())
         parts = ",".join(str(part) for part in range(PARTS))
         done = subprocess.run(
-            [sys.executable, "-m", "learner.lab.alone", "--job", str(job), "--parts", parts],
+            [*module_command("learner.lab.alone"), "--job", str(job), "--parts", parts],
             capture_output=True,
             text=True,
             timeout=LIMIT_S,

@@ -12,6 +12,7 @@ from cli.arguments import described
 from cli.peer import start
 from cli.printable import printable_lines
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
+from gossipd.launch import module_command
 
 if TYPE_CHECKING:
     from daemon.config.settings import Config
@@ -98,7 +99,7 @@ def _start_daemon(config: Config, flags: list[str]) -> None:
         with file.open("ab") as log:
             begins_at = log.tell()
             daemon = subprocess.Popen(
-                [sys.executable, "-P", "-m", "cli.gossipd", "start", "--log-format=text", *flags],
+                [*module_command("cli.gossipd"), "start", "--log-format=text", *flags],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -27,6 +27,7 @@ from types import FrameType
 from cli.local.daemons import end_process
 from gossipd.client import USAGE, ControlError, locate
 from gossipd.daemon import Daemon, connect
+from gossipd.launch import module_command
 from learner.job.reading import default_script_job, read_table
 from learner.job.settings import Job
 from learner.schema import as_table
@@ -100,7 +101,7 @@ def _new_daemon(arguments: argparse.Namespace) -> Iterator[Daemon]:
         for value in given if isinstance(given, list) else [given]:
             flags += [] if value is None else [f"--{name.replace('_', '-')}", str(value)]
     process = subprocess.Popen(
-        [sys.executable, "-P", "-m", "cli.gossipd", "start", "--json", *flags],
+        [*module_command("cli.gossipd"), "start", "--json", *flags],
         stdout=subprocess.PIPE,
         start_new_session=True,  # Ctrl-C is for the script; the daemon ends after it
     )

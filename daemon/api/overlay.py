@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import sys
 from contextlib import suppress
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -19,6 +17,7 @@ from daemon.identity.joining import needs_ticket, take_ticket
 from daemon.job.exchange.mixing_graph import Rows, rows_of
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.launch import module_command
 from learner.job.byzantine.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
@@ -37,7 +36,6 @@ JOIN_TIMEOUT_S = 10.0
 # Of all topologies with 10,000 peers, the slowest takes 5 s.
 REPORT_TIMEOUT_S = 60.0
 # By its path: in a new process, `daemon` may be the package of python-daemon.
-GRAPH_REPORT = Path(__file__).parents[1] / "advice" / "graph_report.py"
 GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")  # an installation for relaying lacks them
 
 
@@ -69,8 +67,7 @@ async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> d
 
     Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails."""
     done = await trio.run_process(
-        # -P: do not import from the program's folder.
-        [sys.executable, "-P", str(GRAPH_REPORT)],
+        module_command("daemon.advice.graph_report"),
         stdin=json.dumps([[dict(rows) for rows in rounds], at, rule, me]).encode(),
         capture_stdout=True,
     )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ import trio
 from daemon.control.access import NotAdmitted
 from daemon.control.transfers import REFUSED
 from daemon.page.steps.uploads import Uploads
+from gossipd.launch import module_command
 
 log = logging.getLogger("gossipd.control")
 
@@ -61,7 +61,7 @@ class Downloads:
         target = [f"--data-dir={self.data_dir}", f"--socket={self.socket}", f"--job={job}"]
         variables = {key: value for key, value in os.environ.items() if key not in OTHER_TARGETS}
         done = await trio.run_process(
-            [sys.executable, "-P", "-m", "cli.gossipctl", *target, *words],
+            [*module_command("cli.gossipctl"), *target, *words],
             env=variables | {"PYTHONIOENCODING": "utf-8"},
             capture_stdout=True,
             capture_stderr=True,

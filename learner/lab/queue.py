@@ -100,7 +100,12 @@ def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
         import ray
     except ImportError:
         raise LearnerError("job", "--engine ray needs: pip install 'gossipd[ray]'") from None
-    ray.init(ignore_reinit_error=True, log_to_driver=False, include_dashboard=False)
+    ray.init(
+        ignore_reinit_error=True,
+        log_to_driver=False,
+        include_dashboard=False,
+        runtime_env={"worker_process_setup_hook": "gossipd.launch.prefer_own_packages"},
+    )
     compute: Any = ray.remote(_outcome)
     numbers = {compute.remote(task): number for number, task in enumerate(tasks)}
     while numbers:

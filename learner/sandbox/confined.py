@@ -8,9 +8,9 @@ REACH is a `learner.sandbox.confinement.Reach` as JSON.
 from __future__ import annotations
 
 import json
-import runpy
 import sys
 
+from gossipd.launch import run_module
 from learner.sandbox.confinement import Reach, confine
 
 
@@ -19,7 +19,7 @@ def main() -> None:
     reach, module = sys.argv[1:3]
     confine(Reach(**{name: tuple(paths) for name, paths in json.loads(reach).items()}))
     del sys.argv[:2]
-    runpy.run_module(module, run_name="__main__", alter_sys=True)
+    run_module(module)
 
 
 if __name__ == "__main__":

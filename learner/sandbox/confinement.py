@@ -25,6 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from gossipd.launch import module_command
 from learner.sandbox import landlock, readable, seccomp
 from learner.sandbox.landlock import version as _landlock_level
 
@@ -61,12 +62,11 @@ class Reach:
 
 
 def program(module: str, reach: Reach | None = None) -> list[str]:
-    """The command that runs a module, confined to `reach` if there is one. -P: nothing is imported
-    from the working directory."""
-    way = (
-        [] if reach is None else ["learner.sandbox.confined", json.dumps(dataclasses.asdict(reach))]
-    )
-    return [sys.executable, "-P", "-m", *way, module]
+    """Return the command that runs a module, confined to `reach` if there is one."""
+    if reach is None:
+        return module_command(module)
+    reach_json = json.dumps(dataclasses.asdict(reach))
+    return [*module_command("learner.sandbox.confined"), reach_json, module]
 
 
 def environment(reach: Reach | None = None) -> dict[str, str]:

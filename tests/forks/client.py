@@ -124,6 +124,8 @@ def _request(args, cwd, env):
     if words[:1] != [sys.executable] or len(words) < 2 or SETTINGS not in env:
         return None
     argv = words[1 + (words[1] == "-P") :]
+    if argv[0].endswith("gossipd/launch.py"):  # a server has imported its own packages already
+        argv[0] = "-m"
     path = [os.path.join(cwd, one) for one in env.get("PYTHONPATH", "").split(os.pathsep) if one]
     if words[1] != "-P":
         path.insert(0, cwd if argv[0] == "-m" else str(Path(cwd, argv[0]).resolve().parent))

@@ -1,0 +1,86 @@
+"""Start gossipd's own programs, so that they find their own packages first.
+
+    python -P launch.py MODULE [ARGUMENT…]
+
+Many projects have a cli.py or a learner.py. With their folder on PYTHONPATH, Python would import
+that file instead of gossipd's package. So both commands and all their child processes begin here.
+
+Rules kept here:
+- only the names in PACKAGES are affected. For all other modules, PYTHONPATH still comes first;
+- the environment does not change, so a user's training script imports its own modules;
+- all packages come from the folder in which Python finds `gossipd`. So another release on
+  PYTHONPATH runs as a whole, and this file may use nothing else of gossipd.
+"""
+
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import os
+import runpy
+import sys
+from importlib.machinery import ModuleSpec
+
+PACKAGES = ("cli", "daemon", "learner", "overlay")
+
+
+class _OwnPackages:
+    """A finder for `sys.meta_path` that takes the PACKAGES from one folder."""
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name not in PACKAGES:
+            return None
+        # A confined process may not list the folder, as Python's own finder would.
+        package = os.path.join(self._folder, name, "__init__.py")
+        module = os.path.join(self._folder, f"{name}.py")  # a wheel has daemon.py (setup.py)
+        for file in (package, module):
+            if os.path.isfile(file):
+                return importlib.util.spec_from_file_location(name, file)
+        return None
+
+
+def prefer_own_packages() -> None:
+    """Make this process import gossipd's packages, whatever else has their names."""
+    spec = importlib.util.find_spec("gossipd")
+    file = spec.origin if spec and spec.origin else __file__
+    sys.meta_path.insert(0, _OwnPackages(os.path.dirname(os.path.dirname(file))))
+
+
+def python_arguments(module: str) -> list[str]:
+    """Return the arguments with which Python runs one of gossipd's modules."""
+    return [__file__, module]
+
+
+def module_command(module: str) -> list[str]:
+    """Return the command that runs one of gossipd's modules in a new process."""
+    # -P keeps this file's folder off the module path, where transformers.py would hide the library.
+    return [sys.executable, "-P", *python_arguments(module)]
+
+
+def run_module(module: str) -> None:
+    """Run a module as the program. `sys.modules["__main__"]` stays this file: see its end."""
+    runpy.run_module(module, run_name="__main__")
+
+
+def gossipd() -> int:
+    """Run the command `gossipd`. Returns its exit code."""
+    prefer_own_packages()
+    return int(importlib.import_module("cli.gossipd").main())
+
+
+def gossipctl() -> int:
+    """Run the command `gossipctl`. Returns its exit code."""
+    prefer_own_packages()
+    return int(importlib.import_module("cli.gossipctl").main())
+
+
+if __name__ == "__main__":
+    prefer_own_packages()
+    del sys.argv[0]
+    run_module(sys.argv[0])
+elif __name__ == "__mp_main__":
+    # A worker of `multiprocessing` runs its parent's main file under this name, before its task.
+    prefer_own_packages()
