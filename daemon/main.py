@@ -28,8 +28,9 @@ from daemon.advice.clock_watch import watch_clock
 from daemon.advice.identity_watch import watch_identity
 from daemon.api.service import ControlApi
 from daemon.catalogue import LEFT
+from daemon.config.loading import reloaded
 from daemon.config.settings import DEFAULT_PORT, Config
-from daemon.control.auditing import note_policy
+from daemon.control.auditing import note, note_policy
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
@@ -43,7 +44,6 @@ from daemon.job.training.supervisor import StartLearner
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node
 from daemon.service_manager import keep_notifying, notify
-from daemon.storage import audit
 from daemon.storage.lock import Unusable, locked
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
@@ -94,9 +94,10 @@ async def run_node(
     _allow_many_files()
     with _own(config.data_dir):
         store = _open_store(config.data_dir)
-        joins, submits = bool(config.overlay.join), job.name if job else ""
-        audit.note(config.data_dir, "start", version=VERSION, joins=joins, submits=submits)
         try:
+            joins = bool(config.overlay.join)
+            submits = job.name if job else ""
+            await note(config.data_dir, "start", version=VERSION, joins=joins, submits=submits)
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
                 control = ControlApi(config, EventLog(), nursery)
@@ -106,12 +107,12 @@ async def run_node(
                 while previous is None or previous.wants_restart:
                     # Keep the settings that were reloaded.
                     config = config if previous is None else previous.config
-                    note_policy(config, Config())
+                    await note_policy(config, Config())
                     async with _open_node(config, store, credentials, control, read_config) as node:
                         await _serve_control(control, node)
                         if previous is None:
                             await _start(node, job)
-                            node.steps.tidy(config.data.source)
+                            await _delete_unused_uploads(node)
                             ready(node)
                             notify("READY=1")
                         else:
@@ -140,6 +141,11 @@ async def _serve_control(control: ControlApi, node: Node) -> None:
     except OSError as error:
         reason = _cannot_listen(error, str(error.filename), "--control-tcp")
         raise StartFailed(f"cannot open the control API: {reason}") from error
+
+
+async def _delete_unused_uploads(node: Node) -> None:
+    async with node.steps.lock:  # in a thread, because each deletion waits for the audit log
+        await trio.to_thread.run_sync(node.steps.tidy, node.config.data.source)
 
 
 async def _until_it_leaves(node: Node) -> None:
@@ -289,17 +295,27 @@ async def _handle_signals(
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         task_status.started()
         async for number in signals:
-            audit.note(node.config.data_dir, "signal", name=signal.Signals(number).name)
+            was_stopping = node.stopping
+            await note(node.config.data_dir, "signal", name=signal.Signals(number).name)
             if number == signal.SIGHUP:
-                node.reload()
+                await _reload(node)
                 continue
-            if node.stopping:
+            if was_stopping:
                 os._exit(128 + number)
             log.info(
                 "leaving after %s: the model is saved first; a second signal exits at once",
                 signal.Signals(number).name,
             )
             node.stop()
+
+
+async def _reload(node: Node) -> None:
+    """Read the configuration again. Changed policy is in the audit log before it takes effect."""
+    config = node.read_config_again()
+    if config is not None:
+        effective, _ = reloaded(node.config, config)
+        await note_policy(effective, node.config)
+        node.reload(config)
 
 
 async def _keep_members(node: Node) -> None:

@@ -13,7 +13,6 @@ import trio
 from daemon.catalogue import Catalogue
 from daemon.config.loading import reloaded
 from daemon.config.settings import Config, OverlaySettings
-from daemon.control.auditing import note_policy
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
@@ -169,18 +168,22 @@ class Node:
         """Whether this daemon is about to leave."""
         return self._stopping.is_set()
 
-    def reload(self) -> None:
-        """Read the configuration again; what needs a restart is said, a mistake changes nothing."""
+    def read_config_again(self) -> Config | None:
+        """Read the configuration. A mistake in it is reported, and gives None."""
         try:
-            config = self._read_config()
+            return self._read_config()
         except SchemaError as error:
             reason = "; ".join(map(str, error.problems))
             self.events.add("config.rejected", {"reason": reason})
             log.error("the configuration is not reloaded: %s", reason)
+            return None
+
+    def reload(self, config: Config | None = None) -> None:
+        """Use this configuration, by default one that is read now, and say what needs a restart."""
+        config = config or self.read_config_again()
+        if config is None:
             return
-        config, waits = reloaded(self.config, config)
-        note_policy(config, self.config)
-        self.config = config
+        self.config, waits = reloaded(self.config, config)
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
         _limit(self.overlay, self.config.overlay)

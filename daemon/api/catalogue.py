@@ -49,7 +49,7 @@ async def add(
         added = await node.catalogue.add(parsed, Terms(True, data, script, priority))
     except (NotAnAuthor, JobRejected) as error:
         raise refused(str(error)) from None
-    note_run(node.config.data_dir, added.name, added.run)
+    await note_run(node.config.data_dir, added.name, added.run)
     return _answer(added)
 
 

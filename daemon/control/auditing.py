@@ -3,7 +3,9 @@
 Rules kept here:
 - the entry is written before the call. If the call fails, a second entry says so;
 - a call that cannot be recorded is refused, unless it stops something or frees the disk;
-- only the values of SHOWN parameters are recorded, so a new one cannot add records or secrets.
+- only the values of SHOWN parameters are recorded, so a new one cannot add records or secrets;
+- entries are written in a thread, one at a time, because the event loop must not wait for the disk.
+  A caller goes on only when its entry is on the disk, so entries keep the order of their causes.
 """
 
 from __future__ import annotations
@@ -102,7 +104,9 @@ class Auditor:
     ) -> int:
         entry = WHO.get(), action, job, details
         try:
-            return await trio.to_thread.run_sync(audit.append, self.data_dir, *entry)
+            return await trio.to_thread.run_sync(
+                audit.append, self.data_dir, *entry, limiter=_writer()
+            )
         except OSError as error:
             reason = f"the audit log cannot be written ({error.strerror or error})"
             if not is_needed:
@@ -117,19 +121,37 @@ class Auditor:
             ) from None
 
 
-def note_run(data_dir: Path, name: str, run: str) -> None:
+_WRITER = trio.lowlevel.RunVar[trio.CapacityLimiter]("audit log")
+
+
+def _writer() -> trio.CapacityLimiter:
+    """Return the limiter that lets one thread write at a time, first come, first served."""
+    limiter = _WRITER.get(trio.CapacityLimiter(1))
+    _WRITER.set(limiter)
+    return limiter
+
+
+async def note(data_dir: Path, action: str, **details: Any) -> None:
+    """Call `audit.note` in a thread. The entry is written also if the caller is cancelled, because
+    its action may have taken place."""
+    write = functools.partial(audit.note, data_dir, action, **details)
+    with trio.CancelScope(shield=True):
+        await trio.to_thread.run_sync(write, limiter=_writer())
+
+
+async def note_run(data_dir: Path, name: str, run: str) -> None:
     """Record the run that a call has made; its own entry was written before that was known."""
-    audit.note(data_dir, "submitted", who=WHO.get(), job=f"{name} {run}")
+    await note(data_dir, "submitted", who=WHO.get(), job=f"{name} {run}")
 
 
-def note_policy(config: Config, before: Config) -> None:
+async def note_policy(config: Config, before: Config) -> None:
     """Record the settings of POLICY that differ from those `before`."""
     values = {key: attrgetter(key)(config) for key in POLICY}
     changed: dict[str, Any] = {
         key: _shown(value) for key, value in values.items() if value != attrgetter(key)(before)
     }
     if changed:
-        audit.note(config.data_dir, "settings", **changed)
+        await note(config.data_dir, "settings", **changed)
 
 
 def _shown(value: object) -> object:

@@ -222,7 +222,7 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
         posted = await job.submit(settings)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(str(error)) from None
-    note_run(job.config.peer_dir, settings.name, posted.run)
+    await note_run(job.config.peer_dir, settings.name, posted.run)
     answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"

@@ -1,16 +1,22 @@
 """The audit log: what gets an entry, and what its check notices."""
 
 import json
+import os
+import signal
+import threading
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from daemon.api import methods
-from daemon.config.settings import Config, NodeSettings
-from daemon.control.auditing import WHO, Auditor, note_policy
+from daemon.config.settings import Config, NodeSettings, OverlaySettings
+from daemon.control.auditing import WHO, Auditor, note_policy, note_run
 from daemon.control.errors import RpcError
+from daemon.main import run_node
 from daemon.storage import audit
+from gossipd import connect
 
 
 @pytest.fixture
@@ -81,8 +87,63 @@ def test_an_end_that_was_removed_with_the_head_stays_noticed(log):
         audit.note(log.parent, "start")
 
 
-def test_turning_the_approval_off_is_recorded(tmp_path):
+async def test_turning_the_approval_off_is_recorded(tmp_path):
     before = Config(node=NodeSettings(data_dir=str(tmp_path)))
-    note_policy(before, before)
-    note_policy(replace(before, learner=replace(before.learner, approve="never")), before)
+    await note_policy(before, before)
+    await note_policy(replace(before, learner=replace(before.learner, approve="never")), before)
     assert [one["details"] for one in audit.read(tmp_path)[0]] == [{"learner.approve": "never"}]
+
+
+async def test_a_run_is_recorded_although_its_caller_is_cancelled(tmp_path):
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        await note_run(tmp_path, "ward", "1-a")
+    assert [entry["job"] for entry in audit.read(tmp_path)[0]] == ["ward 1-a"]
+
+
+@pytest.mark.long
+def test_a_daemon_writes_its_entries_in_order_and_never_in_the_event_loop(
+    tmp_path_factory, monkeypatch
+):
+    folder = tmp_path_factory.mktemp("d")
+    (folder / "uploads" / ("a" * 32)).mkdir(parents=True)
+    config = Config(
+        node=NodeSettings(data_dir=str(folder)),
+        overlay=OverlaySettings(listen="127.0.0.1:0", map_port=False),
+        learner=replace(Config().learner, enabled=False),
+    )
+    changed = replace(config, learner=replace(config.learner, approve="never"))
+    writers = set()
+    append = audit.append
+
+    def watched_append(*entry):
+        writers.add(threading.current_thread())
+        return append(*entry)
+
+    def read_config():
+        os.kill(os.getpid(), signal.SIGTERM)
+        return changed
+
+    def use_daemon():
+        connect(folder).call("job.submit", job={"name": "ward"})
+        connect(folder).call("job.add", job={"name": "clinic"})
+        os.kill(os.getpid(), signal.SIGHUP)
+
+    async def main():
+        is_ready = trio.Event()
+        with trio.fail_after(120):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(run_node, config, None, lambda _: is_ready.set(), read_config)
+                await is_ready.wait()
+                await trio.to_thread.run_sync(use_daemon)
+
+    monkeypatch.setattr(audit, "append", watched_append)
+    trio.run(main)
+    entries, problems = audit.read(folder)
+    assert not problems
+    assert [entry["action"] for entry in entries] == [
+        *("start", "settings", "upload.delete"),
+        *("job.submit", "submitted", "job.add", "submitted"),
+        *("signal", "settings", "signal"),
+    ]
+    assert threading.current_thread() not in writers
