@@ -281,7 +281,7 @@ def row_inputs(
     by_base = base_columns(columns) if features else []
     for name in read_columns(columns):
         cell = row.get(pairs.get(name, ""))
-        text = "" if cell is None else str(cell).strip()
+        text = _cell_text(cell, columns[name])
         found += _cell_inputs(name, columns[name], text, features if name in by_base else None)
     return found
 
@@ -292,7 +292,7 @@ def doubts(columns: Columns, row: Mapping[str, Any]) -> Iterator[str]:
     pairs = matched(columns, row)
     for name in read_columns(columns):
         column, cell = columns[name], row.get(pairs.get(name, ""))
-        text = "" if cell is None else str(cell).strip()
+        text = _cell_text(cell, columns[name])
         seen = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
             values = column.get("values", ())
@@ -335,6 +335,13 @@ def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:
     if wrong := [name for name, value in found.items() if value is None]:
         raise ValueError(f"{wrong[0]}: {given[wrong[0]]!r:.80} is not a number")
     return [value for value in found.values() if value is not None]
+
+
+def _cell_text(cell: Any, column: Mapping[str, Any]) -> str:
+    """Return a program's value as a table has it. As a number, a duration counts days."""
+    if isinstance(cell, datetime.timedelta) and column.get("kind", "number") == "number":
+        return str(cell / datetime.timedelta(days=1))
+    return "" if cell is None else str(cell).strip()
 
 
 def _has_value(text: str) -> bool:

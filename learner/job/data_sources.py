@@ -18,6 +18,7 @@ TABLES = {
     *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
 }
 PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}
+BESIDE_PARTS = ("readme", "thumbs.db", "desktop.ini")  # beginnings of names, in lower case
 # What a job that downloads MNIST is called in `learner.allow`; no code reference looks like this.
 DOWNLOAD = "mnist-download"
 
@@ -32,8 +33,32 @@ def source_of(text: str) -> str:
     if ".npz" in suffixes[-1:]:
         return f"npz:{text}"
     if path.is_dir():
-        return f"folder:{text}"
+        return f"csv:{text}" if parquet_parts(path) else f"folder:{text}"
     return f"csv:{text}" if TABLES & {*suffixes[-2:]} or PACKED & {*suffixes[-1:]} else text
+
+
+def parquet_parts(folder: Path) -> list[Path]:
+    """Return the files of a table that is stored as a folder, in order; [] for any other folder.
+
+    Such a folder has only Parquet files, also in subfolders called COLUMN=VALUE. As in Spark, other
+    names that begin with a dot or an underscore are bookkeeping."""
+    parts = []
+    for parent, subfolders, files in os.walk(folder, followlinks=True):
+        subfolders[:] = [name for name in subfolders if not _is_bookkeeping(name)]
+        if not all("=" in name and os.access(Path(parent, name), os.R_OK) for name in subfolders):
+            return []
+        for name in files:
+            if _is_bookkeeping(name):
+                continue
+            if name.lower().endswith((".parquet", ".parq", ".pq")):
+                parts.append(Path(parent, name))
+            elif not name.lower().startswith(BESIDE_PARTS):
+                return []
+    return sorted(parts)
+
+
+def _is_bookkeeping(name: str) -> bool:
+    return name.startswith(".") or (name.startswith("_") and "=" not in name)
 
 
 def file_and_part(path: str) -> tuple[str, str]:

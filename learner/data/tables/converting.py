@@ -50,6 +50,7 @@ class Note:
 
     column: str
     message: Message
+    names_lines: bool = field(default=False, kw_only=True)  # the message says where the cells are
 
     def with_column(self) -> Message:
         """Return the message with the column's name before it."""
@@ -98,7 +99,8 @@ class Conversion:
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)  # also those of other parts
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
-            self._note(f"spreadsheet errors are missing values: {named(errors)} ({places})")
+            message = Message(f"spreadsheet errors are missing values: {named(errors)} ({places})")
+            self.notes.append(Note(self.name, message, names_lines=True))
         if self.column.kind == "category":
             return self._category(cells)
         if empty.all():
@@ -464,7 +466,8 @@ class Conversion:
         finding = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
         finding += f" ({self.table.places(odd)})"
         if count <= (1 - MOSTLY) * int((~empty).sum()) or not self.column.spread:
-            self._note(finding, "missing values for the model")
+            message = Message(finding, "missing values for the model")
+            self.notes.append(Note(self.name, message, names_lines=True))
             return
         codes = toml_value(texts if len(texts) <= 3 else ["…"])
         if isinstance(otherwise, str):
@@ -474,7 +477,7 @@ class Conversion:
             self._declare_missing("if that means unknown, ", codes),
             Remedy(f"else {otherwise.terminal}", page=f"else {otherwise.page}"),
         )
-        self._refuse(message, reasons.KIND)
+        self.problems.append(Problem(self.name, message, reasons.KIND, names_lines=True))
 
 
 def _number(text: str, *units: str) -> float | None:

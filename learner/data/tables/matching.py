@@ -400,7 +400,7 @@ def _read(fitted: Fit, table: Table, name: str, column: Column, here: str, own: 
                 page="else tell the study's contact, who expects none",
             ),
         )
-        fitted.problems.append(Problem(name, message, reasons.KIND))
+        fitted.problems.append(Problem(name, message, reasons.KIND, names_lines=True))
     fitted.problems += conversion.problems
     fitted.notes += conversion.notes
 

@@ -155,7 +155,7 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
             raise
     if not data.task.has_classes or data.classes or found.classes or is_first:
         return found
-    return replace(found, notes=_on_class_numbers(source, names[0], found.y))
+    return replace(found, notes=found.notes + _on_class_numbers(source, names[0], found.y))
 
 
 def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
@@ -182,7 +182,13 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
                 page=f"{source} lacks the column to predict: {hint}",
             ),
         )
-    inputs = [name for name in table.columns if name not in names]
+    # The releases up to 0.3.0 left durations out, and their models have no input for them.
+    durations = sorted(table.durations.difference(names))
+    notes = tuple(
+        Message(f"{name}: durations are no inputs of a job without columns", DRAFT)
+        for name in durations
+    )
+    inputs = [name for name in table.columns if name not in names and name not in durations]
     x = numpy.stack([_numbers(source, table, name) for name in inputs], 1)
     classes: tuple[str, ...] = ()
     y = table.columns[names[0]]
@@ -191,9 +197,11 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
             raise _gap(source, table, names[0])
         classes = tuple(sorted(y.counts))
         labels = y.converted({text: float(place) for place, text in enumerate(classes)}.get)
-        return TableSamples(x, labels.astype(numpy.int64), classes, _compared(inputs))
+        return TableSamples(x, labels.astype(numpy.int64), classes, _compared(inputs), notes)
     values = numpy.stack([_numbers(source, table, name) for name in names], 1)
-    return TableSamples(x, values[:, 0] if len(names) == 1 else values, (), _compared(inputs))
+    return TableSamples(
+        x, values[:, 0] if len(names) == 1 else values, (), _compared(inputs), notes
+    )
 
 
 def _compared(inputs: Sequence[str]) -> tuple[str, ...]:

@@ -147,6 +147,7 @@ class Contents:
     codebook: dict[str, Entry] = field(default_factory=dict)
     parts: Callable[[], Iterator[Contents]] | None = None
     rows_below: int | None = None
+    durations: set[str] = field(default_factory=set)  # names of columns
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
         """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""

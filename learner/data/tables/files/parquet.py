@@ -1,5 +1,5 @@
 """Read Parquet files, whole or in parts as `text_parts` does. Columns of lists and structures are
-left out.
+left out, and a duration is a number of days, whatever its stored unit.
 
 Reading a part loads all distinct texts of its row group, so a column of ids needs more memory."""
 
@@ -22,6 +22,7 @@ from learner.data.tables.files.packing import Packed
 
 START = b"PAR1"
 BUFFER_BYTES = 1 << 16  # for each column; without a buffer, pyarrow loads a whole row group
+TICKS_PER_DAY = {"s": 86400.0, "ms": 86400e3, "us": 86400e6, "ns": 86400e9}
 Fields = list[tuple[str, Any]]  # the name and type of each column
 
 
@@ -30,14 +31,19 @@ def read(packed: Packed, *, in_parts: bool = False) -> Contents:
     return (in_parts and _sample(packed)) or _contents(*stored_columns(packed))
 
 
+def of_table(table: Any, fields: Fields) -> Contents:
+    """Convert pyarrow's table, which has those of the `fields` that are not nested."""
+    return _contents(fields, _in_order(table, fields))
+
+
 def stored_columns(packed: Packed) -> tuple[Fields, list[Any]]:
     """The fields, and the cells of those that are not nested, last first. Raises Unclear."""
-    with _opened(packed, is_whole=True) as (file, fields):
-        return fields, _in_order(file.read([*_plain(fields)]), fields)
+    with opened(packed, is_whole=True) as (file, fields):
+        return fields, _in_order(file.read([*plain_fields(fields)]), fields)
 
 
 @contextmanager
-def _opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
+def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     """pyarrow's file, if it is within the limits. Raises Unclear, also while it is read."""
     from pyarrow import ArrowException, parquet, py_buffer
 
@@ -49,7 +55,9 @@ def _opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
         with parquet.ParquetFile(path) as file:
             facts, schema = file.metadata, file.schema_arrow
         fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
-        sizes.check_parquet(facts, [*_plain(fields).values()], packed.size_bytes, is_whole=is_whole)
+        sizes.check_parquet(
+            facts, [*plain_fields(fields).values()], packed.size_bytes, is_whole=is_whole
+        )
         leaves = range(facts.num_columns)
         buffers = {} if is_whole else {"buffer_size": BUFFER_BYTES, "pre_buffer": False}
         # As dictionaries, so that a long text is in memory once, however many rows have it.
@@ -71,15 +79,15 @@ def _sample(packed: Packed) -> Contents | None:
     such as 01/02/2024, and with a column of bytes, which is left out unless all are UTF-8."""
     import pyarrow
 
-    with _opened(packed, is_whole=False) as (file, fields):
-        rows, names = file.metadata.num_rows, [*_plain(fields)]
+    with opened(packed, is_whole=False) as (file, fields):
+        rows, names = file.metadata.num_rows, [*plain_fields(fields)]
         if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
             return None
-        if any("binary" in str(kind) for kind in _plain(fields).values()):
+        if any("binary" in str(kind) for kind in plain_fields(fields).values()):
             return None
         length = count * math.ceil(rows / count**2)  # a multiple of the sample's step
         sample = pyarrow.concat_tables(_compact(t[::count]) for t in _tables(file, names, length))
-    found = _contents(fields, _in_order(sample, fields))
+    found = of_table(sample, fields)
     texts = {n: c.texts for n, c in zip(found.names, found.columns, strict=True) if c is not None}
     if text_parts.are_ambiguous(texts.values(), decimal="."):
         return None
@@ -91,7 +99,7 @@ def _sample(packed: Packed) -> Contents | None:
 
 def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
     def part(begin: int, table: Any) -> Contents:
-        found = _contents(fields, _in_order(_compact(table), fields))
+        found = of_table(_compact(table), fields)
         found.columns = [
             None if cells is None else text_parts.also_listing(cells, shared.get(name, ()))
             for name, cells in zip(found.names, found.columns, strict=True)
@@ -100,8 +108,10 @@ def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Ite
         found.rows_below = file.metadata.num_rows - begin - len(table)
         return found
 
-    with _opened(packed, is_whole=False) as (file, fields):
-        yield from map(part, itertools.count(0, length), _tables(file, [*_plain(fields)], length))
+    with opened(packed, is_whole=False) as (file, fields):
+        yield from map(
+            part, itertools.count(0, length), _tables(file, [*plain_fields(fields)], length)
+        )
 
 
 def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
@@ -135,7 +145,7 @@ def _compact(table: Any) -> Any:
     return table.from_arrays(columns, table.column_names)
 
 
-def _plain(fields: Fields) -> dict[str, Any]:
+def plain_fields(fields: Fields) -> dict[str, Any]:
     from pyarrow import types
 
     return {name: kind for name, kind in fields if not types.is_nested(kind)}
@@ -169,6 +179,9 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
             no_text = LossNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
             found.notes.append(no_text if "binary" in str(kind) else left_out)
             continue
+        if pyarrow.types.is_duration(kind):
+            found.durations.add(tidy(name))
+            found.notes.append(f"{name}: its durations are read as days")
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
             found.typed[len(found.names)] = cells
@@ -183,6 +196,9 @@ def _cells(column: Any) -> Cells:
     from pyarrow import types
 
     kind = column.type
+    if types.is_duration(kind):
+        ticks = map(text_files.numbers_of, column.cast(pyarrow.int64()).chunks)
+        return Cells(numpy.concatenate([numpy.empty(0), *ticks]) / TICKS_PER_DAY[kind.unit])
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
         numbers = numpy.concatenate([numpy.empty(0), *map(text_files.numbers_of, column.chunks)])
         if types.is_float64(kind):

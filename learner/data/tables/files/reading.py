@@ -30,6 +30,7 @@ from learner.data.tables.files import (
     json_lines,
     packing,
     parquet,
+    parquet_folders,
     sizes,
     statistics,
     text_files,
@@ -86,6 +87,7 @@ class Table:
     folder: Path = Path()  # of the file
     codebook: Codebook = field(default_factory=dict)
     parts: Callable[[], Iterator[Table]] | None = None
+    durations: set[str] = field(default_factory=set)  # the columns that the file stores as such
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -110,8 +112,10 @@ class Table:
 def read(
     source: str, own: OwnTable | None = None, *, preparation: int = NEWEST, in_parts: bool = False
 ) -> Table:
-    """The table in a file; PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip
-    archive. `in_parts`: of a long text or Parquet file, the result is an even sample, whose `parts`
+    """Read the table in a file, or in a folder of Parquet parts.
+
+    PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip archive.
+    `in_parts`: of a long text or Parquet file, the result is an even sample, whose `parts`
     reads all rows; the sample and a part may have none. Raises Unclear, OSError."""
     own = own or OwnTable()
 
@@ -124,6 +128,9 @@ def read(
         return table
 
     try:
+        if (folder := Path(source).expanduser()).is_dir():
+            table = _finished(parquet_folders.read(folder), own)
+            return replace(table, folder=folder.absolute().parent)
         packed = packing.located(source)
         return finished(_contents(packed, own, preparation, in_parts))
     except MemoryError:
@@ -215,7 +222,15 @@ def _finished(contents: Contents, own: OwnTable) -> Table:
         written = column.read_again or partial(joined, column, typed)
         found[name] = replace(joined(plain, typed), read_again=written)
     everything = numpy.arange(len(next(iter(found.values()))))
-    table = Table(found, notes, unclear, everything, contents.lines, codebook=contents.codebook)
+    table = Table(
+        found,
+        notes,
+        unclear,
+        everything,
+        contents.lines,
+        codebook=contents.codebook,
+        durations=contents.durations,
+    )
     goes_on = bool(contents.rows_below)
     is_left_out = _superfluous(table, goes_on) if len(table) else numpy.empty(0, numpy.bool_)
     if is_left_out.all() and contents.parts is None and contents.rows_below is None:

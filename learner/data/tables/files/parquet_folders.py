@@ -1,0 +1,108 @@
+"""Read a folder of Parquet parts as one table, as Spark and pandas' `partition_cols` write it.
+
+Rules kept here:
+- a subfolder COLUMN=VALUE gives its rows that column (Hive partitioning);
+- all parts have the same columns, so that unrelated tables in one folder are not joined;
+- a folder whose files are not exactly the table's rows is refused.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote
+
+import numpy
+
+from gossipd.messages import Message
+from gossipd.quantities import counted
+from learner.data.tables.files import parquet, sizes
+from learner.data.tables.files.cells import Contents
+from learner.data.tables.files.notation import Unclear, named
+from learner.data.tables.files.packing import Packed
+from learner.job.data_sources import parquet_parts
+
+NO_VALUE = "__HIVE_DEFAULT_PARTITION__"
+INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
+ONE_FILE = "save the table as one file"
+# By the subfolder that shows it.
+REFUSALS = {
+    "_delta_log": Message("is a Delta Lake table, whose files keep deleted rows", ONE_FILE),
+    ".hoodie": Message("is a Hudi table, whose files keep deleted rows", ONE_FILE),
+    "_temporary": Message(
+        "is not completely written: it has a folder _temporary", "write it again"
+    ),
+}
+
+
+def read(folder: Path) -> Contents:
+    """Read all parts, in the order of their paths. Raises Unclear, OSError."""
+    import pyarrow
+
+    for name, refusal in REFUSALS.items():
+        if (folder / name).exists():
+            raise Unclear(refusal)
+    paths = parquet_parts(folder)
+    if not paths:
+        raise Unclear(Message("is a folder, and not one of Parquet files alone", "name the table"))
+    tables, nested = _read_parts(folder, paths)
+    try:
+        # One part may have integers or no values where another has floats.
+        whole = pyarrow.concat_tables(tables, promote_options="permissive")
+    except pyarrow.ArrowException as error:
+        raise Unclear(Message(f"its files do not fit together ({error})", ONE_FILE)) from error
+    part_of_row = numpy.repeat(numpy.arange(len(tables)), [len(table) for table in tables])
+    for name, cells in _partition_columns([path.relative_to(folder) for path in paths]).items():
+        if name not in whole.column_names:  # some writers keep it in the files too
+            whole = whole.append_column(name, cells.take(part_of_row))
+    fields = [(column.name, column.type) for column in whole.schema]
+    contents = parquet.of_table(whole, [*fields, *nested.items()])
+    contents.notes.insert(0, f"read from {counted(len(paths), 'Parquet file')}")
+    return contents
+
+
+def _read_parts(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
+    """Return pyarrow's table of each part, and the types of the nested columns that it lacks."""
+    tables: list[Any] = []
+    nested: dict[str, Any] = {}
+    cell_count = 0
+    for path in paths:
+        relative = path.relative_to(folder)
+        try:
+            with parquet.opened(Packed(path, path.stat().st_size), is_whole=True) as (file, fields):
+                plain = parquet.plain_fields(fields)
+                cell_count += file.metadata.num_rows * (len(plain) + len(relative.parent.parts))
+                sizes.check_cells(cell_count)
+                table = file.read([*plain])
+        except Unclear as error:
+            raise Unclear(Message.of(error).prefixed(f"{relative}: ")) from error
+        if tables and (differing := set(table.column_names) ^ set(tables[0].column_names)):
+            both = f"{paths[0].relative_to(folder)} and {relative}"
+            text = f"only one of {both} has {named(sorted(differing))}"
+            raise Unclear(Message(text, f"choose one of the files, or {ONE_FILE}"))
+        tables.append(table)
+        nested |= {name: kind for name, kind in fields if name not in plain}
+    return tables, nested
+
+
+def _partition_columns(paths: list[Path]) -> dict[str, Any]:
+    """Return the columns that the folders of these relative paths name, with one cell for each
+    path. A column has integers if all its values are written as such, and else texts."""
+    import pyarrow
+
+    texts: dict[str, list[str | None]] = {}
+    for place, path in enumerate(paths):
+        for folder_name in path.parent.parts:
+            name, _, value = map(unquote, folder_name.partition("="))
+            if name not in texts:
+                texts[name] = [None] * len(paths)
+            texts[name][place] = None if value == NO_VALUE else value
+    columns = {}
+    for name, values in texts.items():
+        column = pyarrow.array(values, pyarrow.string())
+        if all(value is None or INTEGER.fullmatch(value) for value in values):
+            columns[name] = column.cast(pyarrow.int64())
+        else:
+            columns[name] = column.dictionary_encode()
+    return columns
