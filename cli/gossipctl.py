@@ -74,8 +74,7 @@ def _run(given: Sequence[str]) -> int:
         run(_target(arguments), arguments)
     except ControlError as error:
         if arguments.json:
-            problem = {"message": str(error), "exit_code": error.exit_code, "data": error.data}
-            print(json.dumps({"error": problem}))
+            print(json.dumps({"error": _described(error)}))
         print(f"gossipctl: {printable_lines(str(error))}", file=sys.stderr)
         if _is_unknown_to_daemon(error) and "method" not in arguments:  # not typed by the user
             print(f"  {OLDER}; {RESTART}", file=sys.stderr)
@@ -114,6 +113,17 @@ def parser(given: Sequence[str] = ()) -> argparse.ArgumentParser:
     for subject in needed or SUBJECTS:
         importlib.import_module(f"cli.{subject}").add_commands(commands)
     return top
+
+
+def _described(error: ControlError) -> dict[str, object]:
+    """Return an error for --json, with the page's wording and input if it has its own."""
+    from gossipd.messages import Message  # imported here: --help should not wait for dataclasses
+
+    described = {"message": str(error), "exit_code": error.exit_code, "data": error.data}
+    message = Message.of(error).for_page()
+    if str(message) != str(error) or message.field:
+        described |= {"page": str(message), "field": message.field}
+    return described
 
 
 def _is_unknown_to_daemon(error: ControlError) -> bool:

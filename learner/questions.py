@@ -204,23 +204,25 @@ class ScriptFolder(Question[list[str]]):
 
 @dataclass(frozen=True)
 class Predict(Question[Table]):
-    """A model's answers for new records; see `learner.results.prediction.answered`."""
+    """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
+    folder of pictures. Without records (''), the answer has the `facts` about the model."""
 
     answered_by = "learner.results.prediction:answer"
 
     file: str
     records: str
     own: Table
-    keep: list[str]
-    network: str
-    code: str
-    trained_by: str
-    threshold: float | None
-    event: str
-    base: str
-    site: str = ""
+    keep: list[str] = field(default_factory=list)  # the columns to show beside the answers
+    network: str = ""  # the function that makes a network of own code
+    code: str = ""  # the text of its file, for `net.py:function`
+    trained_by: str = ""  # the job's file, for a model with weights only
+    threshold: float | None = None  # see `Model.decide`, also for `event`
+    event: str = ""
+    base: str = ""  # the folder of the model's base
+    site: str = ""  # see `Model.assume_site`
+    # Of more records, the answer has the first, their `count`, and the `first_right` answer.
     most_rows: int | None = None
-    descriptor: int | None = None
+    descriptor: int | None = None  # an open file that gets all answers (`Answered.line`)
     device: str = "auto"
 
     @property

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
+import argparse
 import contextlib
-import functools
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.control.command import Arguments, Commands, present
 from cli.peer.data import add_notation, next_start, own_table
-from cli.tables import number, pairs, percent, table
+from cli.results.prediction_text import SHOWN, answers, remarks
 from gossipd.client import REFUSED, USAGE, ControlError, Target
-from gossipd.inputs.columns import UNSEEN
 from gossipd.inputs.preparation import WHOLE
-from gossipd.inputs.value_labels import class_labels, with_label
-from gossipd.tasks import Task, task_named
-from gossipd.tasks.metrics import shown, title_of
 
 if TYPE_CHECKING:
     from cli.results.model_code import Network
-
-SHOWN = 50  # records; a file has them all
-SEEN_BEFORE = "if the model was trained on some of these records, it does worse on new ones"
 
 
 def add_commands(commands: Commands) -> None:
@@ -41,6 +34,11 @@ def add_commands(commands: Commands) -> None:
              " without it, see what the model file says of itself",
     )  # fmt: skip
     command.add_argument("--output", type=Path, metavar="FILE", help="write all answers as CSV")
+    command.add_argument(
+        "--brief",
+        action="store_true",
+        help=f"print only the first {SHOWN} answers also with --json, which needs less memory",
+    )
     command.add_argument(
         "--keep", action="append", default=[], metavar="COLUMN",
         help="show this column of the table beside the answers; repeatable",
@@ -64,6 +62,15 @@ def add_commands(commands: Commands) -> None:
         help="the site of the study whose base rate the answers assume (default: a new site; for"
         " survival, the site that exported the model)",
     )
+    _add_model_flags(command)
+    command.add_argument(
+        "--config", type=Path, help="gossipd.toml with your own words for columns and values"
+    )
+    add_notation(command)
+
+
+def _add_model_flags(command: argparse.ArgumentParser) -> None:
+    """Declare the flags that say where the model runs, and supply what its file lacks."""
     command.add_argument(
         "--device", default="auto", help="such as cpu or cuda (default: a GPU if there is one)"
     )
@@ -91,10 +98,6 @@ def add_commands(commands: Commands) -> None:
         help="the model's pretrained base; default: found on this machine, or else downloaded from"
         " Hugging Face unless HF_HUB_OFFLINE=1",
     )
-    command.add_argument(
-        "--config", type=Path, help="gossipd.toml with your own words for columns and values"
-    )
-    add_notation(command)
 
 
 def _predict(target: Target, arguments: Arguments) -> None:
@@ -106,11 +109,18 @@ def _predict(target: Target, arguments: Arguments) -> None:
             if arguments.output and given and arguments.output.samefile(given):
                 raise ControlError(USAGE, f"--output would replace {given}; name another file")
     try:
-        own, base = _own_table(arguments), _base_folder(arguments)
+        own = _own_table(arguments)
+        base = _base_folder(arguments)
         network = chosen_network(arguments, base)
     except SchemaError as error:
         raise ControlError(USAGE, str(error)) from None
-    ask = functools.partial(_answers, arguments, own, network, base)
+
+    def ask() -> dict[str, Any]:
+        answer = _answers(arguments, own, network, base)
+        if arguments.records:
+            answer["page_notes"] = remarks(answer, answer["page_notes"])
+        return answer
+
     present(ask, answers, arguments, doing="predicting")
 
 
@@ -122,7 +132,8 @@ def _own_table(arguments: Arguments) -> dict[str, Any]:
     from daemon.config.loading import load_config
 
     facts = facts_in(arguments.file)
-    job, version = facts.get("job"), facts.get("preparation")
+    job = facts.get("job")
+    version = facts.get("preparation")
     name = str(job.get("name", "")) if isinstance(job, dict) else ""
     if isinstance(version, int) and version >= WHOLE:
         config = next_start(arguments).config
@@ -179,7 +190,7 @@ def _answers(
         base=base,
         site=arguments.site,
         device=arguments.device,
-        most_rows=None if arguments.json else SHOWN,
+        most_rows=None if arguments.json and not arguments.brief else SHOWN,
     )
     if arguments.output is None or not arguments.records:
         return ask(question, reach=network.reach)
@@ -191,145 +202,3 @@ def _answers(
     except (OSError, ValueError) as error:
         raise ControlError(USAGE, f"the answers were not written: {error}") from None
     return found | {"written": str(arguments.output)}
-
-
-def _has_labels(row: dict[str, Any]) -> bool:
-    """Whether a threshold has said which of several labels apply."""
-    return isinstance(row["answer"], list)
-
-
-def answers(found: dict[str, Any]) -> str:
-    """`gossipctl predict`."""
-    if "facts" in found:
-        return about(found["facts"])
-    rows, task = found["rows"], task_named(found["target"])
-    first, count = rows[0], found.get("count", len(rows))
-    has_right = bool(found.get("first_right")) or any(row["right"] for row in rows)
-    head = ["RECORD", *(name.upper() for name in first["kept"])]
-    event, labels = found.get("event", ""), found.get("labels", {})
-    if task.has_classes:
-        head += ["ANSWER", f"RISK OF {with_label(event, labels)}" if event else "PROBABILITY"]
-    else:
-        units = found["units"]
-        head += [f"{name} ({units[name]})" if units.get(name) else name for name in first["values"]]
-    if _has_labels(first):
-        head.append("LABELS")
-    if has_right:
-        head.append("OBSERVED")
-    lines = [_line(row, task, event, labels, has_right=has_right) for row in rows[:SHOWN]]
-    text = table(head, lines)
-    if count > SHOWN:
-        text += f"\n… and {count - SHOWN} more"
-        text += "" if "written" in found else "; --output FILE writes them all"
-    good = [_figure(figure, found["units"]) for figure in found["figures"]]
-    said = [*task.meaning([*first["values"]]), *found["notes"], *_cut_off(found), *good]
-    said += [SEEN_BEFORE] if good or found.get("metrics") else []
-    if "written" in found:
-        said.append(f"written to {found['written']}: {count} answers")
-    return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(said)]))
-
-
-def _event(found: dict[str, Any]) -> str:
-    return with_label(found["event"], found.get("labels", {}))
-
-
-def _cut_off(found: dict[str, Any]) -> list[str]:
-    """What a threshold has done."""
-    if (threshold := found.get("threshold")) is None:
-        return []
-    what = f"the answer is {_event(found)}" if found["event"] else "a label applies"
-    return [f"{what} if its probability is above {100 * threshold:g} %"]
-
-
-def _metrics(found: dict[str, Any]) -> str:
-    """The task's metrics beside those of the best constant answer for these records."""
-    units = {found["units"].get(name, "") for name in found["rows"][0]["values"]}
-    unit = units.pop() if len(units) == 1 else ""
-    rows = [
-        (
-            title_of(name, _event(found)),
-            *(shown(name, both[of], unit) for of in ("model", "constant")),
-        )
-        for name, both in found.get("metrics", {}).items()
-    ]
-    return table(("FIGURE", "MODEL", "CONSTANT ANSWER"), rows) if rows else ""
-
-
-def _line(
-    row: dict[str, Any], task: Task, event: str, labels: dict[str, str], *, has_right: bool
-) -> list[Any]:
-    cells = [row["record"], *row["kept"].values()]
-    values, right = row["values"], row["right"]
-    if task.has_classes:
-        cells += [with_label(row["answer"], labels), percent(values[event or row["answer"]])]
-        right = right and with_label(right, labels)
-    else:
-        cells += (
-            percent(v) if task.is_probability(name) else number(v) for name, v in values.items()
-        )
-    cells += [", ".join(row["answer"])] if _has_labels(row) else []
-    if has_right and isinstance(right, dict):
-        right = task.truth_text(right) or ", ".join(str(number(value)) for value in right.values())
-    return [*cells, right] if has_right else cells
-
-
-def _figure(figure: dict[str, Any], units: dict[str, str]) -> str:
-    """How good the answers are."""
-    name, records = figure["name"], figure["records"]
-    of = f"{name}: " if name else ""
-    if "accuracy" in figure:
-        return f"{of}{percent(figure['accuracy'])} of {records} answers are right"
-    unit = f" {units[name]}" if units.get(name) else ""
-    return f"{of}{number(figure['error'])}{unit} from the right number on average ({records})"
-
-
-def about(facts: dict[str, Any]) -> str:
-    """What a model file says of itself."""
-    columns = facts.get("columns") or {}
-    predicted = sorted(name for name, column in columns.items() if column.get("predict"))
-    read = facts.get("inputs") or sorted(
-        name for name, column in columns.items()
-        if not column.get("predict") and column.get("kind") not in UNSEEN
-    )  # fmt: skip
-    job, figures = facts.get("job") or {}, facts.get("figures") or {}
-    accuracy, loss = figures.get("accuracy"), figures.get("loss")
-    event, unit = (
-        facts.get("event", ""),
-        columns[predicted[0]].get("unit", "") if len(predicted) == 1 else "",
-    )
-    others = [
-        (title_of(name, event), shown(name, value, unit))
-        for name, value in figures.items()
-        if name not in ("accuracy", "loss", "records") and isinstance(value, float)
-    ]
-    lines = [
-        ("model", facts["model"]["name"]),
-        *_about_base(facts),
-        ("job", job.get("name")),
-        ("run", facts.get("run")),
-        ("round", facts.get("round")),
-        ("accuracy", percent(accuracy)),
-        ("loss", number(loss)),
-        *others,
-        ("on held-out", figures.get("records")),
-        ("of the site", facts.get("figures_at") if figures else None),
-        ("intercepts for", ", ".join(map(str, facts.get("site_intercepts", ())))),
-        ("predicts", ", ".join([*predicted, *facts.get("predicts", ())])),
-        (
-            "classes",
-            ", ".join(with_label(one, class_labels(columns)) for one in facts.get("classes", ())),
-        ),
-        ("from columns", ", ".join(read)),
-        ("input", " × ".join(map(str, facts.get("shape", ())))),
-        ("made by", ", ".join(f"{k} {v}" for k, v in (facts.get("versions") or {}).items())),
-    ]
-    return pairs(lines)
-
-
-def _about_base(facts: dict[str, Any]) -> list[tuple[str, str]]:
-    from gossipd.bases.pin import Base  # imported here: few commands need it
-
-    if "base" not in facts:
-        return []
-    base, is_frozen = Base.read(facts["base"]), facts["model"].get("trained") == "head"
-    return [("base", f"{base}, {'frozen' if is_frozen else 'fine-tuned'}, from {base.origin}")]

@@ -6,25 +6,37 @@ daemon loads neither tables nor models.
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import trio
 
 from daemon.control.access import NotAdmitted
 from daemon.control.transfers import REFUSED
-from daemon.page.steps.uploads import Uploads
+from daemon.page.steps.uploads import Uploads, without_paths
 from gossipd.launch import module_command
+from gossipd.printable import printable
 
 log = logging.getLogger("gossipd.control")
 
 NAMES = {"report": "report.html", "model": "model.safetensors", "predictions": "predictions.csv"}
 # These would direct the command to another daemon or job.
 OTHER_TARGETS = ("GOSSIPD_URL", "GOSSIPD_JOB")
-PREFIX = "gossipctl: "
+# The inputs of the page's form for predictions that are flags of the same name.
+FLAGS = ("site", "keep", "decimal", "dates")
+
+
+class NotMade(NotAdmitted):
+    """A file could not be made. `field` is the input of the page that can mend that, or ''."""
+
+    def __init__(self, reason: str, field: str = "") -> None:
+        super().__init__(REFUSED, f"{reason}\n")
+        self.field = field
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +48,8 @@ class Downloads:
 
     async def make(self, kind: str, query: Mapping[str, str], folder: Path) -> tuple[Path, str]:
         """A file in `folder`, and what the owner should know of it. `query` may name the `job`;
-        for predictions it has the `upload`, and may name a `site` and a column to `keep`. Raises
-        NotAdmitted, NoUpload."""
+        for predictions it has the `upload`, and may have the FLAGS, a `sheet`, and codes for
+        `missing` values, separated by semicolons. Raises NotAdmitted, NoUpload."""
         if kind not in NAMES or "\0" in "".join(query.values()):
             raise NotAdmitted(404, f"the downloads are {', '.join(NAMES)}\n")
         file, job = folder / NAMES[kind], query.get("job", "")
@@ -48,32 +60,56 @@ class Downloads:
         await self._run(job, folder, "model", "export", str(model))
         if kind == "model":
             return file, ""
-        records = Uploads(self.data_dir).path(query.get("upload", ""))
-        flags = [f"--{name}={query[name]}" for name in ("site", "keep") if query.get(name)]
-        said = await self._run(
-            job, records.parent, "predict", str(model), str(records), f"--output={file}", *flags
+        arguments = self._records_and_flags(query)
+        answer = await self._run(
+            job, folder, "predict", str(model), *arguments, f"--output={file}", "--brief"
         )
-        # Its last paragraph has the notes, and then says where the file is.
-        return file, said.rpartition("\n\n")[2].rpartition("\n")[0]
+        return file, "\n".join(_shown(note, folder) for note in answer["page_notes"])
 
-    async def _run(self, job: str, folder: Path, *words: str) -> str:
-        """What the command prints, without the path of `folder`. Raises NotAdmitted."""
+    def _records_and_flags(self, query: Mapping[str, str]) -> list[str]:
+        """Turn the page's form into arguments of `gossipctl predict`. Raises NotMade, NoUpload."""
+        records = str(Uploads(self.data_dir).path(query.get("upload", "")))
+        if sheet := query.get("sheet"):
+            if ".." in sheet.split("/"):
+                raise NotMade(f"There is no sheet {sheet!r:.80}. Check the name.", "sheet")
+            records += f"#{sheet}"
+        flags = [f"--{name}={query[name]}" for name in FLAGS if query.get(name)]
+        for code in query.get("missing", "").split(";"):
+            if "," in code or "=" in code:  # the flag would take it apart
+                raise NotMade(
+                    "Separate the codes with semicolons, and write decimals with a point.",
+                    "missing",
+                )
+            if code.strip():
+                flags.append(f"--missing={code.strip()}")
+        return [records, *flags]
+
+    async def _run(self, job: str, folder: Path, *words: str) -> dict[str, Any]:
+        """Run a command of gossipctl, and return its answer. Raises NotMade."""
         target = [f"--data-dir={self.data_dir}", f"--socket={self.socket}", f"--job={job}"]
         variables = {key: value for key, value in os.environ.items() if key not in OTHER_TARGETS}
         done = await trio.run_process(
-            [*module_command("cli.gossipctl"), *target, *words],
+            [*module_command("cli.gossipctl"), "--json", *target, *words],
             env=variables | {"PYTHONIOENCODING": "utf-8"},
             capture_stdout=True,
             capture_stderr=True,
             check=False,
         )
-        said, failed = (
-            text.decode(errors="replace").replace(f"{folder}/", "")
-            for text in (done.stdout, done.stderr)
-        )
-        if not done.returncode:
-            return said.strip()
-        if PREFIX in failed:
-            raise NotAdmitted(REFUSED, failed.partition(PREFIX)[2])
-        log.error("gossipctl %s ended with %d: %s", words[0], done.returncode, failed[-4000:])
-        raise NotAdmitted(REFUSED, "The file could not be made. The log of gossipd says why.\n")
+        try:
+            answer: dict[str, Any] = json.loads(done.stdout)
+        except ValueError:
+            answer = {}  # reported below
+        if error := answer.get("error"):
+            # The wording of gossipctl's own error, or of the daemon's.
+            reason = error.get("page") or (error["data"] or {}).get("page") or error["message"]
+            raise NotMade(_shown(reason, folder), error.get("field", ""))
+        if done.returncode or not answer:
+            output = done.stderr[-4000:].decode(errors="replace")
+            log.error("gossipctl %s ended with %d: %s", words[0], done.returncode, output)
+            raise NotMade("The file could not be made. The log of gossipd says why.")
+        return answer
+
+
+def _shown(text: str, folder: Path) -> str:
+    """Return a text without the paths of uploads and of the temporary `folder`."""
+    return printable(without_paths(text).replace(f"{folder}/", ""))

@@ -20,7 +20,7 @@ from daemon.control.auditing import WHO, Auditor
 from daemon.control.errors import RpcError
 from daemon.control.responses import Receive, Send, reply
 from daemon.control.transfers import REFUSED, TransferFailed, Transfers, disk_errors, send_parts
-from daemon.page.downloads import Downloads
+from daemon.page.downloads import Downloads, NotMade
 from daemon.page.steps.state import Steps
 from daemon.page.steps.uploads import NoUpload, Uploads
 
@@ -53,6 +53,9 @@ class PageTransfers:
                     await self._download(kind, scope, receive, send)
                 case _:
                     raise NotAdmitted(405, "PUT /uploads/ID/NAME, or GET /downloads/KIND\n")
+        except NotMade as refusal:
+            field = (b"gossipd-field", quote(refusal.field).encode())
+            await reply(send, refusal.status, str(refusal), headers=[field])
         except (NoUpload, RpcError) as error:
             raise NotAdmitted(REFUSED, f"{error}\n") from None
         except TransferFailed as failure:

@@ -16,12 +16,12 @@ from gossipd.inputs.bare_weights import WEIGHTS_ONLY, BareModel
 from gossipd.inputs.columns import plain
 from gossipd.messages import Message
 from learner.data.disk import archives, arrays
-from learner.data.disk.listing import is_picture
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_file
 from learner.job.settings import Job
+from learner.results.new_records import are_pictures
 
 NAME_THE_JOB = "name the file of the job that trained it: --trained-by job.toml"
 
@@ -70,7 +70,7 @@ def complete(
 def _take_records(model: BareModel, records: str, own: OwnTable) -> list[str]:
     """Returns notes for the owner. Raises ValueError if the weights cannot take such records."""
     facts, path = model.facts, Path(records).expanduser()
-    if path.is_dir() or is_picture(path):
+    if are_pictures(path):
         if "images" not in facts:
             raise ValueError(f"{WEIGHTS_ONLY}, which do not tell the size of its pictures")
         model.take_shape((3, facts["images"]["size"], facts["images"]["size"]))
@@ -79,7 +79,7 @@ def _take_records(model: BareModel, records: str, own: OwnTable) -> list[str]:
     else:
         predicted = {plain(name) for name in facts.setdefault("predicts", [])}
         table = opened(records, own, preparation=model.preparation, in_parts=True)
-        names = [plain(name) for name in table.columns]
+        names = [plain(name) for name in table.columns if name not in table.durations]
         facts["inputs"] = [name for name in names if name not in predicted]
         model.take_shape((len(facts["inputs"]),))
         return ["the columns must be those of the training data, in their order"]

@@ -19,9 +19,11 @@ from gossipd.tasks import task_named
 from learner.data.disk import archives, arrays
 from learner.data.disk.listing import is_picture, listed
 from learner.data.disk.readers import select
+from learner.data.messages import chained
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
+from learner.job.data_sources import parquet_parts
 from learner.results.new_tables import table_portions
 from learner.results.portion import Portion, brightness_notes, wanted_records
 
@@ -29,12 +31,12 @@ PORTION = 64  # records that are answered at a time
 
 
 def portions(
-    model: Model, records: str, own: OwnTable, keep: Sequence[str], notes: list[str]
+    model: Model, records: str, own: OwnTable, keep: Sequence[str], notes: list[Message]
 ) -> Generator[Portion]:
     """The records in a file or a folder. After the last, `notes` say what cannot be read. Raises
     LearnerError, SchemaError, OSError."""
     path = Path(records).expanduser()
-    if path.is_dir() or is_picture(path):
+    if are_pictures(path):
         return _pictures(model, path, notes)
     if path.suffix.lower() == ".npz":
         if isinstance(model, ModelWithBase):
@@ -50,7 +52,12 @@ def portions(
     return table_portions(model, table, records, own, keep, notes)
 
 
-def _pictures(model: Model, path: Path, notes: list[str]) -> Generator[Portion]:
+def are_pictures(path: Path) -> bool:
+    """Whether new records are a picture, or a folder that is no table."""
+    return not parquet_parts(path) if path.is_dir() else is_picture(path)
+
+
+def _pictures(model: Model, path: Path, notes: list[Message]) -> Generator[Portion]:
     columns = model.facts.get("columns") or {}
     if not model.facts.get("images"):
         raise LearnerError(
@@ -71,7 +78,7 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Generator[Portion]:
         for place, file in enumerate(some):
             name = str(file.relative_to(path)) if path.is_dir() else file.name
             if place in damaged:
-                notes.append(f"{name} is not readable as a picture ({damaged[place]})")
+                notes.append(Message(f"{name} is not readable as a picture ({damaged[place]})"))
                 continue
             portion.names.append(name)
             portion.right.append(_class_of(name, model.classes))
@@ -79,7 +86,7 @@ def _pictures(model: Model, path: Path, notes: list[str]) -> Generator[Portion]:
             yield portion
 
 
-def _pictures_in(folder: Path, model: Model, notes: list[str]) -> list[Path]:
+def _pictures_in(folder: Path, model: Model, notes: list[Message]) -> list[Path]:
     found = listed(
         folder,
         [folder],
@@ -87,9 +94,9 @@ def _pictures_in(folder: Path, model: Model, notes: list[str]) -> list[Path]:
         white=model.facts["images"].get("white", 0.0),
         advice="for this older model, save them as PNG in the folder itself",
     )
-    left_out = [str(note) for note in found.left_out.with_names(folder)]
+    left_out = found.left_out.with_names(folder)
     if not found.pictures[0]:
-        message = ". ".join([f"{folder}: there is no picture in this folder", *left_out])
+        message = chained([Message(f"{folder}: there is no picture in this folder"), *left_out])
         raise LearnerError("data", message)
     notes += left_out
     return found.pictures[0]

@@ -20,11 +20,12 @@ import torch
 from gossipd import Model
 from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.columns import matched, number, picture_columns, plain, read_columns
+from gossipd.messages import Message, Remedy
 from gossipd.tasks import task_named
 from learner.data.disk.encoding import CellEncoding
-from learner.data.messages import asks_for_setting
+from learner.data.messages import asks_for_setting, chained, suffixed
 from learner.data.tables import picture_inputs
-from learner.data.tables.converting import Problem
+from learner.data.tables.converting import Note, Problem
 from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Mask, Places, of_texts
@@ -43,12 +44,19 @@ from learner.schema import suggestion
 
 TEXTS_AT_ONCE = 1024
 MOST_PROBLEMS = 4
+READING_FIELDS = ("sheet", "decimal", "dates", "missing")  # of the page's form for predictions
+CHANGE_FILE = Remedy("", page="write this column as in the file that you chose for the study")
 # The rows of a portion: about so many inputs, but enough rows to pay for the work on each column.
 INPUTS_AT_ONCE, FEWEST_ROWS, MOST_ROWS = 1 << 20, 1024, 4096
 
 
 def table_portions(
-    model: Model, table: Table, source: str, own: OwnTable, keep: Sequence[str], notes: list[str]
+    model: Model,
+    table: Table,
+    source: str,
+    own: OwnTable,
+    keep: Sequence[str],
+    notes: list[Message],
 ) -> Generator[Portion]:
     """The usable rows. After the last, `notes` say what is odd. Raises LearnerError."""
     for name in keep:
@@ -57,21 +65,26 @@ def table_portions(
                 note for note in table.notes if isinstance(note, LossNote) and note.column == name
             )
             hint = next(why, "") or suggestion(name, table.columns)
-            raise LearnerError("data", f"{source} has no column {name!r} ({hint})")
+            raise LearnerError(
+                "data", Message(f"{source} has no column {name!r} ({hint})", field="keep")
+            )
     reader = _TableReader(model, source, own, keep)
     if table.parts is not None:
         reader.judge(table)
     for part in parts_of(table, source, own):
         yield from reader.portions(part)
         part.columns.clear()  # before the next part takes its memory
-    notes += reader.notes.said(reader.columns)
+    notes += reader.notes.messages(reader.columns)
 
 
 class _TableReader:
     """Makes portions of a table, or of each of its parts."""
 
     def __init__(self, model: Model, source: str, own: OwnTable, keep: Sequence[str]) -> None:
-        self._model, self._source, self._own, self._keep = model, source, own, keep
+        self._model = model
+        self._source = source
+        self._own = own
+        self._keep = keep
         self.columns = meaning.read(columns) if (columns := model.facts.get("columns")) else {}
         self.notes = RowNotes()
         self._guesses: list[Problem] | None = None  # of the sample
@@ -117,7 +130,9 @@ class _TableReader:
 
     def _by_columns(self, table: Table) -> tuple[Fit, Mask, list[Any]]:
         """The values of the columns, which rows are usable, and the right answers of all rows."""
-        count, columns, notes = len(table), self.columns, self.notes
+        count = len(table)
+        columns = self.columns
+        notes = self.notes
         renamed = self._own.for_table(table.columns).names
         here = matched([name for name in columns if name not in renamed], table.columns)
         cells = {name: table.columns.get(renamed.get(name, here.get(name, ""))) for name in columns}
@@ -128,7 +143,7 @@ class _TableReader:
             found.problems = own + self._guesses
         fatal, odd = _sorted_out(found, count)
         self._refuse(fatal)
-        notes.of_table += [*map(str, found.notes), *odd]
+        notes.of_table += map(_for_new_records, [*found.notes, *odd])
         right = _right(found, count)
         names = read_columns({name: as_rule(column) for name, column in columns.items()})
         usable = numpy.zeros(count, numpy.bool_)
@@ -156,20 +171,37 @@ class _TableReader:
             usable &= ~is_damaged
             return inputs(found, usable, encoding)
         cuts = {name: model.cut(texts) for name, texts in found.texts.items()}
-        self.notes.of_base += [f"{name}: {cut}" for name, cut in cuts.items() if cut.texts]
+        self.notes.of_base += [Message(f"{name}: {cut}") for name, cut in cuts.items() if cut.texts]
         return inputs(found, usable, _Texts(model))
 
     def _refuse(self, problems: Sequence[Problem]) -> None:
         """Raises LearnerError if there are any."""
         if not problems:
             return
-        more = len(problems) - MOST_PROBLEMS
-        shown = "; ".join(map(str, problems[:MOST_PROBLEMS])) + f"; and {more} more" * (more > 0)
-        if any(asks_for_setting(problem.message) for problem in problems[:MOST_PROBLEMS]):
-            shown += f" (in {self._own.file}, and name it with --config)"
+        shown = problems[:MOST_PROBLEMS]
+        message = chained(_for_new_records(problem).with_column() for problem in shown)
+        if len(problems) > len(shown):
+            message = message.with_remedies(f"and {len(problems) - len(shown)} more")
+        if any(asks_for_setting(problem.message) for problem in shown):
+            place = f" (in {self._own.file}, and name it with --config)"
+            message = suffixed(message, place, page="")
         if any(problem.code == reasons.NO_COLUMN for problem in problems):
-            shown += "; what was not measured may be an empty column"
-        raise LearnerError("data", f"{self._source} does not fit the model. {shown}")
+            message = message.with_remedies("what was not measured may be an empty column")
+        raise LearnerError("data", message.prefixed(f"{self._source} does not fit the model. "))
+
+
+def _for_new_records(note: Note) -> Note:
+    """Return a note with those remedies for the page that it has for predictions.
+
+    There, the owner can say how a file is read, but cannot match columns, values or units."""
+    message = note.message
+    remedies = []
+    for remedy in message.remedies:
+        is_possible = remedy.field in READING_FIELDS or remedy.page == remedy.terminal
+        remedies.append(remedy if is_possible else Remedy(remedy.terminal, page=""))
+    if remedies != list(message.remedies):
+        remedies.append(CHANGE_FILE)
+    return replace(note, message=Message(message.text, *remedies, page=message.page))
 
 
 def _inputs(found: Fit, rows: Places) -> Any:
@@ -180,13 +212,15 @@ def _inputs(found: Fit, rows: Places) -> Any:
 
 
 def _table_pictures(
-    model: ModelWithBase, found: Fit, notes: list[str]
+    model: ModelWithBase, found: Fit, notes: list[Message]
 ) -> tuple[CellEncoding, Mask]:
     """The features of a table's pictures, and the rows with one that cannot be read."""
     columns = [found.texts[name] for name in picture_inputs.columns_of(found)]
     paths = sorted({path for cells in columns for path in cells.counts if path})
     x, damaged = model.picture_inputs(paths)
-    notes += [f"{paths[at]} is not readable as a picture ({why})" for at, why in damaged.items()]
+    notes += [
+        Message(f"{paths[at]} is not readable as a picture ({why})") for at, why in damaged.items()
+    ]
     notes += brightness_notes(model, [*map(Path, paths)])
     read = [path for at, path in enumerate(paths) if at not in damaged]
     rows = [cells.rows_with(paths[at] for at in damaged) for cells in columns]
@@ -198,24 +232,27 @@ class _Texts:
     """A `CellEncoding` of texts."""
 
     def __init__(self, model: ModelWithBase) -> None:
-        self._model, self.width = model, model.text_width
+        self._model = model
+        self.width = model.text_width
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         for start in range(0, len(texts), TEXTS_AT_ONCE):
             yield from self._model.encoded(texts[start : start + TEXTS_AT_ONCE]).numpy()
 
 
-def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[str]]:
+def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[Note]]:
     """The problems for which no record can be answered, and what to say of the others."""
-    fatal, odd = [], []
+    fatal = []
+    odd = []
     are_cells = (reasons.EMPTY, reasons.KIND, reasons.VALUES)
     for problem in found.problems:
         if found.columns[problem.column].predict:
             found.values.pop(problem.column, None)
             if problem.code not in (reasons.NO_COLUMN, reasons.EMPTY):
-                odd.append(f"the right answers are not compared: {problem}")
+                message = problem.with_column().prefixed("the right answers are not compared: ")
+                odd.append(Note("", message, names_lines=problem.names_lines))
         elif problem.code in are_cells or (problem.is_guess and count < FEWEST):
-            odd.append(str(problem))
+            odd.append(problem)
         else:
             fatal.append(problem)
     return fatal, odd

@@ -13,6 +13,7 @@ from gossipd import Model
 from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.columns import read_columns
 from gossipd.inputs.preparation import WHOLE
+from gossipd.messages import Message
 from learner.data.disk import brightness
 
 
@@ -41,11 +42,11 @@ def wanted_records(model: Model) -> str:
     return f"{pictures}an .npz file with an array x [n, {shape}]"
 
 
-def brightness_notes(model: Model, files: Sequence[Path]) -> list[str]:
+def brightness_notes(model: Model, files: Sequence[Path]) -> list[Message]:
     """A note if the pictures are unlike those of training."""
     if model.preparation < WHOLE:
         return []
     look = model.facts["images"]
     found = brightness.survey(files, look.get("white", 0.0), look.get("window", ()))
     why = brightness.difference(found, model.facts.get("brightness", ()))
-    return [f"the answers may be wrong: {why}"] if why else []
+    return [Message.of(why).prefixed("the answers may be wrong: ")] if why else []

@@ -8,7 +8,7 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
@@ -20,7 +20,9 @@ import gossipd
 from gossipd.exports.with_base import ModelWithBase
 from gossipd.inputs.bare_weights import BareModel
 from gossipd.inputs.value_labels import class_labels
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner import imports
+from learner.data.messages import chained
 from learner.errors import LearnerError
 from learner.job import references
 from learner.job.brought_code import is_brought
@@ -36,63 +38,64 @@ from learner.training.device import choose
 SMALL_BATCH = 512  # rows in one pass through a built-in network: they fit the processor's cache
 
 
+def answered(file: str, records: str, own: Mapping[str, Any], **options: Any) -> dict[str, Any]:
+    """Answer in this process. The arguments are the fields of `Predict`. Raises LearnerError,
+    SchemaError, ValueError, OSError."""
+    return _answer(Predict(file, records, dict(own), **options))
+
+
 def answer(question: Predict) -> dict[str, Any]:
-    """`answered` for the command line. Raises LearnerError, OSError."""
+    """Answer for the command line. Raises LearnerError, OSError."""
     try:
-        return answered(**vars(question))
+        return _answer(question)
     except ValueError as error:  # `gossipd.load` and its models raise these
-        raise LearnerError("model", str(error)) from None
+        raise LearnerError("model", Message.of(error)) from None
 
 
-def answered(
-    file: str,
-    records: str,
-    own: Mapping[str, Any],
-    keep: Sequence[str] = (),
-    network: str = "",
-    code: str = "",
-    trained_by: str = "",
-    threshold: float | None = None,
-    event: str = "",
-    base: str = "",
-    site: str = "",
-    most_rows: int | None = None,
-    descriptor: int | None = None,
-    device: str = "auto",
-) -> dict[str, Any]:
-    """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
-    folder of pictures. Without records ('') the `facts` about the model. `own`: what the owner says
-    of the table; `keep`: the columns to show beside the answers; `network`: the function that makes
-    a network of own code; `code`: the text of its file, for `net.py:function`; `trained_by`: the
-    job's file, for a model with weights only; `threshold`, `event`: see `Model.decide`; `base`: the
-    folder of the model's base; `site`: see `Model.assume_site`.
-
-    Of more records than `most_rows`, the answer has the first, their `count`, and the `first_right`
-    answer. The open file `descriptor` gets all (`Answered.line`). Raises LearnerError, SchemaError,
-    ValueError, OSError."""
-    model = gossipd.load(file, base=base, download=False)
-    if not records:
-        return {"facts": model.facts}
-    model.assume_site(site)
+def _prepare(model: gossipd.Model, question: Predict) -> list[Message]:
+    """Choose the model's site and build its network. Returns what the answers assume."""
+    model.assume_site(question.site)
     notes = _assumed_site(model)
-    build = _failures_of(network)(partial(_build, model, network, code))
+    build = _failures_of(question.network)(partial(_build, model, question.network, question.code))
     if isinstance(model, BareModel):
-        notes += complete(
-            model, records, OwnTable(**own), trained_by=trained_by, network=network, build=build
+        assumptions = complete(
+            model,
+            question.records,
+            OwnTable(**question.own),
+            trained_by=question.trained_by,
+            network=question.network,
+            build=build,
         )
+        notes += map(Message, assumptions)
     else:
         build()
-        notes += ["--trained-by is not needed for this file, and was not read"] * bool(trained_by)
-    if (matching := own.get("matching")) and not matching.get("names"):
+        if question.trained_by:
+            notes.append(
+                Message("--trained-by is not needed for this file, and was not read", page="")
+            )
+    matching = question.own.get("matching")
+    if matching and not matching.get("names"):
         changed = ", ".join(sorted({name for part in matching.values() for name in part}))
-        notes.append(
-            f"{changed}: read by your matching for this job; if this table is written as the job"
-            " says, use --config with an empty file"
+        remedy = Remedy(
+            "if this table is written as the job says, use --config with an empty file",
+            page="write new records as in the file that you chose for it",
         )
-    scoring = model.scoring(threshold=threshold, event=event)
-    run = _failures_of(network)(_runner(model, network, choose(device)))
-    known = RightAnswers(scoring, is_exact=most_rows is None)
-    decides = scoring.task.has_classes or threshold is not None
+        is_matched = f"{changed}: read by your matching for this"
+        notes.append(Message(f"{is_matched} job", remedy, page=f"{is_matched} study"))
+    return notes
+
+
+def _answer(question: Predict) -> dict[str, Any]:
+    """Load the model, answer for the records portion by portion, and judge the answers."""
+    model = gossipd.load(question.file, base=question.base, download=False)
+    if not question.records:
+        return {"facts": model.facts}
+    notes = _prepare(model, question)
+    network = question.network
+    scoring = model.scoring(threshold=question.threshold, event=question.event)
+    run = _failures_of(network)(_runner(model, network, choose(question.device)))
+    known = RightAnswers(scoring, is_exact=question.most_rows is None)
+    decides = scoring.task.has_classes or question.threshold is not None
 
     def for_portion(portion: Portion) -> Answered:
         outputs = run(portion.x)
@@ -105,19 +108,23 @@ def answered(
             portion.names, portion.kept, decided or [None] * len(outputs), values, portion.right
         )
 
-    with closing(portions(model, records, OwnTable(**own), keep, notes)) as read:
-        found = _rows(map(for_portion, read), most_rows, descriptor)
+    own = OwnTable(**question.own)
+    with closing(portions(model, question.records, own, question.keep, notes)) as read:
+        found = _rows(map(for_portion, read), question.most_rows, question.descriptor)
     if not found["rows"]:
-        raise LearnerError("data", f"{records}: no record can be read. {'; '.join(notes)}")
+        message = chained(notes).prefixed(f"{question.records}: no record can be read. ")
+        raise LearnerError("data", message)
+    notes += map(Message, known.notes())
     columns = model.facts.get("columns") or {}
     return {
         "target": scoring.task.name,
         **found,
-        "notes": notes + known.notes(),
+        "notes": [str(note) for note in notes],
+        "page_notes": [str(note.for_page()) for note in notes if note.page],
         "figures": known.figures(),
         "metrics": known.metrics(),
         "event": scoring.event_name,
-        "threshold": threshold,
+        "threshold": question.threshold,
         "units": {name: column.get("unit", "") for name, column in columns.items()},
         **({"labels": labels} if (labels := class_labels(columns)) else {}),
         **({"site": model.site or None} if model.sites else {}),
@@ -146,11 +153,14 @@ def _runner(
 
 
 def _rows(answers: Iterable[Answered], most: int | None, descriptor: int | None) -> dict[str, Any]:
-    """The part of `answered` that is about single records. Raises LearnerError."""
-    rows, count, right = list[dict[str, Any]](), 0, None
+    """The part of the answer that is about single records. Raises LearnerError."""
+    rows = list[dict[str, Any]]()
+    count = 0
+    right = None
     for some in answers:
         rows += some.rows(None if most is None else most - len(rows))
-        count, right = count + len(some.record), right or next(filter(None, some.right), None)
+        count = count + len(some.record)
+        right = right or next(filter(None, some.right), None)
         if descriptor is not None:
             try:
                 with open(descriptor, "wb", closefd=False) as file:
@@ -160,17 +170,16 @@ def _rows(answers: Iterable[Answered], most: int | None, descriptor: int | None)
     return {"rows": rows, **({"count": count, "first_right": right} if count > len(rows) else {})}
 
 
-def _assumed_site(model: gossipd.Model) -> list[str]:
+def _assumed_site(model: gossipd.Model) -> list[Message]:
     if "baseline" in model.facts and (own := model.facts.get("figures_at")):
-        return [f"{own} exported the model; for records of another site, use that site's export"]
+        remedy = "for records of another site, use that site's export"
+        return [Message(f"{own} exported the model", remedy)]
     if model.site:
-        return [f"the answers assume the base rate of {model.site}"]
+        return [Message(f"the answers assume the base rate of {model.site}")]
     if not model.sites:
         return []
-    return [
-        "the answers assume a new site, with a typical base rate; for records of"
-        f" {', '.join(model.sites)}, add --site NAME"
-    ]
+    name_site = Remedy(f"for records of {', '.join(model.sites)}, add --site NAME", page="")
+    return [Message("the answers assume a new site, with a typical base rate", name_site)]
 
 
 @contextmanager
@@ -199,10 +208,12 @@ def _build(model: gossipd.Model, network: str, code: str) -> None:
         model.network(references.load(network, kind="model"))
         return
     if references.is_code_reference(name) or is_brought(name):
+        remedy = Remedy(
+            f"if you trust {name}, add: --network {name}", page=f"{ASK_OPERATOR} to predict with it"
+        )
         raise LearnerError(
-            "model", f"the model's network is made by code of its authors; if you trust {name},"
-            f" add: --network {name}",
-        )  # fmt: skip
+            "model", Message("the model's network is made by code of its authors", remedy)
+        )
     if name.startswith("torchvision:"):
         imports.torchvision()
     model.network()

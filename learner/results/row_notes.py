@@ -6,7 +6,6 @@ begins with the lines of its part, unless all parts have it or it names its own 
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,13 +13,14 @@ from dataclasses import dataclass, field
 import numpy
 
 from gossipd.inputs.columns import usual
+from gossipd.messages import Message
+from learner.data.tables.converting import Note
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.cells import Mask, Places
-from learner.data.tables.files.notation import SHOWN_LINES, in_lines, named
+from learner.data.tables.files.notation import SHOWN_LINES, LossNote, in_lines, named
 from learner.job.columns import Column
 
 MOST_EMPTY = 5  # columns whose empty cells are named with their lines
-OWN_LINES = re.compile(r"\(lines? \d")
 
 
 @dataclass(slots=True)
@@ -43,15 +43,23 @@ class RowNotes:
     """`of_table` and `of_base` take the notes of the current part, whose rows are in `lines`."""
 
     def __init__(self) -> None:
-        self.of_table, self.of_base = list[str](), list[str]()
+        self.of_table: list[Note] = []
+        self.of_base: list[Message] = []
         self.lines: Places = numpy.empty(0, numpy.int64)
-        self.far, self.unread = defaultdict[str, Lines](Lines), Lines()
-        self._empty, self._incomplete = defaultdict[str, Lines](Lines), 0
-        self._parts: list[tuple[str, list[str], list[str]]] = []
+        self.far = defaultdict[str, Lines](Lines)
+        self.unread = Lines()
+        self._empty = defaultdict[str, Lines](Lines)
+        self._incomplete = 0
+        self._parts: list[tuple[str, list[Note], list[Message]]] = []
 
     def begin(self, lines: Places, notes: Sequence[str]) -> None:
         """Go on to the next part, with the notes of its reader."""
-        self.lines, self.of_table, self.of_base = lines, [*notes], []
+        self.lines = lines
+        self.of_base = []
+        self.of_table = []
+        for text in notes:
+            is_about_rows = isinstance(text, LossNote) and not text.column
+            self.of_table.append(Note("", Message(text), names_lines=is_about_rows))
         where = f"lines {lines[0]} to {lines[-1]}: " if len(lines) else ""
         self._parts.append((where, self.of_table, self.of_base))
 
@@ -61,21 +69,20 @@ class RowNotes:
             self._empty[name].add(self.lines[rows])
         self._incomplete += int(numpy.logical_or.reduce([*empty.values()]).sum())
 
-    def said(self, columns: Mapping[str, Column]) -> list[str]:
-        """All notes, after the last part."""
-        far = [
-            f"{name} is far from {usual(as_rule(columns[name]))} ({lines}); these answers may be"
-            " wrong"
-            for name, lines in self.far.items()
-            if lines.count
-        ]
-        return [
-            *_merged([(where, notes) for where, notes, _ in self._parts]),
-            *far,
-            *self._on_empty_cells(),
-            *_merged([(where, notes) for where, _, notes in self._parts]),
-            *[f"{self.unread}: there is nothing that the model can read"] * bool(self.unread.count),
-        ]
+    def messages(self, columns: Mapping[str, Column]) -> list[Message]:
+        """Return all notes, after the last part."""
+        notes = _merged([(where, of_table) for where, of_table, _ in self._parts])
+        for name, lines in self.far.items():
+            if lines.count:
+                is_far = f"{name} is far from {usual(as_rule(columns[name]))} ({lines})"
+                notes.append(Message(is_far, "these answers may be wrong"))
+        notes += map(Message, self._on_empty_cells())
+        notes += _merged(
+            [(where, [Note("", note) for note in of_base]) for where, _, of_base in self._parts]
+        )
+        if self.unread.count:
+            notes.append(Message(f"{self.unread}: there is nothing that the model can read"))
+        return notes
 
     def _on_empty_cells(self) -> list[str]:
         """A line for each of the columns that have the most, and one for all records."""
@@ -92,12 +99,12 @@ class RowNotes:
         return [*notes, f"{were} given without the values of empty cells, and may be less exact"]
 
 
-def _merged(parts: Sequence[tuple[str, list[str]]]) -> list[str]:
+def _merged(parts: Sequence[tuple[str, list[Note]]]) -> list[Message]:
+    """List the notes that all parts have once, and then the others with their lines."""
     common = set.intersection(*(set(notes) for _, notes in parts))
-    own = [
-        note if OWN_LINES.search(note) else where + note
-        for where, notes in parts
-        for note in notes
-        if note not in common
-    ]
-    return [*(note for note in parts[0][1] if note in common), *own]
+    messages = [note.with_column() for note in parts[0][1] if note in common]
+    for where, notes in parts:
+        for note in notes:
+            if note not in common:
+                messages.append(note.with_column().prefixed("" if note.names_lines else where))
+    return messages

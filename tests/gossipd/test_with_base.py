@@ -11,7 +11,7 @@ from PIL import Image
 
 import gossipd
 from cli import gossipctl
-from cli.results.prediction import about
+from cli.results.prediction_text import about
 from gossipd.bases import storage
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table

@@ -11,7 +11,7 @@ from torch import nn
 
 import gossipd
 from cli.results.answer_file import write_csv
-from cli.results.prediction import answers
+from cli.results.prediction_text import answers
 from cli.results.verdict import comparison
 from gossipd.script.evaluations import packed
 from gossipd.tasks.scoring import Predictions

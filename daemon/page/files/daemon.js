@@ -89,7 +89,8 @@ class Daemon {
   async request(path, options = {}) {
     const headers = { Authorization: `Bearer ${this.session.token}` };
     const reply = await fetch(path, { ...options, headers }).catch(() => null);
-    if (!reply?.ok) throw new Error(reply ? await reply.text() : NOT_CONNECTED);
+    if (!reply) throw new Error(NOT_CONNECTED);
+    if (!reply.ok) throw Object.assign(new Error(await reply.text()), { field: reply.headers.get("Gossipd-Field") });
     return reply;
   }
 }

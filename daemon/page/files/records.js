@@ -62,11 +62,15 @@ function drawFile(file, read) {
 function readingFields(reading, activity) {
   const change = (changes) => activity.run("Reading the file again …", () => study.act("steps.match", { reading: changes }));
   const of = (id) => ({ id, value: reading[id], onchange: ({ target }) => change({ [id]: target.value }) });
+  return [...notationFields(of), missingField("missing", "*", change)];
+}
+
+// How a table is written, where it does not tell. `of` gives the properties of the input with an id.
+export function notationFields(of) {
   return [
     field("Sheet", h("input", { ...of("sheet"), placeholder: "Its name" })),
     field("Decimal mark", select(of("decimal"), [AUTOMATIC, [".", "Point: 1.5"], [",", "Comma: 1,5"]])),
     field("Dates", select(of("dates"), [AUTOMATIC, ["day first", "Day first"], ["month first", "Month first"]])),
-    missingField("missing", "*", change),
   ];
 }
 

@@ -1,12 +1,12 @@
 // The study's answer, its report and model, and predictions for new records.
 
 import { daemon } from "./daemon.js";
-import { card, fill, h, heading, list, live, notes, setText } from "./elements.js";
+import { card, fill, folded, h, heading, list, live, notes, setText } from "./elements.js";
 import { Activity, field } from "./forms.js";
+import { notationFields } from "./records.js";
 import { laterActions } from "./step-sites.js";
 import { study } from "./study.js";
 import { chooser, download } from "./transfers.js";
-import { withoutCommands } from "./words.js";
 
 export function answerStep() {
   const activity = new Activity();
@@ -43,7 +43,7 @@ function drawAnswer([first, ...rest], figures, warning, { warnings, meanings }) 
 async function save(told, what, params) {
   fill(told);
   const { name, notes: text } = await download(what, params);
-  fill(told, notes([`Saved as ${name} among your downloads`], "good"), list(text.split("\n").map(withoutCommands).filter(Boolean)));
+  fill(told, notes([`Saved as ${name} among your downloads`], "good"), list(text.split("\n").filter(Boolean)));
 }
 
 function downloads(hasModel) {
@@ -61,13 +61,21 @@ function predictions(needs) {
     choice.hidden = !(await daemon.call("job.show")).job.model.site_intercepts?.includes(site);
   });
   const keep = h("input", { id: "keep" });
-  const predict = (upload) => save(told, "predictions", { upload, keep: keep.value.trim(), site: !choice.hidden && own.checked ? site : "" });
+  const reading = {};
+  const of = (id) => ({ id, onchange: ({ target }) => (reading[id] = target.value) });
+  const readingFields = [
+    notationFields(of),
+    field("Codes for “missing”", h("input", { ...of("missing"), placeholder: "such as -9; 999" })),
+    h("p.quiet", "After a change, choose the file again."),
+  ];
+  const predict = (upload) => save(told, "predictions", { ...reading, upload, keep: keep.value.trim(), site: !choice.hidden && own.checked ? site : "" });
   const isFolder = needs === "pictures";
   return card(
     "Predict for new records",
     h("p", isFolder ? "Choose a folder of pictures." : "Choose a table like yours; it needs no outcome.", " It stays on this computer, and you get a table of predictions. They are for research, not for decisions about patients."),
     choice,
     !isFolder && field("Column to copy beside the predictions", keep, "Optional: the name of a column such as your case number"),
+    !isFolder && folded("Change how the file is read", readingFields),
     activity.footer(chooser(activity, "Choose new records", predict, { id: "predictions", isFolder, doing: "Predicting …" })),
     told,
   );

@@ -12,13 +12,6 @@ export const separated = (text) => text.split(";").map((part) => part.trim()).fi
 export const numberOf = (text) => Number(text.replace(",", "."));
 export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
 
-// The daemon's advice may end in a command, for which the study's view has a button.
-const COMMAND = /\bgossipctl |\bgossipd (start|init|data|run|manual)\b/;
-export function withoutCommands(text) {
-  const clauses = text.split(/(?<=[.;] |\n)/).filter((clause) => !COMMAND.test(clause));
-  return clauses.join("").trim().replace(/;$/, ".");
-}
-
 export function size(bytes) {
   const units = ["bytes", "kB", "MB", "GB"];
   let place = 0;

@@ -11,7 +11,7 @@ from safetensors.torch import save_file
 from cli import gossipctl
 from cli.results.answer_file import as_text, write_csv
 from cli.results.model_code import chosen_network
-from cli.results.prediction import about, answers
+from cli.results.prediction_text import about, answers
 from gossipd.client import ControlError
 from learner.job.brought_code import code_hash
 from learner.sandbox.confinement import not_prevented

@@ -11,7 +11,7 @@ from daemon.advice.headline import headline
 from daemon.job.monitors import absences as absence_list
 from daemon.job.monitors.absences import absences
 from daemon.job.processes.learner_process import LearnerFailed
-from gossipd.messages import Message
+from gossipd.messages import Message, Remedy
 from learner.job.settings import Partition
 from learner.protocol.messages import Configure
 
@@ -166,3 +166,19 @@ async def test_a_finished_peer_says_whether_its_last_model_is_the_best(peers, sm
             f"Training is finished, but {a.progress.health.worse!s}.",
         )
         assert "gossipctl model export --best FILE" in advice
+
+
+async def test_a_learners_message_reaches_doctor_and_page_unchanged(peers, job):
+    text = "the column 'peer; years in the job --time' is empty"
+    remedy = Remedy("fill it, then: gossipctl train start", page="choose another file")
+    async with peers() as start:
+        a = await start("a")
+        a.faults[Configure] = LearnerFailed("job", Message(text, remedy))
+        await a.job.spreader.submit(job)
+        await a.until_state("failed")
+        first = (await a.call("node.doctor"))["findings"][0]
+        assert (first["found"], first["remedy"]) == (text, remedy.terminal)
+        assert (await a.call("train.status"))["reason"] == f"{text}; {remedy.terminal}"
+        page = await a.call("steps.status")
+        assert page["sentence"] == "Training does not work at this site."
+        assert page["advice"] == f"T{text[1:]}; choose another file."

@@ -9,7 +9,7 @@ from pyarrow import parquet
 
 import gossipd
 from cli.results.answer_file import unnamed_file, write_csv
-from cli.results.prediction import answers as shown_answers
+from cli.results.prediction_text import answers as shown_answers
 from learner.data.tables.files import reading, sizes, text_form
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
@@ -410,7 +410,7 @@ def test_a_note_without_lines_gets_those_of_its_part():
     notes = RowNotes()
     notes.begin(np.arange(2, 10), ["everywhere"])
     notes.begin(np.arange(10, 20), ["everywhere", "only here"])
-    assert notes.said({}) == ["everywhere", "lines 10 to 19: only here"]
+    assert [*map(str, notes.messages({}))] == ["everywhere", "lines 10 to 19: only here"]
 
 
 def test_a_missing_folder_for_the_answers_is_named(tmp_path):
@@ -527,3 +527,17 @@ def test_one_rare_cell_means_the_same_in_a_long_table(ward, tmp_path, monkeypatc
     assert len(long["notes"]) == len(whole["notes"])
     for one, other in zip(long["rows"], whole["rows"], strict=True):
         assert one["values"] == pytest.approx(other["values"])
+
+
+def test_the_page_gets_only_remedies_that_its_form_for_predictions_has(ward, tmp_path):
+    with pytest.raises(LearnerError, match=r"write under \[data\]: decimal") as unclear:
+        ask(ward, tmp_path / "new.tsv", "age\tsmoker\n33,500\tyes\n71,250\tno\n")
+    shown = unclear.value.message.for_page()
+    assert (shown.advice, shown.field) == ("choose the decimal mark", "decimal")
+
+    with pytest.raises(LearnerError, match=r"data\.names") as missing:
+        ask(ward, tmp_path / "new.csv", "Alter,smoker\n33,yes\n71,no\n")
+    assert missing.value.message.for_page().advice == (
+        "write this column as in the file that you chose for the study; what was not measured may"
+        " be an empty column"
+    )
