@@ -3,13 +3,11 @@
 Theory of operation. The machine holds what this peer knows (`view`: member table, graphs, outbox),
 the live links, and the failure detector (`detector`). It forwards news once, on every link except
 the one that it came from. So news floods the overlay in as many hops as the graph's diameter. The
-table determines which links this peer needs; `_reconcile` compares them with the existing links and
-asks the driver to dial or to close.
+table determines which links this peer needs; `linking` dials them, and replaces lost ones.
 
-A lost link is re-dialled at once; if that fails, the member is accused (`reach` says when). Tables
-that stay different are compared part by part (`anti_entropy`). A peer without a network asks its
-seeds until one has a network, or until the peers without a network agree which of them founds one
-(`founding`).
+Tables that stay different are compared part by part (`anti_entropy`). A peer without a network asks
+its seeds until one has a network, or until the peers without a network agree which of them founds
+one (`founding`).
 
 Rules kept here:
 - `handle(event, now)` never blocks, never fails on what a peer sent, and returns every effect;
@@ -25,11 +23,9 @@ from collections.abc import Iterable
 from typing import Any, assert_never
 
 from overlay.detection.detector import Detector
-from overlay.identity.ids import is_id
 from overlay.machine.dialer import Dialler
 from overlay.machine.events import (
     Arrived,
-    CloseLink,
     DialFailed,
     Effect,
     Event,
@@ -41,11 +37,11 @@ from overlay.machine.events import (
     MetHomeless,
     Reached,
     Received,
-    Send,
     Wake,
 )
 from overlay.machine.founding import Founding
-from overlay.machine.link_states import Links, LinkState
+from overlay.machine.link_states import Links
+from overlay.machine.linking import Linking
 from overlay.machine.reach import Reach
 from overlay.membership.anti_entropy import AntiEntropy
 from overlay.membership.broadcast import pages
@@ -112,9 +108,19 @@ class OverlayMachine:
         )
         self._heartbeat_at = now
         self._beaten_at = -math.inf
-        self._reconciled: frozenset[str] | None = None  # the neighbours at the last `_reconcile`
         self._wake_at = now
         self._effects: list[Effect] = []
+        self._linking = Linking(
+            self._known,
+            self._links,
+            detector=self._detector,
+            dialler=self._dialler,
+            founding=self._founding,
+            reach=self.reach,
+            tables=self._tables,
+            profile=profile,
+            effects=self._effects,
+        )
 
     @property
     def links(self) -> frozenset[str]:
@@ -183,18 +189,18 @@ class OverlayMachine:
         if now >= self._wake_at:
             self._excuse_stall(now - self._wake_at)
         if not isinstance(event, Received):
-            self._reconciled = None
+            self._linking.look_again()
         match event:
             case Received():
                 self._on_received(event.peer, event.message, now)
             case Wake():
                 pass
             case LinkUp():
-                self._on_link_up(event, now)
+                self._linking.on_link_up(event, now)
             case LinkDown():
-                self._on_link_down(event, now)
+                self._linking.on_link_down(event, now)
             case DialFailed():
-                self._on_dial_failed(event, now)
+                self._linking.on_dial_failed(event, now)
             case Reached():
                 self.reach.others.reached(event.peer)
             case Arrived():
@@ -232,7 +238,7 @@ class OverlayMachine:
             out = list(self._links)
         for peer in out:
             if peer in self._links:
-                self._turn_away(peer, revocation, now)
+                self._linking.turn_away(peer, revocation, now)
 
     def end_revocations(self, unix_s: float) -> None:
         """Forget the revocations that have expired."""
@@ -283,15 +289,15 @@ class OverlayMachine:
         match message:
             case Heartbeat():
                 if self._links.differs(link, message.digest, self.table.digest, now):
-                    self._ask_for_table(peer, now)
+                    self._linking.ask_for_table(peer, now)
             case News():
                 self._on_news(peer, message, now)
             case SyncRequest():
-                self._send(peer, *self._tables.answer(message))
+                self._linking.send(peer, *self._tables.answer(message))
             case SyncPage():
                 self._tables.learn(message, peer, now)
                 self._detector.read(message.fates, peer, now)
-                self._look_for(self._detector.take_looks())
+                self._linking.look_for(self._detector.take_looks())
             case Revoked():
                 for revocation in message.revocations:
                     self.revoke(revocation, now, source=peer)
@@ -311,95 +317,11 @@ class OverlayMachine:
             elif now - self._beaten_at >= self._profile.trip_s:
                 self._heartbeat_at = now  # this peer is accused: send a heartbeat on all links now
 
-    def _on_link_up(self, event: LinkUp, now: float) -> None:
-        peer = event.record.peer_id
-        is_stranger = not self.table.is_live(peer)
-        if is_id(event.target) and event.target != peer:
-            self._on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
-        wanted = self.graph.wanted
-        if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
-            self._detector.reconnected(now)
-        self._links.up(
-            peer,
-            now,
-            dialled=bool(event.target),
-            instance=event.instance,
-            way=event.way,
-            relays=event.relays,
-        )
-        self._dialler.linked(peer, event.target, is_direct=event.way == "direct")
-        self._known.learn(event.record, peer, now)
-        self.reach.linked(event, now)
-        self._known.report("link.up", peer)
-        revocation = self.table.revocations.get(peer)
-        if revocation is not None:
-            self._turn_away(peer, revocation, now)
-            return
-        held = self.table.get(peer)
-        # The table may hold a newer record of the peer, from before its restart or from another
-        # daemon with the same key. Send it, so that the peer can refute it.
-        records = (held,) if held is not None and held != event.record else ()
-        # Also send a suspicion or death of the peer, so that it refutes with a new incarnation.
-        fates, accusations = self._detector.meet(peer, now)
-        if records or fates or accusations:
-            self._send(peer, *pages(records, fates, accusations))
-        if is_stranger and event.digest != self.table.digest:
-            self._ask_for_table(peer, now)  # for known members, heartbeats trigger the repair
-
-    def _on_link_down(self, event: LinkDown, now: float) -> None:
-        link = self._lose(event.peer, lost=not event.orderly, now=now)
-        if link is None:
-            return
-        if self.table.is_live(event.peer):
-            if now - link.up_since < self._profile.heartbeat_s:
-                self._dialler.broken(event.peer, now)
-            elif not event.orderly:
-                self._dialler.lost(event.peer, now)
-
-    def _on_dial_failed(self, event: DialFailed, now: float) -> None:
-        is_first = self._dialler.failed(event.target, now, crossed=event.crossed)
-        mere_look = is_first and event.outcome == "unreachable"
-        if not is_id(event.target):
-            heard = event.outcome == "declined"
-            (self._founding.reached if heard else self._founding.missed)(event.target)
-            if not event.crossed:  # if the dials crossed, the other peer's dial makes the link
-                self._known.report("dial.failed", "", address=event.target, reason=event.reason)
-        elif event.target not in self._links and event.outcome != "declined" and not mere_look:
-            self._detector.not_found(event.target, now)
-            if event.outcome == "refused":
-                self._accuse_absent(now)
-                self.reach.others.refused(event.target)
-            if (record := self.table.live_record(event.target)) is not None:
-                self.reach.others.missed(event.target, record.incarnation)
-            if self.reach.is_reached(event.target) or self._detector.is_refusing(event.target):
-                refused = event.outcome == "refused"
-                self._detector.accuse(event.target, refused=refused, now=now)
-
     def _on_homeless(self, event: MetHomeless, now: float) -> None:
         self._founding.meet(event.candidacy, now)
         if event.seed:
             self._founding.reached(event.seed)
             self._dialler.homeless(event.seed, now)
-
-    def _on_silence(self, peer: str, now: float) -> None:
-        link = self._links.get(peer)
-        if link is not None and link.way == "relayed":  # the relay may be silent, not the peer
-            self._close(peer, "silent", lost=True, now=now)
-            self._dialler.lost(peer, now)
-            return
-        if self._detector.health.is_it_me(len(self._links), now):
-            return
-        self._close(peer, "silent", lost=True, now=now)
-        if self.table.is_live(peer):
-            self._dialler.lost(peer, now)
-            self._detector.accuse(peer, refused=False, now=now)
-
-    def _accuse_absent(self, now: float) -> None:
-        """Accuse the observed members that have had no link to this peer for too long."""
-        missing = self.graph.watched - self.links
-        records = {p: r.incarnation for p in missing if (r := self.table.live_record(p))}
-        for peer in self.reach.others.absent(records, now):
-            self._detector.accuse(peer, refused=False, now=now)
 
     # Time.
 
@@ -412,35 +334,37 @@ class OverlayMachine:
             self._flush(now)
         if not self.network_id and self._founding.take(now):
             self._effects.append(Found())
-        self._reconcile(now)
+        self._linking.reconcile(now, is_timer_due=now >= self._wake_at)
         self._wake_at = self._next_wake(now)
         self._effects += self._known.reports
         self._known.reports.clear()
-        effects, self._effects = self._effects, []
+        effects = self._effects.copy()
+        self._effects.clear()
         return effects
 
     def _run_timers(self, now: float) -> None:
         if now >= self._heartbeat_at:
-            self._heartbeat_at, self._beaten_at = now + self._profile.heartbeat_s, now
+            self._heartbeat_at = now + self._profile.heartbeat_s
+            self._beaten_at = now
             self._known.forget(now)
             self._detector.beat(now)
             for fate in self._detector.take_unheard():
                 if fate.peer_id in self._links:
-                    self._send(fate.peer_id, *pages((), [fate]))
+                    self._linking.send(fate.peer_id, *pages((), [fate]))
             self._effects += self.reach.beat(now)
             if not self.graph.watched.isdisjoint(self._links):  # otherwise this peer is cut off
-                self._accuse_absent(now)
+                self._linking.accuse_absent(now)
             self._links.look_again()  # better local health shortens the timeouts
             beat = Heartbeat(self.table.digest)
             for peer in self._links:
-                self._send(peer, beat)
+                self._linking.send(peer, beat)
         for peer in self._links.silent(now):
             if now >= self._detector.health.hold_until:  # the previous peer may have begun a pause
-                self._on_silence(peer, now)
+                self._linking.on_silence(peer, now)
 
     def _flush(self, now: float) -> None:
         for peer, news in self._known.outbox.flush(self._links, now):
-            self._send(peer, news)
+            self._linking.send(peer, news)
 
     def _next_wake(self, now: float) -> float:
         at = min(self._heartbeat_at, self._links.wake_at(now), self._known.outbox.due_at())
@@ -459,50 +383,3 @@ class OverlayMachine:
             return
         self._detector.excuse(late_s)
         self._links.excuse(late_s)
-
-    # Links.
-
-    def _look_for(self, peers: Iterable[str]) -> None:
-        for peer in (peer for peer in peers if peer not in self._links):
-            self._dialler.look(peer)
-            self._reconciled = None
-
-    def _reconcile(self, now: float) -> None:
-        """Dial the neighbours that have no link; close links that have been unwanted long
-        enough."""
-        if self.table.has_left:
-            return
-        wanted = self.graph.wanted
-        if wanted is self._reconciled and now < self._wake_at:
-            return  # a message arrived that did not change the neighbours
-        for peer in self._links.drained(wanted, now):
-            self._close(peer, "not a neighbour", lost=False, now=now)
-        missing = [peer for peer in wanted if peer not in self._links]
-        for peer in missing:
-            if self._detector.is_accused(peer):
-                self._dialler.hurry(peer, now)
-        self._effects += self._dialler.due(missing, alone=not self._links, now=now)
-        self._reconciled = wanted
-
-    def _turn_away(self, peer: str, revocation: Revocation, now: float) -> None:
-        self._send(peer, Revoked((revocation,)))  # tell the peer why the link closes
-        self._close(peer, "revoked", lost=False, now=now)
-
-    def _close(self, peer: str, reason: str, *, lost: bool, now: float) -> None:
-        self._effects.append(CloseLink(peer, reason))
-        self._lose(peer, lost=lost, now=now)
-
-    def _lose(self, peer: str, *, lost: bool, now: float) -> LinkState | None:
-        """Remove a link that has ended. Returns its last state, or None if there was no link."""
-        link = self._links.drop(peer)
-        if link is not None:
-            self._known.report("link.down", peer, lost=lost)
-            self._detector.lost(peer, now)
-        return link
-
-    def _ask_for_table(self, peer: str, now: float) -> None:
-        if (request := self._tables.ask(now)) is not None:
-            self._send(peer, request)
-
-    def _send(self, peer: str, *messages: LinkMessage) -> None:
-        self._effects += [Send(peer, message) for message in messages]

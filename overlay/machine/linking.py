@@ -1,0 +1,205 @@
+"""What follows when a link opens, ends or falls silent, and which links to dial or close.
+
+The member table determines which links this peer needs. `reconcile` compares them with the existing
+links, and asks the driver to dial or to close. A lost link is re-dialled at once; if that fails,
+the member is accused (`reach` says when).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from overlay.detection.detector import Detector
+from overlay.identity.ids import is_id
+from overlay.machine.dialer import Dialler
+from overlay.machine.events import (
+    CloseLink,
+    DialFailed,
+    Effect,
+    LinkDown,
+    LinkUp,
+    Send,
+)
+from overlay.machine.founding import Founding
+from overlay.machine.link_states import Links, LinkState
+from overlay.machine.reach import Reach
+from overlay.membership.anti_entropy import AntiEntropy
+from overlay.membership.broadcast import pages
+from overlay.membership.view import Knowledge
+from overlay.timing import Profile
+from overlay.wire.messages import (
+    LinkMessage,
+    Revoked,
+)
+from overlay.wire.revocation import Revocation
+
+
+class Linking:
+    """The part of an `OverlayMachine` that keeps its links. It adds to the machine's `effects`."""
+
+    def __init__(
+        self,
+        known: Knowledge,
+        links: Links,
+        *,
+        detector: Detector,
+        dialler: Dialler,
+        founding: Founding,
+        reach: Reach,
+        tables: AntiEntropy,
+        profile: Profile,
+        effects: list[Effect],
+    ) -> None:
+        self._known = known
+        self._table = known.table
+        self._graph = known.graph
+        self._links = links
+        self._detector = detector
+        self._dialler = dialler
+        self._founding = founding
+        self._reach = reach
+        self._tables = tables
+        self._profile = profile
+        self._effects = effects
+        self._reconciled: frozenset[str] | None = None  # the neighbours at the last `reconcile`
+
+    def look_again(self) -> None:
+        """Let the next `reconcile` compare the links, even if the neighbours are the same."""
+        self._reconciled = None
+
+    def on_link_up(self, event: LinkUp, now: float) -> None:
+        """Record a new link, and send its peer what it has to refute."""
+        peer = event.record.peer_id
+        is_stranger = not self._table.is_live(peer)
+        if is_id(event.target) and event.target != peer:
+            self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
+        wanted = self._graph.wanted
+        if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
+            self._detector.reconnected(now)
+        self._links.up(
+            peer,
+            now,
+            dialled=bool(event.target),
+            instance=event.instance,
+            way=event.way,
+            relays=event.relays,
+        )
+        self._dialler.linked(peer, event.target, is_direct=event.way == "direct")
+        self._known.learn(event.record, peer, now)
+        self._reach.linked(event, now)
+        self._known.report("link.up", peer)
+        revocation = self._table.revocations.get(peer)
+        if revocation is not None:
+            self.turn_away(peer, revocation, now)
+            return
+        held = self._table.get(peer)
+        # The table may hold a newer record of the peer, from before its restart or from another
+        # daemon with the same key. Send it, so that the peer can refute it.
+        records = (held,) if held is not None and held != event.record else ()
+        # Also send a suspicion or death of the peer, so that it refutes with a new incarnation.
+        fates, accusations = self._detector.meet(peer, now)
+        if records or fates or accusations:
+            self.send(peer, *pages(records, fates, accusations))
+        if is_stranger and event.digest != self._table.digest:
+            self.ask_for_table(peer, now)  # for known members, heartbeats trigger the repair
+
+    def on_link_down(self, event: LinkDown, now: float) -> None:
+        """Remove a link, and plan the next dial if its peer is still a member."""
+        link = self._lose(event.peer, lost=not event.orderly, now=now)
+        if link is None:
+            return
+        if self._table.is_live(event.peer):
+            if now - link.up_since < self._profile.heartbeat_s:
+                self._dialler.broken(event.peer, now)
+            elif not event.orderly:
+                self._dialler.lost(event.peer, now)
+
+    def on_dial_failed(self, event: DialFailed, now: float) -> None:
+        """Plan the next attempt, and accuse the member if the failure is evidence."""
+        is_first = self._dialler.failed(event.target, now, crossed=event.crossed)
+        mere_look = is_first and event.outcome == "unreachable"
+        if not is_id(event.target):
+            heard = event.outcome == "declined"
+            (self._founding.reached if heard else self._founding.missed)(event.target)
+            if not event.crossed:  # if the dials crossed, the other peer's dial makes the link
+                self._known.report("dial.failed", "", address=event.target, reason=event.reason)
+        elif event.target not in self._links and event.outcome != "declined" and not mere_look:
+            self._detector.not_found(event.target, now)
+            if event.outcome == "refused":
+                self.accuse_absent(now)
+                self._reach.others.refused(event.target)
+            if (record := self._table.live_record(event.target)) is not None:
+                self._reach.others.missed(event.target, record.incarnation)
+            if self._reach.is_reached(event.target) or self._detector.is_refusing(event.target):
+                refused = event.outcome == "refused"
+                self._detector.accuse(event.target, refused=refused, now=now)
+
+    def on_silence(self, peer: str, now: float) -> None:
+        """Close a link without heartbeats and accuse its peer, unless the fault is elsewhere."""
+        link = self._links.get(peer)
+        if link is not None and link.way == "relayed":  # the relay may be silent, not the peer
+            self._close(peer, "silent", lost=True, now=now)
+            self._dialler.lost(peer, now)
+            return
+        if self._detector.health.is_it_me(len(self._links), now):
+            return
+        self._close(peer, "silent", lost=True, now=now)
+        if self._table.is_live(peer):
+            self._dialler.lost(peer, now)
+            self._detector.accuse(peer, refused=False, now=now)
+
+    def accuse_absent(self, now: float) -> None:
+        """Accuse the observed members that have had no link to this peer for too long."""
+        missing = self._graph.watched - frozenset(self._links)
+        records = {p: r.incarnation for p in missing if (r := self._table.live_record(p))}
+        for peer in self._reach.others.absent(records, now):
+            self._detector.accuse(peer, refused=False, now=now)
+
+    def look_for(self, peers: Iterable[str]) -> None:
+        """Dial members whose failure has to be verified."""
+        for peer in (peer for peer in peers if peer not in self._links):
+            self._dialler.look(peer)
+            self._reconciled = None
+
+    def reconcile(self, now: float, *, is_timer_due: bool) -> None:
+        """Dial the neighbours that have no link; close links that have been unwanted long
+        enough."""
+        if self._table.has_left:
+            return
+        wanted = self._graph.wanted
+        if wanted is self._reconciled and not is_timer_due:
+            return  # a message arrived that did not change the neighbours
+        for peer in self._links.drained(wanted, now):
+            self._close(peer, "not a neighbour", lost=False, now=now)
+        missing = [peer for peer in wanted if peer not in self._links]
+        for peer in missing:
+            if self._detector.is_accused(peer):
+                self._dialler.hurry(peer, now)
+        self._effects += self._dialler.due(missing, alone=not self._links, now=now)
+        self._reconciled = wanted
+
+    def turn_away(self, peer: str, revocation: Revocation, now: float) -> None:
+        """Close a link because one of its ends is revoked."""
+        self.send(peer, Revoked((revocation,)))  # tell the peer why the link closes
+        self._close(peer, "revoked", lost=False, now=now)
+
+    def ask_for_table(self, peer: str, now: float) -> None:
+        """Ask a neighbour to compare member tables, if another request is allowed by now."""
+        if (request := self._tables.ask(now)) is not None:
+            self.send(peer, request)
+
+    def send(self, peer: str, *messages: LinkMessage) -> None:
+        """Send messages on the link to a peer."""
+        self._effects += [Send(peer, message) for message in messages]
+
+    def _close(self, peer: str, reason: str, *, lost: bool, now: float) -> None:
+        self._effects.append(CloseLink(peer, reason))
+        self._lose(peer, lost=lost, now=now)
+
+    def _lose(self, peer: str, *, lost: bool, now: float) -> LinkState | None:
+        """Remove a link that has ended. Returns its last state, or None if there was no link."""
+        link = self._links.drop(peer)
+        if link is not None:
+            self._known.report("link.down", peer, lost=lost)
+            self._detector.lost(peer, now)
+        return link
