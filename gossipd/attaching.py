@@ -8,12 +8,13 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from gossipd.client import UNREACHABLE, ControlError, Target, call, locate
 from gossipd.exports.hugging_face import describe_to
-from gossipd.peer import Peer, Privately
+from gossipd.peer import Peer
 from gossipd.script.agreement import facts_of, marks_of, told_by
 from gossipd.script.attached import is_alone, remember, take_place
 from gossipd.script.compared import write_figures
@@ -27,6 +28,7 @@ from gossipd.script.ranks import Ranks, current_ranks
 from gossipd.script.segments import BYTES_PER_VALUE, Segments
 from gossipd.script.speaking import say
 from gossipd.script.tensors import Weights, dimension
+from gossipd.script.turns import Privately
 from gossipd.script.unfreezing import Trained
 from gossipd.script.weights import modules_of
 
@@ -91,57 +93,107 @@ def attach(
     optimizers = None if optimizer is None else Optimizers(optimizer)
     figures = None if evaluate is None else _in_evaluation_mode(model, evaluate)
     if alone or is_alone():
-        peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=figures)
-        if (file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
-            # Other weights cannot be put into a model without the script's other processes.
-            weights = trained.weights if ranks.count == 1 else None
-            atexit.register(write_figures, Path(file), peer.evaluated, weights)
-        return peer
+        return _peer_without_daemon(trained, ranks, optimizers, steps, figures)
     target = locate(data_dir=data_dir)
     trained.has_stepped = has_trained or _shows_steps(trained, optimizers)
 
-    def connect() -> Attachment:
-        changing = declared.shared() | declared.personal()
-        hello = {
-            "version": VERSION,
-            "parameters": trained.weights.parameters,
-            "buffers": trained.weights.buffers,
-            "rest": trained.weights.rest,
-            "grown": trained.has_grown_before,
-            "samples": max(1, int(samples)),
-            "batch_size": max(0, int(batch_size)),
-            "stepped": trained.has_stepped,
-            "untrained": trained.are_new_layers_untrained,
-            "evaluates": evaluate is not None,
-            "processes": ranks.count,
-            "pid": os.getpid(),
-            "rate": privately.rate if privately is not None else 0.0,
-            "real_steps": optimizers is not None,
-            "facts": facts_of(model, agree, ranks, but=changing),
-            "frozen": marks_of(model, ranks, but=changing),
-            "meaning": told_by(model, tokenizer),
-            "nesterov": has_nesterov_momentum(optimizers),
-        }
-        attachment = _in_all_processes(ranks, lambda: _attach(target, trained.weights, hello))
+    script = _Script(
+        trained,
+        ranks,
+        optimizers,
+        samples=samples,
+        batch_size=batch_size,
+        evaluates=evaluate is not None,
+        agree=agree,
+        tokenizer=tokenizer,
+        privately=privately,
+    )
+    place = take_place(target.socket_path, optimizers)
+    if steps and ranks.is_first:
+        plan_run(target, steps)
+    peer = Peer(
+        trained,
+        ranks,
+        lambda: script.connect(target),
+        optimizers=optimizers,
+        steps=steps,
+        evaluate=figures,
+        privately=privately,
+        in_trainer=in_trainer,
+    )
+    if not peer.finished:
+        remember(place, peer)
+    return peer
+
+
+def _peer_without_daemon(
+    trained: Trained,
+    ranks: Ranks,
+    optimizers: Optimizers | None,
+    steps: int,
+    evaluate: Callable[[], Figures] | None,
+) -> Peer:
+    peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=evaluate)
+    if (file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
+        # Other weights cannot be put into a model without the script's other processes.
+        weights = trained.weights if ranks.count == 1 else None
+        atexit.register(write_figures, Path(file), peer.evaluated, weights)
+    return peer
+
+
+@dataclass(frozen=True)
+class _Script:
+    """What a script tells each learner that it attaches to. See `attach` for the fields."""
+
+    trained: Trained
+    ranks: Ranks
+    optimizers: Optimizers | None
+    samples: int
+    batch_size: int
+    evaluates: bool
+    agree: Mapping[str, Any] | None
+    tokenizer: Any
+    privately: Privately | None
+
+    def connect(self, target: Target) -> Attachment:
+        """Attach to the daemon's learner. Raises NotRunning or Refused."""
+        hello = self._hello()
+        weights = self.trained.weights
+        attachment = _in_all_processes(self.ranks, lambda: _attach(target, weights, hello))
         if attachment.line is not None and attachment.facts.get("folders"):
             with contextlib.suppress(LineClosed):  # it is noticed with the next message
-                describe_to(attachment.line, model, trained.weights, tokenizer)
-        if agree and not attachment.facts.get("compares"):
+                describe_to(attachment.line, self.trained.declared.model, weights, self.tokenizer)
+        if self.agree and not attachment.facts.get("compares"):
             say("this daemon is too old to compare what `agree` names; upgrade it")
         if hello["meaning"] and not attachment.facts.get("meanings"):
             say("this daemon is too old to compare labels, vocabulary and adapters; upgrade it")
         return attachment
 
-    place = take_place(target.socket_path, optimizers)
-    if steps and ranks.is_first:
-        plan_run(target, steps)
-    peer = Peer(
-        trained, ranks, connect, optimizers=optimizers, steps=steps, evaluate=figures,
-        privately=privately, in_trainer=in_trainer,
-    )  # fmt: skip
-    if not peer.finished:
-        remember(place, peer)
-    return peer
+    def _hello(self) -> Message:
+        """Describe the script as it is now: it may have unfrozen layers since the last time."""
+        trained = self.trained
+        model = trained.declared.model
+        changing = trained.declared.shared() | trained.declared.personal()
+        return {
+            "version": VERSION,
+            "parameters": trained.weights.parameters,
+            "buffers": trained.weights.buffers,
+            "rest": trained.weights.rest,
+            "grown": trained.has_grown_before,
+            "samples": max(1, int(self.samples)),
+            "batch_size": max(0, int(self.batch_size)),
+            "stepped": trained.has_stepped,
+            "untrained": trained.are_new_layers_untrained,
+            "evaluates": self.evaluates,
+            "processes": self.ranks.count,
+            "pid": os.getpid(),
+            "rate": self.privately.rate if self.privately is not None else 0.0,
+            "real_steps": self.optimizers is not None,
+            "facts": facts_of(model, self.agree, self.ranks, but=changing),
+            "frozen": marks_of(model, self.ranks, but=changing),
+            "meaning": told_by(model, self.tokenizer),
+            "nesterov": has_nesterov_momentum(self.optimizers),
+        }
 
 
 def _shows_steps(trained: Trained, optimizers: Optimizers | None) -> bool:
@@ -168,7 +220,7 @@ def _in_all_processes(ranks: Ranks, connect: Callable[[], Attachment]) -> Attach
 
 def _attach(target: Target, weights: Weights, hello: Message) -> Attachment:
     """Wait for the learner and connect to it. Raises NotRunning or Refused."""
-    told = ""
+    last_reason = ""
     while True:
         path = _script_socket(target)
         with contextlib.suppress(OSError):
@@ -179,9 +231,9 @@ def _attach(target: Target, weights: Weights, hello: Message) -> Attachment:
                     return _attachment(line, facts, weights)
             except LineClosed:  # the daemon ends, or serves another script
                 line.close()
-        if (reason := _why_not(target)) != told:
+        if (reason := _why_not(target)) != last_reason:
             say(f"waiting: {reason}")
-            told = reason
+            last_reason = reason
         time.sleep(POLL_S)
 
 

@@ -83,44 +83,80 @@ def run(
         plan_fits(locate(data_dir=data_dir), rounds, weighted=weighted)
 
     first = calls.first() if parameters is None else named(parameters)
-    early = None if samples and first else calls.fit(named(first), 1)
-    # scikit-learn decides the shapes of a model when it fits.
-    is_new = early is not None and early.count and shapes(early.arrays) != shapes(first)
-    if not (start := early.arrays if early is not None and is_new else first):
-        raise Refused(NO_PARAMETERS)
-    current = Parameters(start)
-    number = 0  # of the last round in which the client has fitted
-
-    def evaluate() -> dict[str, float]:
-        result = calls.evaluate(current.for_client(), max(1, number))
-        return CountedFigures(calls.figures(result.metrics), result.count) if result.count else {}
-
+    training = _Training(calls, first, samples)
     peer = attach(
-        current.exchanged,
-        samples=samples if early is None else early.count,
-        evaluate=evaluate,
+        training.parameters.exchanged,
+        samples=training.samples,
+        evaluate=training.evaluate,
         agree=agree,
         data_dir=data_dir,
         alone=alone,
         in_trainer=True,
-        has_trained=bool(is_new),
+        has_trained=training.starts_from_fit,
     )
     with contextlib.closing(peer):
         if weighted and not alone:
             check_weighting(locate(data_dir=data_dir))
         if rounds and peer.rounds and peer.rounds != rounds:
             say(f"the job has {peer.rounds} rounds, not the {rounds} of this script")
-        if peer.round > 1 or not current.are(first):
-            early = None
-        while not peer.finished and not (alone and number >= (rounds or USUAL_ROUNDS)):
-            number = number + 1 if alone else peer.round
-            with _signs_of_work(peer):
-                result, early = early or calls.fit(current.for_client(), number), None
-            if result.count:
-                current.take(result.arrays)
-            _end_round(peer, result.count, calls.figures(result.metrics))
-    joint = current.for_client()
+        if alone:
+            training.fit_alone(peer, rounds or USUAL_ROUNDS)
+        else:
+            training.fit_until_finished(peer)
+    joint = training.parameters.for_client()
     return joint if isinstance(parameters, Mapping) else list(joint.values())
+
+
+class _Training:
+    """A client's parameters through its rounds."""
+
+    def __init__(self, calls: _Calls, first: Named, samples: int) -> None:
+        """Fits once, unless the `first` parameters and the `samples` are known. Raises Refused."""
+        self._calls = calls
+        self._first = first
+        self._round = 0  # the last one in which the client has fitted
+        self._early_fit: Result | None = None
+        self.samples = samples
+        self.starts_from_fit = False
+        start = first
+        if not samples or not first:
+            self._early_fit = calls.fit(named(first), 1)
+            self.samples = self._early_fit.count
+            # scikit-learn decides the shapes of a model when it fits.
+            if self.samples and shapes(self._early_fit.arrays) != shapes(first):
+                self.starts_from_fit = True
+                start = self._early_fit.arrays
+        if not start:
+            raise Refused(NO_PARAMETERS)
+        self.parameters = Parameters(start)
+
+    def evaluate(self) -> dict[str, float]:
+        """Let the client evaluate the current parameters."""
+        result = self._calls.evaluate(self.parameters.for_client(), max(1, self._round))
+        if not result.count:
+            return {}
+        return CountedFigures(self._calls.figures(result.metrics), result.count)
+
+    def fit_until_finished(self, peer: Peer) -> None:
+        """Fit once in each round of the job."""
+        while not peer.finished:
+            self._fit(peer, peer.round)
+
+    def fit_alone(self, peer: Peer, rounds: int) -> None:
+        """Fit so many times, without a network."""
+        for round in range(1, rounds + 1):
+            self._fit(peer, round)
+
+    def _fit(self, peer: Peer, round: int) -> None:
+        self._round = round
+        result = self._early_fit
+        self._early_fit = None
+        if result is None or round > 1 or not self.parameters.are(self._first):
+            with _signs_of_work(peer):
+                result = self._calls.fit(self.parameters.for_client(), round)
+        if result.count:
+            self.parameters.take(result.arrays)
+        _end_round(peer, result.count, self._calls.figures(result.metrics))
 
 
 @contextlib.contextmanager
@@ -132,7 +168,8 @@ def _signs_of_work(peer: Peer) -> Iterator[None]:
     def watch() -> None:
         used_s = time.process_time()
         while not is_done.wait(SIGN_S):
-            before_s, used_s = used_s, time.process_time()
+            before_s = used_s
+            used_s = time.process_time()
             if used_s - before_s > BUSY * SIGN_S:
                 peer.tell_of_work()
 
@@ -157,8 +194,10 @@ class _Calls:
     """Calls a client with its config, and explains what Flower's server would have provided."""
 
     def __init__(self, client: Client, config: Configs, evaluate_config: Configs) -> None:
-        self._client, self._config, self._evaluate_config = client, config, evaluate_config
-        self._said: set[str] = set()
+        self._client = client
+        self._config = config
+        self._evaluate_config = evaluate_config
+        self._printed: set[str] = set()
 
     def first(self) -> Named:
         """See `Client`."""
@@ -190,22 +229,22 @@ class _Calls:
     def figures(self, metrics: Mapping[str, Any]) -> dict[str, float]:
         """The metrics that are numbers. The only one with a name such as `eval_loss` is the loss,
         and likewise the accuracy."""
-        found: dict[str, float] = {}
+        numbers: dict[str, float] = {}
         for name, value in metrics.items():
             if hasattr(value, "__float__") and not isinstance(value, str | bytes):
                 with contextlib.suppress(TypeError, ValueError, RuntimeError):  # several values
-                    found[str(name)] = float(value.item() if hasattr(value, "item") else value)
-            if str(name) not in found:
+                    numbers[str(name)] = float(value.item() if hasattr(value, "item") else value)
+            if str(name) not in numbers:
                 self._say_once(f"the metric {name!r} is no number, and is not shown")
         for usual, pattern in (("loss", "loss$"), ("accuracy", r"(^|[\W_])acc(uracy)?$")):
-            similar = [name for name in found if re.search(pattern, name, re.IGNORECASE)]
+            similar = [name for name in numbers if re.search(pattern, name, re.IGNORECASE)]
             if len(similar) == 1:
-                found[usual] = found.pop(similar[0])
-        return found
+                numbers[usual] = numbers.pop(similar[0])
+        return numbers
 
     def _say_once(self, text: str) -> None:
-        if text not in self._said:
-            self._said.add(text)
+        if text not in self._printed:
+            self._printed.add(text)
             say(text)
 
 

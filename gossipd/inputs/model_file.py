@@ -33,7 +33,7 @@ from gossipd.tasks.scoring import Scoring
 
 METADATA = "gossipd.inputs"
 CHECKPOINT = "gossipd"  # in the metadata of a checkpoint
-MOST_NAMED = 20
+MAX_NAMED = 20
 SPARE_WEIGHTS = 10_000_000  # a smaller difference is named layer by layer
 BY_SCRIPT = "a training script made this model"
 UNSURE = "the answer may be wrong (give the job's words and units: gossipd.toml is not read here)"
@@ -76,8 +76,10 @@ class Model:
                     " site of the study, use the file that was exported there"
                 )
         elif site and site.casefold() not in known:
-            others = f"name one of {printable(', '.join(self.sites))}, or " * bool(known)
-            raise ValueError(f"the model has no intercept for {site!r}: {others}name no site")
+            remedy = "name no site"
+            if known:
+                remedy = f"name one of {printable(', '.join(self.sites))}, or {remedy}"
+            raise ValueError(f"the model has no intercept for {site!r}: {remedy}")
         self._site = known.get(site.casefold(), "")
         if self._network is not None:
             at_site(self._network, self._site)
@@ -164,9 +166,10 @@ class Model:
             try:
                 x[place] = torch.tensor(rules.row_inputs(wide, row, features))
             except ValueError as error:
-                raise ValueError(
-                    f"row {place + 1}: " * self._is_table(given) + str(error)
-                ) from None
+                problem = str(error)
+                if self._is_table(given):
+                    problem = f"row {place + 1}: {problem}"
+                raise ValueError(problem) from None
             doubts |= dict.fromkeys(rules.doubts(columns, row))
         for doubt in doubts:
             warnings.warn(f"{printable(doubt)}; {UNSURE}", stacklevel=3)
@@ -261,7 +264,9 @@ class Model:
         is_whole = "shape" in self.facts
         missing = [name for name in found.missing_keys if is_whole or name in trained]
         if wrong := [*missing, *found.unexpected_keys]:
-            named = ", ".join(wrong[:MOST_NAMED]) + ", …" * (len(wrong) > MOST_NAMED)
+            named = ", ".join(wrong[:MAX_NAMED])
+            if len(wrong) > MAX_NAMED:
+                named += ", …"
             raise ValueError(
                 f"the weights are not of this network; only one has {printable(named)}"
             )

@@ -14,7 +14,7 @@ from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.storage.backup import RESTORED
 from daemon.storage.store import PrivateSteps
-from gossipd.peer import Privately
+from gossipd.script.turns import Privately
 from learner.job.reading import job_from_table
 from learner.job.settings import Model, Optimizer, Privacy, Robust, Training
 from learner.metadata.checkpoint_facts import checkpoint_files

@@ -8,8 +8,8 @@ from torch import nn
 from torch.nn.utils import prune
 
 import gossipd
-from gossipd.peer import Privately
 from gossipd.script.frozen import CHUNK
+from gossipd.script.turns import Privately
 from learner.protocol.messages import Snapshot
 
 
