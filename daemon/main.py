@@ -8,14 +8,10 @@ which takes seconds, or longer for a large model. A second signal ends the proce
 
 from __future__ import annotations
 
-import errno
 import logging
-import os
 import random
 import resource
 import secrets
-import signal
-import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
@@ -28,34 +24,32 @@ from daemon.advice.clock_watch import watch_clock
 from daemon.advice.identity_watch import watch_identity
 from daemon.api.service import ControlApi
 from daemon.catalogue import LEFT
-from daemon.config.loading import reloaded
-from daemon.config.settings import DEFAULT_PORT, Config
+from daemon.config.settings import Config
 from daemon.control.auditing import note, note_policy
 from daemon.deputies import take_appointment
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
-from daemon.identity.joining import CannotJoin, given_addresses, join_network, seeds
+from daemon.identity.joining import CannotJoin, join_network
 from daemon.identity.renewal import keep_certificate
-from daemon.job.posting.authors import NotAnAuthor
-from daemon.job.posting.board import JobRejected
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
 from daemon.job.training.supervisor import StartLearner
+from daemon.listening import explain_listen_error, is_undecided, listen_address
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node
+from daemon.participation import enter_network, keep_members, leave_network
 from daemon.service_manager import keep_notifying, notify
+from daemon.signals import handle_signals
 from daemon.storage.lock import Unusable, locked
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
 from daemon.unused_bases import keep_bases_tidy
 from daemon.version import VERSION
-from learner.job.reading import default_script_job
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Pools
 from learner.sandbox.confinement import Reach
-from overlay.addresses import NOWHERE, is_loopback, joined_address, split_address
+from overlay.addresses import NOWHERE, split_address
 from overlay.identity.keys import KeyUnusable
-from overlay.machine.events import Join
 from overlay.runtime import Overlay, open_overlay
 from overlay.timing import PROFILES
 from overlay.transport.resources import Resources, let_tasks_run_soon
@@ -65,10 +59,6 @@ from overlay.wire.records import Record
 
 log = logging.getLogger("gossipd")
 
-SAVE_MEMBERS_S = 1.0
-# A joining peer with its own job waits this long to learn whether the network has one.
-OFFER_AFTER_S = 3.0
-LEAVE_TIMEOUT_S = 4.0
 MANY_FILES = 65_536
 MAX_INCARNATION_STEP = 100
 # Before it leaves, the daemon answers the client that stopped it.
@@ -111,12 +101,12 @@ async def run_node(
                     async with _open_node(config, store, credentials, control, read_config) as node:
                         await _serve_control(control, node)
                         if previous is None:
-                            await _start(node, job)
+                            await enter_network(node, job)
                             await _delete_unused_uploads(node)
                             ready(node)
                             notify("READY=1")
                         else:
-                            await _start(node, None)
+                            await enter_network(node, None)
                             previous.replaced_by(node)
                         await _until_it_leaves(node)
                     previous = node
@@ -139,7 +129,7 @@ async def _serve_control(control: ControlApi, node: Node) -> None:
     try:
         await control.serve(node)
     except OSError as error:
-        reason = _cannot_listen(error, str(error.filename), "--control-tcp")
+        reason = explain_listen_error(error, str(error.filename), "--control-tcp")
         raise StartFailed(f"cannot open the control API: {reason}") from error
 
 
@@ -155,14 +145,8 @@ async def _until_it_leaves(node: Node) -> None:
         notify("STOPPING=1")
     await trio.sleep(ANSWER_S)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_leave_network, node)
+        nursery.start_soon(leave_network, node)
         await node.catalogue.save()
-
-
-async def _leave_network(node: Node) -> None:
-    with trio.move_on_after(LEAVE_TIMEOUT_S):
-        await node.overlay.leave()
-        await _save_members(node)
 
 
 @asynccontextmanager
@@ -179,7 +163,7 @@ async def _open_node(
             opened = _open_overlay(config, store, credentials, control, read_config)
             node = await stack.enter_async_context(opened)
         except OSError as error:
-            reason = _cannot_listen(error, config.overlay.listen or "the port", "--listen")
+            reason = explain_listen_error(error, config.overlay.listen or "the port", "--listen")
             raise StartFailed(f"cannot start: {reason}") from error
         except (StoreFailed, CannotJoin) as error:
             raise StartFailed(f"cannot start: {error}") from error
@@ -191,8 +175,8 @@ async def _open_node(
             store.put({"name": name})  # also if the port changes
         await node.catalogue.restore()
         nursery = await stack.enter_async_context(open_unwrapping_nursery())
-        await nursery.start(_handle_signals, node)
-        for task in (_keep_members, watch_clock, watch_identity, call_owner, keep_notifying):
+        await nursery.start(handle_signals, node)
+        for task in (keep_members, watch_clock, watch_identity, call_owner, keep_notifying):
             nursery.start_soon(task, node)
         nursery.start_soon(watch_addresses, node)
         nursery.start_soon(node.catalogue.run)
@@ -217,10 +201,12 @@ async def _open_overlay(
     OSError, StoreFailed, CannotJoin."""
     network_id, transport = await _join_network(config, store, credentials)
     signer = None if config.overlay.insecure else credentials.signer()
-    keeper, pools = MemberKeeper(store), Pools()
+    keeper = MemberKeeper(store)
+    pools = Pools()
 
     def start_learner(of_job: Config) -> StartLearner:
-        log_file, nice = of_job.data_dir / "learner.log", of_job.learner.nice
+        log_file = of_job.data_dir / "learner.log"
+        nice = of_job.learner.nice
 
         @asynccontextmanager
         async def start(run: str, reach: Reach | None) -> AsyncIterator[Learner]:
@@ -250,8 +236,8 @@ async def _open_overlay(
         make_node,
         network_id=network_id,
         listen=NOWHERE
-        if _is_undecided(config, store, credentials)
-        else _listen_address(config, store),
+        if is_undecided(config, store, credentials)
+        else listen_address(config, store),
         advertise=config.overlay.advertise,
         network=transport,
         profile=PROFILES[config.overlay.profile],
@@ -264,90 +250,6 @@ async def _open_overlay(
         if not config.overlay.advertise:
             node.overlay.describe_me(addresses=own_addresses(node))
         yield node
-
-
-async def _start(node: Node, job: Job | None) -> None:
-    """Dial the configured peers, and post the job."""
-    overlay, store = node.overlay, node.store
-    host, port = split_address(overlay.address)
-    if port:
-        store.put({"port": str(port), "host": host})
-    if addresses := seeds(node.config.overlay.join, store):
-        overlay.step(Join(addresses))
-    posted = node.catalogue.first.posted
-    is_new = job is None and posted is None
-    if is_new and node.config.learner.script and node.credentials.is_founder:
-        job = default_script_job()
-    if job is None:
-        return
-    if posted is not None:
-        node.catalogue.first.spreader.report_ignored(job)
-    elif not node.config.overlay.join:
-        await _post(node, job)
-    else:
-        node.catalogue.first.spreader.defer(job)
-
-
-async def _handle_signals(
-    node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-) -> None:
-    """Stop on the first SIGTERM or SIGINT, exit at once on the second; reload on SIGHUP."""
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
-        task_status.started()
-        async for number in signals:
-            was_stopping = node.stopping
-            await note(node.config.data_dir, "signal", name=signal.Signals(number).name)
-            if number == signal.SIGHUP:
-                await _reload(node)
-                continue
-            if was_stopping:
-                os._exit(128 + number)
-            log.info(
-                "leaving after %s: the model is saved first; a second signal exits at once",
-                signal.Signals(number).name,
-            )
-            node.stop()
-
-
-async def _reload(node: Node) -> None:
-    """Read the configuration again. Changed policy is in the audit log before it takes effect."""
-    config = node.read_config_again()
-    if config is not None:
-        effective, _ = reloaded(node.config, config)
-        await note_policy(effective, node.config)
-        node.reload(config)
-
-
-async def _keep_members(node: Node) -> None:
-    """Save the member table regularly, so that the daemon can rejoin after a restart. Post the
-    deferred job when it is clear that the network has none."""
-    began = trio.current_time()
-    while True:
-        await trio.sleep(SAVE_MEMBERS_S)
-        if node.signer is not None and (returned := node.keeper.returned(node.signer)):
-            log.info("%d members have valid certificates now: the clock was set", len(returned))
-            node.overlay.remember(returned)
-        await _save_members(node)
-        settled = trio.current_time() - began > OFFER_AFTER_S
-        if settled and node.overlay.network_id and node.overlay.links:
-            job = node.catalogue.first.spreader.take_deferred()
-            if job is not None:
-                await _post(node, job)
-
-
-async def _save_members(node: Node) -> None:
-    await node.keeper.save(node.overlay.members, node.overlay.network_id)
-
-
-async def _post(node: Node, job: Job) -> None:
-    """Post a job from the command line; if the disk is full, retry later."""
-    try:
-        await node.catalogue.first.submit(job)
-    except (NotAnAuthor, JobRejected) as error:
-        node.report("job.ignored", {"reason": str(error)})
-    except StoreFailed as error:
-        log.debug("the job is not posted yet: %s", error)  # reported once, by Store.tell
-        node.catalogue.first.spreader.defer(job)
 
 
 @contextmanager
@@ -401,54 +303,3 @@ def _own_record(config: Config, store: Store, credentials: Credentials, network:
     store.put({**values, "name": config.node.name} if config.node.name else values)
     trains = config.learner.enabled and not store.get(LEFT)
     return Record(peer_id, name, (), incarnation, trains, -1)
-
-
-def _is_undecided(config: Config, store: Store, credentials: Credentials) -> bool:
-    """Whether `gossipd open` has begun this site, which has neither invited nor joined others yet.
-    It needs no port so far, and as a partner it never will."""
-    given = config.overlay
-    if given.listen or given.advertise or given.join or given.insecure or store.get("host"):
-        return False
-    return credentials.is_founder and config.background_log.exists()
-
-
-def _listen_address(config: Config, store: Store) -> str:
-    """The configured address; otherwise the last port, the default port, or a free one. A peer that
-    joins others on other machines listens on all interfaces, so that they can reach it."""
-    if config.overlay.outbound_only:
-        return NOWHERE
-    remembered = int(store.get("port", "0"))
-    others = [split_address(address)[0] for address in given_addresses(config.overlay.join)]
-    others.append(store.get("host", "127.0.0.1"))  # the last time, perhaps an address that is gone
-    host = "127.0.0.1" if all(map(is_loopback, others)) else "*"
-    if config.overlay.insecure or config.lie.attack:
-        host = "127.0.0.1"
-    host, port = split_address(config.overlay.listen or joined_address(host, DEFAULT_PORT))
-    if config.overlay.listen and port != 0:
-        return config.overlay.listen
-    candidates = [remembered] if config.overlay.listen else [remembered, DEFAULT_PORT]
-    free = (port for port in candidates if port and _is_free(host, port))
-    return joined_address(host, next(free, 0))
-
-
-def _cannot_listen(error: OSError, address: str, flag: str) -> str:
-    """What is wrong with the address to listen on, and what to do. Other errors keep their text."""
-    port = address.rpartition(":")[2]
-    if error.errno == errno.EADDRINUSE:
-        return f"{address} is in use by another program; choose another port: {flag} HOST:PORT"
-    if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
-        return f"{address} is no address of this machine; choose another one: {flag} HOST:PORT"
-    if error.errno == errno.EACCES and port.isdecimal() and int(port) < 1024:
-        return f"{address} needs the rights of root; choose a port from 1024 on: {flag} HOST:PORT"
-    return str(error)
-
-
-def _is_free(host: str, port: int) -> bool:
-    family, host = socket.AF_INET6 if ":" in host else socket.AF_INET, host.replace("*", "")
-    with socket.socket(family) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((host, port))
-        except OSError:
-            return False
-    return True

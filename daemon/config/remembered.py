@@ -22,7 +22,6 @@ import json
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
-from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +43,8 @@ from overlay.identity.keys import write_secret
 
 FILE = "start.json"
 VERSION = 1
-SOURCE, DATASETS = "data.source", "data.dir"
+SOURCE = "data.source"
+DATASETS = "data.dir"
 SITE = (
     "node.name",
     *(f"data.{key.name}" for key in fields(DataSettings)),
@@ -98,76 +98,134 @@ def recall(
     Nothing is written. Raises SchemaError."""
     problems: list[Problem] = []
     warnings: list[str] = []
-    variables, options = read_environ(environ, problems), nested(flags)
+    variables = read_environ(environ, problems)
+    options = nested(flags)
     now = _dotted(variables) | _dotted(options)
     named = named_file(file, environ)
-    path = named or default_config_file()
-    of_file: list[Problem] = []
-    table = read_file(path, of_file) if named or path.exists() else {}
-    data_dir = _data_dir(_dotted(table) | now)
+    config_file = _read_config_file(named or default_config_file(), is_required=bool(named))
+    data_dir = _data_dir(_dotted(config_file.table) | now)
     last = Memory() if forget else _read(data_dir / FILE, warnings)
-    given, recalled = dict(last.given), []
 
-    if not named and last.file and Path(last.file) != path.absolute():
-        if os.path.exists(last.file):
-            path, of_file = Path(last.file), []
-            table = read_file(path, of_file)
-            recalled.append(f"the settings in {path}")
-        elif not path.exists():
-            path = Path(last.file)  # it may return
-    if not named and last.file and not os.path.exists(last.file):
-        given = _absolute(_of_site(last.in_file), last.folder) | given
-        if last.in_file or Path(last.file) != default_config_file().absolute():
-            warnings.append(_file_is_gone(last.file))
+    given = dict(last.given)
+    if not named and last.file:
+        config_file = _file_of_last_start(last, default=config_file)
+        given = _settings_of_lost_file(last, warnings) | given
 
-    written = _dotted(table)
-    is_same_file = not named and str(path.absolute()) == last.file
-    before = last.in_file if is_same_file else {}
-    changed = {key for key, value in written.items() if before.get(key) != value}
+    # What is named now, or has changed in the file, replaces what is remembered.
+    written = _dotted(config_file.table)
+    is_same_file = not named and str(config_file.path.absolute()) == last.file
+    changed = _changed_keys(written, last.in_file if is_same_file else {})
     if _keeps_upload(last, now, written):
-        warnings += [UPLOAD_STAYS.format(last.replaced)] * (SOURCE in now)
-        changed -= {
-            k for k in changed if k.startswith("data.") and written[k] == last.in_file.get(k)
-        }
-        for layer, key in product((variables, options), OF_UPLOAD if SOURCE in now else ()):
-            layer.get("data", {}).pop(key, None)
-        now = _dotted(variables) | _dotted(options)
+        edited = _changed_keys(written, last.in_file)
+        changed = {key for key in changed if key in edited or not key.startswith("data.")}
+        if SOURCE in now:
+            warnings.append(UPLOAD_STAYS.format(last.replaced))
+            _drop_settings_of_data(variables)
+            _drop_settings_of_data(options)
+            now = _dotted(variables) | _dotted(options)
     given = {key: value for key, value in given.items() if key not in changed | now.keys()}
     if upload_with(str(last.given.get(SOURCE))):
-        _settle_upload(given, table.get("data"), warnings)
+        _settle_upload(given, config_file.table.get("data"), warnings)
     folder = _folder(written, changed, last.folder if is_same_file else "")
-    if folder != _working_directory():
-        paths = {key: written[key] for key in (SOURCE, DATASETS) if key in written}
-        for key, value in _absolute(paths, folder).items():
-            table["data"][key.partition(".")[2]] = value
+    _anchor_paths(config_file.table, written, folder)
 
-    # A remembered file may name a data directory relative to another folder, or the one that a
-    # backup was made of.
-    here = {"node.data_dir": str(data_dir)} if recalled else {}
     layers = [
-        (str(path), table),
-        (f"{data_dir / FILE} (see {FORGET})", nested(given | here)),
+        (str(config_file.path), config_file.table),
+        (f"{data_dir / FILE} (see {FORGET})", _remembered_table(given, config_file, data_dir)),
         ("environment", variables),
         ("command line", options),
     ]
-    config = config_of(layers, path, [*of_file, *problems])
-    recalled += [
-        f"{key} = {toml_value(value)}" for key, value in given.items() if value not in ("", {}, [])
-    ]
+    config = config_of(layers, config_file.path, [*config_file.problems, *problems])
+    _warn_of_missing_data(config, warnings)
+    has_file = is_same_file or config_file.path.exists()
+    memory = Memory(
+        given=given | _absolute(_of_site(now), _working_directory()),
+        file=str(config_file.path.absolute()) if has_file else "",
+        in_file=_of_file(written),
+        folder=folder if has_file else "",
+        replaced=last.replaced if SOURCE in given else "",
+    )
+    return Start(config, memory, _describe_recalled(given, config_file), tuple(warnings))
+
+
+@dataclass(frozen=True, slots=True)
+class _ConfigFile:
+    """A configuration file as it was read. It `is_recalled` if only the last start has named it."""
+
+    path: Path
+    table: dict[str, Any]
+    problems: list[Problem]
+    is_recalled: bool = False
+
+
+def _read_config_file(path: Path, *, is_required: bool) -> _ConfigFile:
+    problems: list[Problem] = []
+    table = read_file(path, problems) if is_required or path.exists() else {}
+    return _ConfigFile(path, table, problems)
+
+
+def _file_of_last_start(last: Memory, *, default: _ConfigFile) -> _ConfigFile:
+    """Choose the file of a start that names none."""
+    path = Path(last.file)
+    if path == default.path.absolute():
+        return default
+    if os.path.exists(path):
+        return replace(_read_config_file(path, is_required=True), is_recalled=True)
+    if default.path.exists():
+        return default
+    return replace(default, path=path)  # it may return
+
+
+def _settings_of_lost_file(last: Memory, warnings: list[str]) -> Settings:
+    """Return the site's settings of the last start's file, if that file is gone."""
+    if os.path.exists(last.file):
+        return {}
+    if last.in_file or Path(last.file) != default_config_file().absolute():
+        warnings.append(_file_is_gone(last.file))
+    return _absolute(_of_site(last.in_file), last.folder)
+
+
+def _changed_keys(settings: Settings, before: Settings) -> set[str]:
+    return {key for key, value in settings.items() if before.get(key) != value}
+
+
+def _drop_settings_of_data(table: dict[str, Any]) -> None:
+    for key in OF_UPLOAD:
+        table.get("data", {}).pop(key, None)
+
+
+def _anchor_paths(table: dict[str, Any], written: Settings, folder: str) -> None:
+    """Make a file's paths of data absolute, if they are relative to another folder than this."""
+    if folder != _working_directory():
+        paths = {key: written[key] for key in (SOURCE, DATASETS) if key in written}
+        for key, value in _absolute(paths, folder).items():
+            table["data"][key.removeprefix("data.")] = value
+
+
+def _remembered_table(given: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
+    if file.is_recalled:
+        # It may name a data directory relative to another folder, or the one of a backup.
+        return nested(given | {"node.data_dir": str(data_dir)})
+    return nested(given)
+
+
+def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
     if config.learner.enabled and (missing := missing_path(config.data.source)):
         warnings.append(
             f"this peer cannot train without its data: {missing}; put it back, or restart with"
             " gossipd start --data FILE"
         )
-    has_file = is_same_file or path.exists()
-    memory = Memory(
-        given=given | _absolute(_of_site(now), _working_directory()),
-        file=str(path.absolute()) if has_file else "",
-        in_file=_of_file(written),
-        folder=folder if has_file else "",
-        replaced=last.replaced if SOURCE in given else "",
-    )
-    return Start(config, memory, tuple(recalled), tuple(warnings))
+
+
+def _describe_recalled(given: Settings, file: _ConfigFile) -> tuple[str, ...]:
+    """List what a start takes from the last one, for its owner."""
+    recalled = []
+    if file.is_recalled:
+        recalled.append(f"the settings in {file.path}")
+    for key, value in given.items():
+        if value not in ("", {}, []):
+            recalled.append(f"{key} = {toml_value(value)}")
+    return tuple(recalled)
 
 
 def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
@@ -228,7 +286,8 @@ def _read(path: Path, warnings: list[str]) -> Memory:
             " --data and --config again"
         )
         return Memory()
-    given, in_file = _of_site(memory.given), _of_file(memory.in_file)
+    given = _of_site(memory.given)
+    in_file = _of_file(memory.in_file)
     return replace(memory, given=given, in_file=in_file)
 
 
@@ -282,14 +341,14 @@ def _folder(written: Settings, changed: set[str], last: str) -> str:
 
 def _absolute(settings: Settings, folder: str) -> Settings:
     """The settings with paths of data that hold in any working directory."""
-    found = dict(settings)
-    if isinstance(path := found.get(DATASETS), str) and path:
-        found[DATASETS] = os.path.join(folder, os.path.expanduser(path))
-    source = found.get(SOURCE)
+    absolute = dict(settings)
+    if isinstance(path := absolute.get(DATASETS), str) and path:
+        absolute[DATASETS] = os.path.join(folder, os.path.expanduser(path))
+    source = absolute.get(SOURCE)
     if isinstance(source, str) and source not in ("", *SOURCES) and not is_code_reference(source):
         kind, colon, path = source.partition(":")
         prefix, path = (f"{kind}:", path) if colon and kind in PATHS else ("", source)
-        found[SOURCE] = source_of(prefix + os.path.join(folder, os.path.expanduser(path)))
-        if found[SOURCE].partition(":")[0] not in PATHS:  # only a folder has no known ending
-            found[SOURCE] = f"folder:{found[SOURCE]}"
-    return found
+        absolute[SOURCE] = source_of(prefix + os.path.join(folder, os.path.expanduser(path)))
+        if absolute[SOURCE].partition(":")[0] not in PATHS:  # only a folder has no known ending
+            absolute[SOURCE] = f"folder:{absolute[SOURCE]}"
+    return absolute

@@ -326,9 +326,11 @@ class Config:
 
     def own_table(self, job_name: str) -> dict[str, Any]:
         """What the owner says of the own table, and where (`learner.job.columns.OwnTable`)."""
-        unless = ", unless this job was given --data: then use gossipd data check --accept"
+        file = self.file
+        if self.job:
+            file += ", unless this job was given --data: then use gossipd data check --accept"
         matching = self.data.matchings.get(job_name, {})
-        return {**self.data.own, "matching": matching, "file": self.file + unless * bool(self.job)}
+        return {**self.data.own, "matching": matching, "file": file}
 
     @property
     def data_dir(self) -> Path:

@@ -46,13 +46,15 @@ POLICY = (
     *("overlay.outbound_only", "overlay.listen"),
     *("privacy.require", "privacy.epsilon", "privacy.secure_aggregation", "data.source"),
 )
-MAX_CHARACTERS, MAX_ITEMS = 200, 64
+MAX_CHARACTERS = 200
+MAX_ITEMS = 64
 ALWAYS_POSSIBLE = (
     *("node.stop", "overlay.leave", "job.leave", "train.stop", "train.pause", "train.block"),
     *("token.revoke", "model.delete"),
 )
 # Clients repeat these while they wait or type. Equal calls get one entry in REPEATS_S.
-REPEATED, REPEATS_S = ("job.total", "steps.save", "steps.state", "page.upload"), 3600.0
+REPEATED = ("job.total", "steps.save", "steps.state", "page.upload")
+REPEATS_S = 3600.0
 
 
 @dataclass(slots=True)
@@ -82,7 +84,9 @@ class Auditor:
         self, action: str, job: str, arguments: Mapping[str, Any]
     ) -> AsyncIterator[None]:
         """Record the action of the block. Raises RpcError."""
-        who, now, number = WHO.get(), trio.current_time(), 0
+        who = WHO.get()
+        now = trio.current_time()
+        number = 0
         details = {key: _shown(value) for key, value in arguments.items() if key in SHOWN}
         last, at = self._last.get((who, action), (None, now))
         if action not in REPEATED or last != (job, details) or now - at > REPEATS_S:

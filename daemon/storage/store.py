@@ -1,10 +1,9 @@
 """A peer's persistent state: one SQLite database (WAL) in the data directory.
 
+This module has the tables and their queries; `database` has transactions and their failures.
+
 Rules kept here:
-- each write is one transaction, and survives `kill -9` when it has returned;
 - calls block on the disk, so the event loop uses `in_thread`;
-- if the disk is full, StoreFull is raised and the database does not change;
-- a damaged database is replaced by what can be read of it (`rescue`), at any time;
 - the metrics of the oldest rounds are deleted, so that the database and its write-ahead log stay
   below MAX_BYTES. Nothing is deleted because of its age, because the clock may be wrong.
 """
@@ -15,10 +14,8 @@ import dataclasses
 import json
 import logging
 import math
-import shutil
 import sqlite3
 import sys
-import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,7 +24,9 @@ from typing import Any, TypeVar
 
 import trio
 
-from daemon.storage.rescue import complete_rescue, is_damage, is_intact, rescue
+from daemon.storage.database import WAL_BYTES, Database
+from daemon.storage.database import StoreFailed as StoreFailed
+from daemon.storage.database import StoreFull as StoreFull
 from overlay.identity.certificates import Role
 
 log = logging.getLogger("gossipd")
@@ -64,36 +63,18 @@ MAX_INVITATIONS = 100_000  # 10 MB
 # Overflow rule: when database and write-ahead log could exceed MAX_BYTES, the oldest PRUNED rounds
 # are deleted. A round takes 0.5 to 2 kB: the weights of its neighbours are most of it.
 MAX_BYTES = 190_000_000
-WAL_BYTES = 8_000_000  # SQLite moves it into the database every 4 MB
 PRUNED = 1000
 # Rounds that stay even if all the rest leaves no room: training reads them after a restart.
 KEPT_ROUNDS = 1000
-# Writes have to succeed for this long before the database counts as working again: on a nearly full
-# disk, each attempt to save a model takes the last space for a moment.
-QUIET_S = 60.0
 
 
 def _rounds(rows: Iterable[tuple[float, int, str]]) -> list[dict[str, Any]]:
     """The rounds' metrics, without those that cannot be read."""
-    found = []
+    metrics = []
     for at, number, data in rows:
         with suppress(ValueError, TypeError):
-            found.append({"at": at, "round": number, **json.loads(data)})
-    return found
-
-
-class StoreFailed(Exception):
-    """A write failed (database locked, read-only, …), and nothing was changed.
-
-    `kind` is the kind of the event to report."""
-
-    kind = "store.failed"
-
-
-class StoreFull(StoreFailed):
-    """The disk has no room for the write."""
-
-    kind = "disk.full"
+            metrics.append({"at": at, "round": number, **json.loads(data)})
+    return metrics
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,36 +129,13 @@ class Store:
     def __init__(self, path: Path, *, version: int = 0) -> None:
         """`version`: of the data directory, if the database is new or does not tell its own. Raises
         StoreFailed, sqlite3.Error or OSError."""
-        self._path, self._new_version = path, version
         self._limiter = trio.CapacityLimiter(1)
-        self._lock = threading.RLock()
-        self._failure: StoreFailed | None = None  # of the last write
-        self._failed_at: float | None = None  # when `tell` last saw a failure
-        self._damage = ""
-        self._db = self._open()
+        self._db = Database(path, SCHEMA, version=version)
         self._shrink()
-
-    def _open(self) -> sqlite3.Connection:
-        complete_rescue(self._path)
-        if self._path.exists() and not is_intact(self._path):
-            self._rescue()
-        db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
-        db.text_factory = lambda raw: raw.decode(errors="replace")
-        db.execute("PRAGMA busy_timeout = 2000")
-        db.execute("PRAGMA journal_mode = WAL")
-        db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
-        if not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
-            db.execute(f"PRAGMA user_version = {self._new_version:d}")
-        db.executescript(SCHEMA)
-        return db
-
-    def _rescue(self) -> None:
-        log.warning("%s is damaged: what can be read is put into a new database", self._path)
-        self._damage = rescue(self._path, SCHEMA, version=self._new_version)
 
     def _shrink(self) -> None:
         """Free the disk space of a database that an earlier version let grow beyond MAX_BYTES."""
-        if self._size(free=True) <= MAX_BYTES:
+        if self._db.size(free=True) <= MAX_BYTES:
             return
         log.info(
             "the metrics of the oldest rounds are deleted, to free disk space; this takes a while"
@@ -199,7 +157,7 @@ class Store:
     @property
     def version(self) -> int:
         """The version of the data directory (see `migration`)."""
-        return int(self._read("PRAGMA user_version")[0][0])
+        return int(self._db.read("PRAGMA user_version")[0][0])
 
     def set_version(self, version: int) -> None:
         """Set the version of the data directory."""
@@ -207,22 +165,22 @@ class Store:
 
     def get(self, key: str, default: str = "") -> str:
         """The value of a key."""
-        rows = self._read("SELECT value FROM meta WHERE key = ?", (key,))
+        rows = self._db.read("SELECT value FROM meta WHERE key = ?", (key,))
         return str(rows[0][0]) if rows else default
 
     def put(self, values: dict[str, str]) -> None:
         """Store the values of several keys, atomically."""
-        self._write(("INSERT OR REPLACE INTO meta VALUES (?, ?)", list(values.items())))
+        self._db.write(("INSERT OR REPLACE INTO meta VALUES (?, ?)", list(values.items())))
 
     def members(self) -> list[dict[str, Any]]:
         """The stored member records."""
-        rows = self._read("SELECT record FROM members ORDER BY peer_id")
+        rows = self._db.read("SELECT record FROM members ORDER BY peer_id")
         return [json.loads(row[0]) for row in rows]
 
     def put_members(self, records: Iterable[tuple[str, dict[str, Any]]], gone: list[str]) -> None:
         """Store changed member records, and delete those of the peers in `gone`."""
         rows = [(peer, json.dumps(record)) for peer, record in records]
-        self._write(
+        self._db.write(
             ("INSERT OR REPLACE INTO members VALUES (?, ?)", rows),
             ("DELETE FROM members WHERE peer_id = ?", [(peer,) for peer in gone]),
         )
@@ -230,14 +188,14 @@ class Store:
     def forget_network(self) -> None:
         """Delete the members, tickets and revocations of the current network."""
         tables = ("members", "invitations", "redeemed", "revocations")
-        self._write(*[(f"DELETE FROM {table}", [()]) for table in tables])
+        self._db.write(*[(f"DELETE FROM {table}", [()]) for table in tables])
 
     def add_invitation(self, invitation: Invitation) -> None:
         """Store a ticket; beyond MAX_INVITATIONS the oldest one is deleted."""
         row = (invitation.hash, invitation.role, invitation.uses, invitation.expires_at)
         newest = "SELECT max(rowid) FROM invitations"
         old = f"SELECT hash FROM invitations WHERE rowid <= ({newest}) - ?"
-        self._write(
+        self._db.write(
             ("INSERT INTO invitations VALUES (?, ?, ?, ?)", [row]),
             (f"DELETE FROM redeemed WHERE hash IN ({old})", [(MAX_INVITATIONS,)]),
             (f"DELETE FROM invitations WHERE hash IN ({old})", [(MAX_INVITATIONS,)]),
@@ -246,7 +204,7 @@ class Store:
     def invitation(self, hashed: str) -> Invitation | None:
         """The ticket with this hash of its secret."""
         query = "SELECT hash, role, uses, expires_at FROM invitations WHERE hash = ?"
-        rows = self._read(query, (hashed,))
+        rows = self._db.read(query, (hashed,))
         return Invitation(*rows[0]) if rows else None
 
     def invitations(self, after: float) -> list[tuple[Invitation, list[str]]]:
@@ -254,18 +212,18 @@ class Store:
         query = "SELECT hash, role, uses, expires_at FROM invitations WHERE expires_at > ?"
         used = "SELECT peer_id FROM redeemed WHERE hash = ?"
         return [
-            (Invitation(*row), [peer for (peer,) in self._read(used, (row[0],))])
-            for row in self._read(query, (after,))
+            (Invitation(*row), [peer for (peer,) in self._db.read(used, (row[0],))])
+            for row in self._db.read(query, (after,))
         ]
 
     def cancel_invitation(self, hashed: str) -> None:
         """Let a ticket expire."""
-        self._write(("UPDATE invitations SET expires_at = 0 WHERE hash = ?", [(hashed,)]))
+        self._db.write(("UPDATE invitations SET expires_at = 0 WHERE hash = ?", [(hashed,)]))
 
     def redeem(self, hashed: str, peer_id: str) -> bool:
         """Use a ticket; False if it has no uses left. The same peer can use it again at no cost."""
         left = "uses > (SELECT count(*) FROM redeemed WHERE redeemed.hash = invitations.hash)"
-        self._write(
+        self._db.write(
             (
                 "INSERT OR IGNORE INTO redeemed"
                 f" SELECT hash, ? FROM invitations WHERE hash = ? AND {left}",
@@ -273,15 +231,15 @@ class Store:
             )
         )
         query = "SELECT 1 FROM redeemed WHERE hash = ? AND peer_id = ?"
-        return bool(self._read(query, (hashed, peer_id)))
+        return bool(self._db.read(query, (hashed, peer_id)))
 
     def revocations(self) -> list[bytes]:
         """The revocations from `put_revocations`, in the same order."""
-        return [row[0] for row in self._read("SELECT data FROM revocations ORDER BY rowid")]
+        return [row[0] for row in self._db.read("SELECT data FROM revocations ORDER BY rowid")]
 
     def put_revocations(self, rows: list[tuple[str, bytes]], ended: Iterable[str] = ()) -> None:
         """Store revocations by key, and delete those with the keys `ended`."""
-        self._write(
+        self._db.write(
             ("DELETE FROM revocations WHERE peer_id = ?", [(key,) for key in ended]),
             ("INSERT OR REPLACE INTO revocations VALUES (?, ?)", rows),
         )
@@ -289,38 +247,30 @@ class Store:
     def add_rounds(self, rounds: Iterable[Round]) -> None:
         """Store the metrics of several rounds, atomically."""
         rows = [(one.at, one.run, one.number, json.dumps(one.metrics)) for one in rounds]
-        self._write(("INSERT INTO rounds (at, job, round, data) VALUES (?, ?, ?, ?)", rows))
+        self._db.write(("INSERT INTO rounds (at, job, round, data) VALUES (?, ?, ?, ?)", rows))
         with suppress(StoreFailed):  # the rounds are stored, so the caller must not try again
             self._prune()
 
     def _prune(self) -> bool:
         """Delete the oldest rounds if the database has too little room for more. Returns whether
         there may be more to delete."""
-        if self._size(free=False) <= MAX_BYTES - WAL_BYTES:
+        if self._db.size(free=False) <= MAX_BYTES - WAL_BYTES:
             return False
         # With two subqueries SQLite needs no scan of the table.
         query = "SELECT (SELECT min(id) FROM rounds), (SELECT max(id) FROM rounds)"
-        first, last = self._read(query)[0]
+        first, last = self._db.read(query)[0]
         if first is None or last - first < KEPT_ROUNDS:
             return False
         end = min(first + PRUNED, last - KEPT_ROUNDS + 1)
-        self._write(("DELETE FROM rounds WHERE id < ?", [(end,)]))
+        self._db.write(("DELETE FROM rounds WHERE id < ?", [(end,)]))
         return True
-
-    def _size(self, *, free: bool) -> int:
-        """The bytes of the database, with or without its `free` pages, which SQLite uses again."""
-        count, unused, size = (
-            self._read(f"PRAGMA {name}")[0][0]
-            for name in ("page_count", "freelist_count", "page_size")
-        )
-        return int((count if free else count - unused) * size)
 
     def rounds(
         self, job: str, *, since: int, limit: int, before: int = sys.maxsize
     ) -> list[dict[str, Any]]:
         """The metrics of the rounds from `since` on and `before` another, oldest first; only the
         newest `limit`."""
-        rows = self._read(
+        rows = self._db.read(
             "SELECT at, round, data FROM rounds WHERE job = ? AND round >= ? AND round < ?"
             " ORDER BY id DESC LIMIT ?",
             (job, since, before, limit),
@@ -334,14 +284,14 @@ class Store:
             " AND json_extract(data, '$.merged') IS NULL ORDER BY id {} LIMIT 1"
         )
         return _rounds(
-            row for end in ("ASC", "DESC") for row in self._read(query.format(end), (job,))
+            row for end in ("ASC", "DESC") for row in self._db.read(query.format(end), (job,))
         )
 
     def overview(self, job: str, points: int) -> list[dict[str, Any]]:
         """The metrics of `points` rounds, evenly spread over all stored ones, oldest first: where
         possible of rounds with an accuracy."""
         span = "SELECT min(round), max(round) FROM rounds WHERE job = ?"
-        first, last = self._read(span, (job,))[0]
+        first, last = self._db.read(span, (job,))[0]
         if first is None:
             return []
         width = max(1, math.ceil((last + 1 - first) / points))
@@ -350,19 +300,19 @@ class Store:
             " AND CASE WHEN json_valid(data) THEN json_extract(data, '$.accuracy_after') END"
             " IS NOT NULL"
         )
-        found = []
+        metrics = []
         for start in range(first, last + 1, width):
             bounds = (job, start, start + width)
             for query in (within + accurate, within):
-                if rows := _rounds(self._read(f"{query} ORDER BY round DESC LIMIT 1", bounds)):
-                    found += rows
+                if rows := _rounds(self._db.read(f"{query} ORDER BY round DESC LIMIT 1", bounds)):
+                    metrics += rows
                     break
-        return found
+        return metrics
 
     def add_sent(self, entries: Iterable[Sent]) -> None:
         """Add to the record of what was sent. Nothing deletes from it."""
         rows = [dataclasses.astuple(entry) for entry in entries]
-        self._write(
+        self._db.write(
             (
                 "INSERT INTO sent VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET"
                 " first_round = min(first_round, excluded.first_round),"
@@ -375,11 +325,11 @@ class Store:
     def sent(self, since: int, limit: int) -> list[Sent]:
         """What was sent from the hour `since` on, oldest first; only the newest `limit` entries."""
         query = "SELECT * FROM sent WHERE hour >= ? ORDER BY hour DESC, rowid DESC LIMIT ?"
-        return [Sent(*row) for row in self._read(query, (since, limit))[::-1]]
+        return [Sent(*row) for row in self._db.read(query, (since, limit))[::-1]]
 
     def sent_in_run(self, run: str) -> list[Sent]:
         """What each peer was given of a run, in all hours together (`hour` is the first one)."""
-        rows = self._read(
+        rows = self._db.read(
             "SELECT min(hour), peer, run, what, min(first_round), max(last_round), sum(messages),"
             " sum(bytes) FROM sent WHERE run = ? GROUP BY peer, what ORDER BY sum(bytes) DESC",
             (run,),
@@ -390,91 +340,30 @@ class Store:
         """Count steps before they are taken. This also survives a loss of power."""
         insert = "INSERT INTO private_steps VALUES (?, ?, ?, ?)"
         add = "ON CONFLICT DO UPDATE SET steps = steps + excluded.steps"
-        self._write((f"{insert} {add}", [dataclasses.astuple(taken)]), durable=True)
+        self._db.write((f"{insert} {add}", [dataclasses.astuple(taken)]), durable=True)
 
     def private_steps(self) -> list[PrivateSteps]:
         """All steps that were counted."""
         return [
-            PrivateSteps(*row) for row in self._read("SELECT * FROM private_steps ORDER BY rowid")
+            PrivateSteps(*row)
+            for row in self._db.read("SELECT * FROM private_steps ORDER BY rowid")
         ]
 
     def forget_private_steps(self, values: dict[str, str]) -> None:
         """Begin to count again, and store these values."""
-        self._write(
+        self._db.write(
             ("DELETE FROM private_steps", [()]),
             ("INSERT OR REPLACE INTO meta VALUES (?, ?)", list(values.items())),
         )
 
     def runs(self) -> list[str]:
         """The names of all runs with metrics."""
-        return [row[0] for row in self._read("SELECT DISTINCT job FROM rounds")]
+        return [row[0] for row in self._db.read("SELECT DISTINCT job FROM rounds")]
 
     def rename_run(self, old: str, new: str) -> None:
         """Rename a run."""
-        self._write(("UPDATE rounds SET job = ? WHERE job = ?", [(new, old)]))
+        self._db.write(("UPDATE rounds SET job = ? WHERE job = ?", [(new, old)]))
 
     def tell(self, report: Callable[[str, dict[str, Any]], None]) -> None:
-        """Report once that writes fail, and once that they work again, whoever writes. A background
-        task calls this regularly."""
-        now, failure = trio.current_time(), self._failure
-        if self._damage:
-            report("store.damaged", {"reason": self._damage})
-            self._damage = ""
-        if failure is not None:
-            if self._failed_at is None:
-                report(failure.kind, {"reason": str(failure)})
-            self._failed_at = now
-        elif self._failed_at is not None and now - self._failed_at >= QUIET_S:
-            self._failed_at = None
-            report("store.recovered", {"reason": "the database can be written again"})
-
-    def _read(self, query: str, values: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
-        """All rows of a query. Raises StoreFailed."""
-        try:
-            return self._use(lambda: self._db.execute(query, values).fetchall())
-        except sqlite3.Error as error:
-            raise StoreFailed(f"the database cannot be read: {error}") from None
-
-    def _write(self, *statements: tuple[str, list[tuple[Any, ...]]], durable: bool = False) -> None:
-        """Execute statements, each for its rows, in one transaction. A `durable` one also survives
-        a loss of power."""
-
-        def write() -> None:
-            try:
-                self._db.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
-                self._db.execute("BEGIN")
-                for statement, rows in statements:
-                    self._db.executemany(statement, rows)
-                self._db.execute("COMMIT")
-            finally:
-                if self._db.in_transaction:
-                    self._db.execute("ROLLBACK")
-
-        try:
-            self._use(write)
-        except sqlite3.IntegrityError as error:
-            raise StoreFailed(f"the database does not take this: {error}") from None
-        except sqlite3.Error as error:
-            self._failure = self._explained(error)
-            raise self._failure from None
-        self._failure = None
-
-    def _use(self, call: Callable[[], T]) -> T:
-        """Call a function that uses the database. If the file is damaged, rescue it and repeat."""
-        with self._lock:
-            try:
-                return call()
-            except sqlite3.DatabaseError as error:
-                if not is_damage(error):
-                    raise
-            self._db.close()
-            self._rescue()
-            self._db = self._open()
-            return call()
-
-    def _explained(self, error: sqlite3.Error) -> StoreFailed:
-        # On a full disk, SQLite also fails to enlarge its shared memory, with an "I/O error".
-        free = shutil.disk_usage(self._path.parent).free
-        if "full" in str(error) or ("disk I/O" in str(error) and free < WAL_BYTES):
-            return StoreFull(f"no space left for the database: {error}")
-        return StoreFailed(f"the database cannot be written: {error}")
+        """Report damage and failing writes, see `Database.tell`."""
+        self._db.tell(report)

@@ -7,7 +7,8 @@ import socket
 import pytest
 
 from daemon.config.settings import Config, ControlSettings, NodeSettings, OverlaySettings
-from daemon.main import StartFailed, _cannot_listen, run_node
+from daemon.listening import explain_listen_error
+from daemon.main import StartFailed, run_node
 
 
 @pytest.fixture
@@ -68,4 +69,4 @@ async def test_an_address_of_another_machine_is_named(config):
     ],
 )
 def test_other_errors_keep_their_text(error, address, reason):
-    assert reason in _cannot_listen(error, address, "--listen")
+    assert reason in explain_listen_error(error, address, "--listen")

@@ -11,6 +11,7 @@ from daemon.config.loading import RELOADED
 from daemon.config.settings import Config
 from daemon.events import EventLog
 from daemon.identity.credentials import Credentials
+from daemon.listening import listen_address
 from daemon.node import Node
 from daemon.storage.store import Store
 from learner.schema import SchemaError
@@ -138,6 +139,6 @@ def test_a_peer_that_joins_other_machines_listens_on_all_interfaces(
 ):
     store = Store(tmp_path / "state.db")
     store.put(seen_before)
-    address = composition._listen_address(changed(config, overlay=settings), store)
+    address = listen_address(changed(config, overlay=settings), store)
     assert address.rpartition(":")[0] == expected
     store.close()

@@ -56,7 +56,7 @@ def update(monkeypatch):
     set_version = migration.Store.set_version
 
     def last_step(store, version):
-        convert(store, store._path.parent)
+        convert(store, store._db._path.parent)
         set_version(store, version)
 
     monkeypatch.setattr(migration.Store, "set_version", last_step)

@@ -271,6 +271,7 @@ def small(monkeypatch):
     limits = {"MAX_BYTES": 1_500_000, "WAL_BYTES": 500_000, "PRUNED": 50, "KEPT_ROUNDS": 50}
     for name, limit in limits.items():
         monkeypatch.setattr(store_module, name, limit)
+    monkeypatch.setattr("daemon.storage.database.WAL_BYTES", limits["WAL_BYTES"])
     return limits["MAX_BYTES"]
 
 
@@ -348,9 +349,9 @@ def test_an_entry_that_the_database_refuses_is_no_trouble_of_the_disk(store):
     store.add_invitation(ticket)
     with pytest.raises(StoreFailed, match="does not take"):
         store.add_invitation(ticket)
-    assert store._failure is None
+    assert store._db._failure is None
 
 
 def test_a_dying_disk_is_not_called_full(store):
     error = sqlite3.OperationalError("disk I/O error")
-    assert store._explained(error).kind == "store.failed"
+    assert store._db._explained(error).kind == "store.failed"

@@ -1,0 +1,64 @@
+"""Choose the address at which a daemon listens for its peers, and explain why it cannot."""
+
+from __future__ import annotations
+
+import errno
+import socket
+
+from daemon.config.settings import DEFAULT_PORT, Config
+from daemon.identity.credentials import Credentials
+from daemon.identity.joining import given_addresses
+from daemon.storage.store import Store
+from overlay.addresses import NOWHERE, is_loopback, joined_address, split_address
+
+
+def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool:
+    """Whether `gossipd open` has begun this site, which has neither invited nor joined others yet.
+    It needs no port so far, and as a partner it never will."""
+    given = config.overlay
+    if given.listen or given.advertise or given.join or given.insecure or store.get("host"):
+        return False
+    return credentials.is_founder and config.background_log.exists()
+
+
+def listen_address(config: Config, store: Store) -> str:
+    """The configured address; otherwise the last port, the default port, or a free one. A peer that
+    joins others on other machines listens on all interfaces, so that they can reach it."""
+    if config.overlay.outbound_only:
+        return NOWHERE
+    remembered = int(store.get("port", "0"))
+    others = [split_address(address)[0] for address in given_addresses(config.overlay.join)]
+    others.append(store.get("host", "127.0.0.1"))  # the last time, perhaps an address that is gone
+    host = "127.0.0.1" if all(map(is_loopback, others)) else "*"
+    if config.overlay.insecure or config.lie.attack:
+        host = "127.0.0.1"
+    host, port = split_address(config.overlay.listen or joined_address(host, DEFAULT_PORT))
+    if config.overlay.listen and port != 0:
+        return config.overlay.listen
+    candidates = [remembered] if config.overlay.listen else [remembered, DEFAULT_PORT]
+    free = (port for port in candidates if port and _is_free(host, port))
+    return joined_address(host, next(free, 0))
+
+
+def explain_listen_error(error: OSError, address: str, flag: str) -> str:
+    """What is wrong with the address to listen on, and what to do. Other errors keep their text."""
+    port = address.rpartition(":")[2]
+    if error.errno == errno.EADDRINUSE:
+        return f"{address} is in use by another program; choose another port: {flag} HOST:PORT"
+    if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
+        return f"{address} is no address of this machine; choose another one: {flag} HOST:PORT"
+    if error.errno == errno.EACCES and port.isdecimal() and int(port) < 1024:
+        return f"{address} needs the rights of root; choose a port from 1024 on: {flag} HOST:PORT"
+    return str(error)
+
+
+def _is_free(host: str, port: int) -> bool:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    host = host.replace("*", "")
+    with socket.socket(family) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((host, port))
+        except OSError:
+            return False
+    return True

@@ -1,0 +1,90 @@
+"""A node's time in its network: it dials its first peers, keeps the member table, and leaves.
+
+A job from the command line is posted only if the network has none. A peer that joins learns that
+some seconds after its first link.
+"""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from daemon.identity.joining import seeds
+from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.board import JobRejected
+from daemon.node import Node
+from daemon.storage.store import StoreFailed
+from learner.job.reading import default_script_job
+from learner.job.settings import Job
+from overlay.addresses import split_address
+from overlay.machine.events import Join
+
+log = logging.getLogger("gossipd")
+
+SAVE_MEMBERS_S = 1.0
+# A joining peer with its own job waits this long to learn whether the network has one.
+OFFER_AFTER_S = 3.0
+LEAVE_TIMEOUT_S = 4.0
+
+
+async def enter_network(node: Node, job: Job | None) -> None:
+    """Dial the configured peers, and post the job."""
+    overlay = node.overlay
+    store = node.store
+    host, port = split_address(overlay.address)
+    if port:
+        store.put({"port": str(port), "host": host})
+    if addresses := seeds(node.config.overlay.join, store):
+        overlay.step(Join(addresses))
+    posted = node.catalogue.first.posted
+    is_new = job is None and posted is None
+    if is_new and node.config.learner.script and node.credentials.is_founder:
+        job = default_script_job()
+    if job is None:
+        return
+    if posted is not None:
+        node.catalogue.first.spreader.report_ignored(job)
+    elif not node.config.overlay.join:
+        await _post(node, job)
+    else:
+        node.catalogue.first.spreader.defer(job)
+
+
+async def keep_members(node: Node) -> None:
+    """Save the member table regularly, so that the daemon can rejoin after a restart. Post the
+    deferred job when it is clear that the network has none."""
+    began = trio.current_time()
+    while True:
+        await trio.sleep(SAVE_MEMBERS_S)
+        if node.signer is not None and (returned := node.keeper.returned(node.signer)):
+            log.info("%d members have valid certificates now: the clock was set", len(returned))
+            node.overlay.remember(returned)
+        await _save_members(node)
+        settled = trio.current_time() - began > OFFER_AFTER_S
+        if settled and node.overlay.network_id and node.overlay.links:
+            job = node.catalogue.first.spreader.take_deferred()
+            if job is not None:
+                await _post(node, job)
+
+
+async def leave_network(node: Node) -> None:
+    """Tell the neighbours that this peer leaves, and save the member table."""
+    with trio.move_on_after(LEAVE_TIMEOUT_S):
+        await node.overlay.leave()
+        await _save_members(node)
+
+
+async def _save_members(node: Node) -> None:
+    await node.keeper.save(node.overlay.members, node.overlay.network_id)
+
+
+async def _post(node: Node, job: Job) -> None:
+    """Post a job from the command line; if the disk is full, retry later."""
+    try:
+        await node.catalogue.first.submit(job)
+    except (NotAnAuthor, JobRejected) as error:
+        node.report("job.ignored", {"reason": str(error)})
+    except StoreFailed as error:
+        log.debug("the job is not posted yet: %s", error)  # reported once, by Store.tell
+        node.catalogue.first.spreader.defer(job)

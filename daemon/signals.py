@@ -1,0 +1,45 @@
+"""What a daemon does on SIGTERM, SIGINT and SIGHUP. Each gets an entry in the audit log first."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+
+import trio
+
+from daemon.config.loading import reloaded
+from daemon.control.auditing import note, note_policy
+from daemon.node import Node
+
+log = logging.getLogger("gossipd")
+
+
+async def handle_signals(
+    node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Stop on the first SIGTERM or SIGINT, exit at once on the second; reload on SIGHUP."""
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
+        task_status.started()
+        async for number in signals:
+            was_stopping = node.stopping
+            await note(node.config.data_dir, "signal", name=signal.Signals(number).name)
+            if number == signal.SIGHUP:
+                await _reload(node)
+                continue
+            if was_stopping:
+                os._exit(128 + number)
+            log.info(
+                "leaving after %s: the model is saved first; a second signal exits at once",
+                signal.Signals(number).name,
+            )
+            node.stop()
+
+
+async def _reload(node: Node) -> None:
+    """Read the configuration again. Changed policy is in the audit log before it takes effect."""
+    config = node.read_config_again()
+    if config is not None:
+        effective, _ = reloaded(node.config, config)
+        await note_policy(effective, node.config)
+        node.reload(config)

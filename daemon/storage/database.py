@@ -1,0 +1,160 @@
+"""One SQLite file (WAL) that several threads use, on a disk that may be full or damaged.
+
+Rules kept here:
+- each write is one transaction, and survives `kill -9` when it has returned;
+- if the disk is full, StoreFull is raised and the database does not change;
+- a damaged database is replaced by what can be read of it (`rescue`), at any time.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import sqlite3
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import trio
+
+from daemon.storage.rescue import complete_rescue, is_damage, is_intact, rescue
+
+log = logging.getLogger("gossipd")
+
+T = TypeVar("T")
+
+WAL_BYTES = 8_000_000  # SQLite moves it into the database every 4 MB
+# Writes have to succeed for this long before the database counts as working again: on a nearly full
+# disk, each attempt to save a model takes the last space for a moment.
+QUIET_S = 60.0
+
+
+class StoreFailed(Exception):
+    """A write failed (database locked, read-only, …), and nothing was changed.
+
+    `kind` is the kind of the event to report."""
+
+    kind = "store.failed"
+
+
+class StoreFull(StoreFailed):
+    """The disk has no room for the write."""
+
+    kind = "disk.full"
+
+
+class Database:
+    """The connection to the file. It is replaced after a rescue."""
+
+    def __init__(self, path: Path, schema: str, *, version: int) -> None:
+        """A new database gets this `version`. Raises StoreFailed, sqlite3.Error or OSError."""
+        self._path = path
+        self._schema = schema
+        self._new_version = version
+        self._lock = threading.RLock()
+        self._failure: StoreFailed | None = None  # of the last write
+        self._failed_at: float | None = None  # when `tell` last saw a failure
+        self._damage = ""
+        self._connection = self._open()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()
+
+    def execute(self, statement: str) -> sqlite3.Cursor:
+        """Execute a statement outside a transaction, such as VACUUM. Raises sqlite3.Error."""
+        return self._connection.execute(statement)
+
+    def read(self, query: str, values: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
+        """All rows of a query. Raises StoreFailed."""
+        try:
+            return self._use(lambda: self._connection.execute(query, values).fetchall())
+        except sqlite3.Error as error:
+            raise StoreFailed(f"the database cannot be read: {error}") from None
+
+    def write(self, *statements: tuple[str, list[tuple[Any, ...]]], durable: bool = False) -> None:
+        """Execute statements, each for its rows, in one transaction. A `durable` one also survives
+        a loss of power."""
+
+        def write() -> None:
+            try:
+                self._connection.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
+                self._connection.execute("BEGIN")
+                for statement, rows in statements:
+                    self._connection.executemany(statement, rows)
+                self._connection.execute("COMMIT")
+            finally:
+                if self._connection.in_transaction:
+                    self._connection.execute("ROLLBACK")
+
+        try:
+            self._use(write)
+        except sqlite3.IntegrityError as error:
+            raise StoreFailed(f"the database does not take this: {error}") from None
+        except sqlite3.Error as error:
+            self._failure = self._explained(error)
+            raise self._failure from None
+        self._failure = None
+
+    def size(self, *, free: bool) -> int:
+        """The bytes of the database, with or without its `free` pages, which SQLite uses again."""
+        count, unused, size = (
+            self.read(f"PRAGMA {name}")[0][0]
+            for name in ("page_count", "freelist_count", "page_size")
+        )
+        return int((count if free else count - unused) * size)
+
+    def tell(self, report: Callable[[str, dict[str, Any]], None]) -> None:
+        """Report once that writes fail, and once that they work again, whoever writes. A background
+        task calls this regularly."""
+        now = trio.current_time()
+        failure = self._failure
+        if self._damage:
+            report("store.damaged", {"reason": self._damage})
+            self._damage = ""
+        if failure is not None:
+            if self._failed_at is None:
+                report(failure.kind, {"reason": str(failure)})
+            self._failed_at = now
+        elif self._failed_at is not None and now - self._failed_at >= QUIET_S:
+            self._failed_at = None
+            report("store.recovered", {"reason": "the database can be written again"})
+
+    def _open(self) -> sqlite3.Connection:
+        complete_rescue(self._path)
+        if self._path.exists() and not is_intact(self._path):
+            self._rescue()
+        db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
+        db.text_factory = lambda raw: raw.decode(errors="replace")
+        db.execute("PRAGMA busy_timeout = 2000")
+        db.execute("PRAGMA journal_mode = WAL")
+        db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+        if not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+            db.execute(f"PRAGMA user_version = {self._new_version:d}")
+        db.executescript(self._schema)
+        return db
+
+    def _rescue(self) -> None:
+        log.warning("%s is damaged: what can be read is put into a new database", self._path)
+        self._damage = rescue(self._path, self._schema, version=self._new_version)
+
+    def _use(self, call: Callable[[], T]) -> T:
+        """Call a function that uses the database. If the file is damaged, rescue it and repeat."""
+        with self._lock:
+            try:
+                return call()
+            except sqlite3.DatabaseError as error:
+                if not is_damage(error):
+                    raise
+            self._connection.close()
+            self._rescue()
+            self._connection = self._open()
+            return call()
+
+    def _explained(self, error: sqlite3.Error) -> StoreFailed:
+        # On a full disk, SQLite also fails to enlarge its shared memory, with an "I/O error".
+        free = shutil.disk_usage(self._path.parent).free
+        if "full" in str(error) or ("disk I/O" in str(error) and free < WAL_BYTES):
+            return StoreFull(f"no space left for the database: {error}")
+        return StoreFailed(f"the database cannot be written: {error}")
