@@ -3,9 +3,9 @@
 import re
 import textwrap
 
-from tests.releases.programs import source_of
+from tests.releases.programs import COMMITS, source_of
 
-RELEASES = ("10f101a", "0396abb", "f1725ee7")  # the one before had no training scripts
+RELEASES = COMMITS[1:]  # the first one had no training scripts
 
 START = """
 import torch, gossipd

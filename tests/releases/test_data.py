@@ -12,8 +12,8 @@ from tests.releases.programs import COMMITS, ROOT, TODAY, is_refused, observe, u
 pytestmark = pytest.mark.long
 
 UNNAMED = 0
-PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED, "f1725ee7": 3}
-NAMED_BY_RELEASE = {"f1725ee7": 3}  # a daemon of the release names it in a new job
+PREPARATION = {"0410fba": 1, "10f101a": 1, "0396abb": UNNAMED, "f1725ee7": 3, "eed4b687": 5}
+NAMED_BY_RELEASE = {"f1725ee7": 3, "eed4b687": 5}  # a daemon of the release names it in a new job
 
 
 @pytest.fixture(scope="module")

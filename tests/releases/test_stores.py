@@ -45,6 +45,7 @@ KNOWN = {
     "10f101a": tuple(EXPERIMENTS),
     "0396abb": ("grid", "liars", "async", "arrays", "models"),
     "f1725ee7": tuple(EXPERIMENTS),
+    "eed4b687": tuple(EXPERIMENTS),
 }
 WITHOUT_METRICS = ("0410fba", "10f101a", "0396abb")
 COMPUTED_AGAIN = {

@@ -29,8 +29,13 @@ else:
 
     EVALUATE = {}
 # The version of the preparation that a job names to go on with a release's model.
-PREPARATION = {"0410fba": {"preparation": 1}, "10f101a": {"preparation": 1}, "0396abb": {}}
-PREPARATION["f1725ee7"] = {}
+PREPARATION = {
+    "0410fba": {"preparation": 1},
+    "10f101a": {"preparation": 1},
+    "0396abb": {},
+    "f1725ee7": {},
+    "eed4b687": {},
+}
 
 
 def ask(learner, command):
@@ -78,7 +83,7 @@ def imported(commit, name, table):
 
 
 JOBS = json.loads(CASES.read_text())
-if COMMIT == "f1725ee7":  # it freezes a random body only if the job says so
+if COMMIT in ("f1725ee7", "eed4b687"):  # they freeze a random body only if the job says so
     JOBS["adapters"]["model"]["freezing"] = 1
 if COMMIT == "today":
     OBSERVED = {

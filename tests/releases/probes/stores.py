@@ -5,14 +5,17 @@ import io
 import json
 import sys
 
-try:
-    from learner.experiments import __main__ as lab
-
-    STORE = []
-except ImportError:  # 0410fba, which stores only together with a plot, and that takes long
+COMMIT = sys.argv[1]
+STORE = []
+if COMMIT == "0410fba":  # it stores only together with a plot, and that takes long
     from learner.lab import __main__ as lab
 
-    STORE, lab.plot = ["--out", "lab-results"], lambda *arguments: None
+    STORE = ["--out", "lab-results"]
+    lab.plot = lambda *arguments: None
+elif COMMIT in ("10f101a", "0396abb", "f1725ee7", "eed4b687"):
+    from learner.study import __main__ as lab
+else:
+    from learner.experiments import __main__ as lab
 
 OBSERVED = {}
 for folder, file in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
