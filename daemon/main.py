@@ -33,7 +33,7 @@ from daemon.identity.joining import CannotJoin, join_network
 from daemon.identity.renewal import keep_certificate
 from daemon.job.processes.learner_process import Learner, open_learner
 from daemon.job.processes.process_log import bound_log
-from daemon.job.training.supervisor import StartLearner
+from daemon.job.training.launcher import StartLearner
 from daemon.listening import explain_listen_error, is_undecided, listen_address
 from daemon.migration import DirectoryTooNew, open_store
 from daemon.node import Node

@@ -56,7 +56,7 @@ async def test_the_call_follows_an_early_end(peers):
         job = job_of("Shifting", lr=0.0, rounds=20, patience=2, evaluate_every=1)
         first = run(job_of("Older", lr=0.0, rounds=1)).models[0]
         for peer in await trained(start, job):
-            last = peer.progress.round
+            last = peer.progress.position.round
             assert last < 20
             torch.testing.assert_close(peer.model(), first + last * (first > 0))
 
@@ -64,4 +64,4 @@ async def test_the_call_follows_an_early_end(peers):
 async def test_a_call_that_fails_is_told_to_the_owner(peers):
     async with peers() as start:
         for peer in await trained(start, job_of("Overflowing"), "failed"):
-            assert "not finite" in peer.progress.reason
+            assert "not finite" in str(peer.progress.reason)

@@ -53,7 +53,7 @@ def secure(job):
 
 
 def states(peer):
-    return {site.name: site.state for site in peer.progress.roster}
+    return {site.name: site.state for site in peer.progress.start.roster}
 
 
 async def until_roster(peers, **wanted):
@@ -141,7 +141,7 @@ async def test_a_study_waits_for_each_site_and_says_why(peers, job):
         await approve(c)
         await until_roster([a, b, c], Zurich="data do not fit")
         assert "its table has no column" in await headline(b)
-        assert [a.progress.round, b.progress.round] == [0, 0]
+        assert [a.progress.position.round, b.progress.position.round] == [0, 0]
 
         await c.job.load_again()
         await finished([a, b, c])
@@ -185,10 +185,10 @@ async def test_neither_a_restart_nor_a_replacement_waits_for_the_roster(peers, j
         a, b, c = await founded(start, changed(job, rounds=1000), "Budapest", "Zurich")
         for peer in (a, b, c):
             peer.work_s = 10
-        await b.until(lambda: b.progress.round >= 2)
+        await b.until(lambda: b.progress.position.round >= 2)
         b.vanish(), c.vanish()
         await until_roster([a], Budapest="away", Zurich="away")
-        await a.until(lambda: a.progress.reason == "1 of at least 2 peers are here")
+        await a.until(lambda: str(a.progress.reason) == "1 of at least 2 peers are here")
 
         invited = await a.call("network.invite", site="Zurich")
         assert "has a member already" in invited["warning"]
@@ -256,7 +256,7 @@ async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it
         await until_roster([a], Budapest="ready")
         assert "approve it again" in study.begun(await a.call("job.begin"))
         await trio.sleep(10)
-        assert not a.progress.has_begun
+        assert not a.progress.start.has_begun
         assert (await headline(a)).startswith("The study waits for Budapest (has not approved).")
 
 
@@ -372,7 +372,7 @@ async def test_an_added_job_waits_for_its_sites_too(peers, job):
         added = dataclasses.replace(job, name="hearts", study=Study(sites=SITES[:2]))
         at_a = await a.catalogue.add(added, Terms())
         await b.until(lambda: b.catalogue.shown())
-        await a.until(lambda: "Budapest (has not approved)" in at_a.local.progress.reason)
+        await a.until(lambda: "Budapest (has not approved)" in str(at_a.local.progress.reason))
         await b.call("job.join", name="hearts")
         await a.until(lambda: at_a.local.progress.state == "finished")
 
@@ -422,7 +422,7 @@ async def test_no_peer_of_a_sparse_graph_trains_before_the_last_owner_has_approv
         late = await start("late", **ASKS)
         await trio.sleep(35)
         assert any(late.id not in peer.overlay.links for peer in ready)
-        assert {peer.progress.reason for peer in ready} == {"9 of at least 10 peers are here"}
+        assert {str(peer.progress.reason) for peer in ready} == {"9 of at least 10 peers are here"}
         await approve(late)
         await finished([*ready, late])
 
@@ -453,7 +453,7 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         await finished([a, b, late], answer["run"])
         for peer in (a, b, late):
             assert await rounds_of(peer) == {1, 2, 3}
-            assert peer.progress.earlier == 3 * continues
+            assert peer.progress.position.earlier == 3 * continues
         assert before.read_bytes() == model
         assert await rounds_of(a, first) == {1, 2, 3}
 

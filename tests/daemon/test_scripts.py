@@ -66,7 +66,7 @@ async def test_a_late_script_starts_from_its_neighbours_model(peers, fragments):
     async with peers() as start:
         one = await start("a", job=script_job(rounds=50, fragments=fragments))
         first = script_of(one, 100)
-        await one.until(lambda: one.progress.round >= 5)
+        await one.until(lambda: one.progress.position.round >= 5)
         two = await start("b")
         late = script_of(two, 0)
         await two.until_state("finished")
@@ -135,12 +135,12 @@ async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers)
         short = script_of(one, 100, steps=5, ends=True)
         long = script_of(two, 100)
         await one.job.spreader.submit(script_job(rounds=20, min_peers=2))
-        await one.until(lambda: "has ended in round 3 of 20" in one.progress.reason)
+        await one.until(lambda: "has ended in round 3 of 20" in str(one.progress.reason))
         left_out = two.job.left_out
         await two.until(lambda: "script has ended" in left_out.members().get(one.id, ""))
         for peer in (one, two):
             await peer.until_state("finished")
-            assert peer.progress.round == 20
+            assert peer.progress.position.round == 20
         assert short.ended().taken == 5
         assert long.ended().taken == 40
         assert one.model().tolist() == two.model().tolist()
@@ -154,7 +154,7 @@ async def test_the_job_ends_when_all_scripts_have_ended(peers):
         await one.job.spreader.submit(script_job(rounds=100_000, min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
-            assert "all training scripts have ended" in peer.progress.reason
+            assert "all training scripts have ended" in str(peer.progress.reason)
         assert [script.ended().taken for script in scripts] == [5, 9]
         assert one.model().tolist() == two.model().tolist()
 
@@ -168,7 +168,7 @@ async def test_scripts_that_do_the_same_work_are_told(peers, capsys):
         for peer, other in ((one, "b"), (two, "a")):
             await peer.until_state("finished")
             (warning,) = peer.saw("train.warning")
-            assert warning["reason"] in peer.progress.warnings
+            assert warning["reason"] in peer.progress.to_json()["warnings"]
             assert f"this peer and {other} do the same training" in warning["reason"]
         for script in scripts:
             script.ended()
@@ -214,7 +214,7 @@ async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
         await one.job.spreader.submit(script_job(rounds=8, min_peers=2))
         for peer in (one, two):
             await peer.until_state("finished")
-            assert peer.progress.round == 8
+            assert peer.progress.position.round == 8
             assert len(peer.learners) == 2
         first, second = (script.ended().model for script in scripts)
         assert torch.equal(first[0].weight, second[0].weight)
@@ -238,6 +238,8 @@ async def test_a_script_that_unfreezes_layers_alone_is_told(peers):
         await one.job.spreader.submit(script_job(rounds=50, min_peers=2))
         for peer, other in ((one, "b"), (two, "a")):
             text = f"trains other layers than that of {other}"
-            await peer.until(lambda peer=peer, text=text: text in " ".join(peer.progress.warnings))
+            await peer.until(
+                lambda peer=peer, text=text: text in " ".join(peer.progress.to_json()["warnings"])
+            )
         for script in scripts:
             script.steps = 0

@@ -23,6 +23,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import PostedJob
 from daemon.job.state.roster import Standing, fewest_sites, missing
 from daemon.study.extension import study_run
+from gossipd.messages import Message, Remedy
 from learner.job.sections.study import Study, check_study, site_name
 from learner.job.secure_sums import MOST_MEMBERS, whole_rounds
 from learner.job.settings import Job
@@ -34,7 +35,13 @@ NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
     " continue: leave --continue out"
 )
-HAS_BEGUN = "the study has begun; to train it anew: gossipctl job repeat --without NAME"
+HAS_BEGUN = Message(
+    "the study has begun",
+    Remedy(
+        "to train it anew: gossipctl job repeat --without NAME",
+        page="to train it anew, repeat the study",
+    ),
+)
 
 
 @method("job.begin")
@@ -45,16 +52,23 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
     `min_peers` had to be lowered, or totals would reveal more (`asks_again`).
     The result is that of job.submit, with
     `min_peers`, the `sites` for which the version waits, and those that it begins `without`."""
-    settings, progress = _posted(job).job, job.local.progress
+    settings = _posted(job).job
+    progress = job.local.progress
     study = settings.study
     if not study.sites:
         raise job_invalid(NO_ROSTER)
     totals = study_run(job)
-    if progress.has_begun or (totals is not None and totals.group.keys):
+    if progress.start.has_begun or (totals is not None and totals.group.keys):
         raise refused(HAS_BEGUN)
-    names = _on_roster(without, study) if without else [s.name for s in missing(progress.roster)]
+    names = (
+        _on_roster(without, study) if without else [s.name for s in missing(progress.start.roster)]
+    )
     if not set(names) - set(study.without):
-        raise refused("the study does not wait for these sites; see: gossipctl status")
+        raise refused(
+            Message(
+                "the study does not wait for these sites", Remedy("see: gossipctl status", page="")
+            )
+        )
     left_out = tuple(site for site in study.sites if site in (*names, *study.without))
     changed = _for_sites(settings, replace(study, without=left_out))
     loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
@@ -74,12 +88,15 @@ async def repeat(
     since are `added` to a roster. Those that have withdrawn, and those in `without`, are `dropped`.
     The result is that of job.submit, with these two, `min_peers`, all `sites`, those of them that
     are `away`, and the dropped ones that are `still_members`."""
-    posted, local = _posted(job), job.local
-    settings, study, roster = posted.job, posted.job.study, local.progress.roster
+    posted = _posted(job)
+    local = job.local
+    settings = posted.job
+    study = posted.job.study
+    roster = local.progress.start.roster
     if without and not study.sites:
         raise job_invalid(NO_ROSTER)
     is_fresh = settings.training.start == "fresh" or posted.version == 1
-    if continues and roster and not local.progress.has_begun and is_fresh:
+    if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
     learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
     new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
@@ -106,11 +123,16 @@ async def repeat(
 def _posted(job: LocalJob) -> PostedJob:
     """The current job. Raises RpcError unless this peer's owner may post it as its own."""
     if (posted := job.posted) is None:
-        raise job_invalid("there is no job yet; submit one with: gossipctl job submit job.toml")
+        submit = Remedy("submit one with: gossipctl job submit job.toml", page="begin a study")
+        raise job_invalid(Message("there is no job yet", submit))
     if posted.refused:
         raise refused(posted.refused)
     if reason := job.board.unapproved:
-        raise refused(f"{reason}; first look at it and approve it: gossipctl job approve")
+        approve = Remedy(
+            "first look at it and approve it: gossipctl job approve",
+            page="first look at it and approve it",
+        )
+        raise refused(Message(reason, approve))
     return posted
 
 
@@ -125,12 +147,16 @@ def _on_roster(typed: list[str], study: Study) -> list[str]:
 
 def _for_sites(job: Job, study: Study) -> Job:
     """The job with another roster. Raises RpcError if that is too short, or too long."""
-    count, before = len(study.expected), len(job.study.expected)
+    count = len(study.expected)
+    before = len(job.study.expected)
     if count < (least := fewest_sites(job) if before > 1 else 1):
-        raise refused(
-            f"the job needs at least {least} sites, and {count} would be left. Invite another one"
-            " (gossipctl invite --site NAME), or change the job and submit it again"
+        too_few = f"needs at least {least} sites, and {count} would be left."
+        remedy = Remedy(
+            "Invite another one (gossipctl invite --site NAME), or change the job and submit it"
+            " again",
+            page="Keep more sites, or invite another one",
         )
+        raise refused(Message(f"the job {too_few}", remedy, page=f"the study {too_few}"))
     if problems := check_study(study, "job"):
         raise job_invalid(str(problems[0]))
     wanted = job.training.min_peers

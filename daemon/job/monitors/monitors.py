@@ -17,6 +17,7 @@ from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
 from learner.job.settings import Job
 from learner.protocol.messages import Configured, Scores
@@ -36,12 +37,13 @@ class Monitors:
         job: Job,
         ready: Configured,
         history: Sequence[RoundResult],
-        privacy_warning: Callable[[], str],
+        privacy_warning: Callable[[], Message],
     ) -> None:
         """`history`: the run's last stored rounds, oldest first."""
-        self._local, self._privacy_warning = local, privacy_warning
+        self._local = local
+        self._privacy_warning = privacy_warning
         self._trains_script = job.trains_script
-        self._warnings: dict[str, str] = {}  # by kind
+        self._warnings: dict[str, Message] = {}  # by kind
         self.stop = False  # whether a monitor has ended the training
         self._pace = Pace(
             job, ready.message_bytes, local.progress.author, has_partners=local.others() > 0
@@ -83,24 +85,25 @@ class Monitors:
 
     def on_finished(self, last: Scores | None) -> None:
         """Training has ended. `last` are the scores of its model, if they are known."""
-        local, progress = self._local, self._local.progress
-        model = [progress.run, progress.round]
+        local = self._local
+        progress = self._local.progress
+        model = [progress.run, progress.position.round]
         if self._trains_script:  # after a restart, the script is not there to evaluate again
             if (last := last or self._constant.scores) is not None:
                 local.remember({STORED: json.dumps([model, asdict(last)])})
             elif (known := json.loads(local.store.get(STORED, "[null]")))[0] == model:
                 last = Scores(**known[1])
-        self._take(self._constant.end(last), RoundResult(progress.round))
+        self._take(self._constant.end(last), RoundResult(progress.position.round))
         self._show()
 
     # Warnings that do not come from a round's result. The status has them after the next round.
 
-    def warn(self, kind: str, reason: str) -> bool:
+    def warn(self, kind: str, reason: Message) -> bool:
         """Set a warning, and report it if its text is new. Returns whether it is."""
         if self._warnings.get(kind) == reason:
             return False
         self._warnings[kind] = reason
-        self._report(kind, reason, self._local.progress.round)
+        self._report(kind, reason, self._local.progress.position.round)
         return True
 
     def end_warning(self, kind: str) -> None:
@@ -120,9 +123,9 @@ class Monitors:
         return self._pace.alone_rounds
 
     @property
-    def alone_warning(self) -> str:
-        """Why this peer is alone, '' if it is not."""
-        return self._warnings.get(ALONE, "")
+    def alone_warning(self) -> Message:
+        """Why this peer is alone, empty if it is not."""
+        return self._warnings.get(ALONE, NO_MESSAGE)
 
     def forget_rounds_alone(self) -> None:
         """The end of the run has shown that the other peers were there."""
@@ -134,20 +137,27 @@ class Monitors:
         self.end_warning(ALONE)
         self._show()
 
-    def _report(self, kind: str, reason: str, number: int) -> None:
-        self._local.report("train.warning", {"kind": kind, "round": number, "reason": reason})
+    def _report(self, kind: str, reason: Message, number: int) -> None:
+        self._local.report("train.warning", {"kind": kind, "round": number, "reason": str(reason)})
 
     def _show(self) -> None:
         progress = self._local.progress
-        progress.worse = self._warnings.get(WORSE, "")
-        progress.standing, progress.shortfall = self._constant.standing, self._constant.shortfall
-        first = [self._privacy_warning(), self._warnings.get(NO_BETTER, ""), progress.worse]
+        progress.health.worse = self._warnings.get(WORSE, NO_MESSAGE)
+        progress.health.standing, progress.health.shortfall = (
+            self._constant.standing,
+            self._constant.shortfall,
+        )
+        first = [
+            self._privacy_warning(),
+            self._warnings.get(NO_BETTER, NO_MESSAGE),
+            progress.health.worse,
+        ]
         others = [text for kind, text in self._warnings.items() if kind not in (NO_BETTER, WORSE)]
-        progress.warnings = [*filter(None, [*first, *others])]
-        progress.is_harmed = self._constant.is_harmed
+        progress.health.warnings = [*filter(None, [*first, *others])]
+        progress.health.is_harmed = self._constant.is_harmed
         progress.follow_study()
-        progress.alone_rounds = self.alone_rounds
+        progress.health.alone_rounds = self.alone_rounds
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
-        if progress.slow != slow:
-            progress.slow = slow
+        if progress.health.slow != slow:
+            progress.health.slow = slow
             self._local.touch()

@@ -30,25 +30,41 @@ from daemon.study.totals.exchange import Totals
 from daemon.study.totals.group import FixedGroup
 from daemon.study.totals.integers import TotalFailed
 from daemon.study.totals.journal import Journal
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.metadata.answer import has_answer, has_totals
 from learner.protocol.messages import Compute, Computed, TakeTotal
 from overlay.topology.mixing_graph import Choice
 
 log = logging.getLogger("gossipd.train")
 
-AGAIN = "to try again: gossipctl train stop, then gossipctl train start"
-NOT_ASKED = "the job asks for no evaluation or statistics; gossipd init --sites drafts them"
-OUTSIDE = "this member is not among those that compute the totals; ask a site of the study"
+AGAIN = Remedy(
+    "to try again: gossipctl train stop, then gossipctl train start",
+    page="to try again, stop gossipd and open it again",
+)
+NOT_ASKED = Message(
+    "the job asks for no evaluation or statistics",
+    Remedy("gossipd init --sites drafts them", page=""),
+)
+OUTSIDE = Message(
+    "this member is not among those that compute the totals", "ask a site of the study"
+)
+BY_SCRIPT = Message("the owners' script has computed its own totals, and has the results")
+TOO_FEW = Message(
+    "too few sites count for you", Remedy("run: gossipctl job approve", page="approve them")
+)
 NEVER_WITHOUT = "they go on when all sites are there"
-OTHERWISE = ". Otherwise: gossipctl job repeat --without NAME"
+OR_WITHOUT = Remedy(
+    f"{NEVER_WITHOUT}. Otherwise: gossipctl job repeat --without NAME",
+    page=f"{NEVER_WITHOUT}. Otherwise the founder can repeat the study with fewer sites",
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """See the method job.results. `reason` is 'what is so; what to do'."""
+    """See the method job.results."""
 
     state: str
-    reason: str = ""
+    reason: Message = NO_MESSAGE
     waits_for: tuple[str, ...] = ()
 
 
@@ -71,12 +87,14 @@ class StudyRun:
     """The totals and the answer of one posted job, across the restarts of its learner."""
 
     def __init__(self, local: LocalPeer, notices: Notices, posted: PostedJob, folder: Path) -> None:
-        self._local, self.job, self.run = local, posted.job, posted.run
+        self._local = local
+        self.job = posted.job
+        self.run = posted.run
         self._journal = Journal(folder, posted.run)
         self.group = FixedGroup(local, notices, posted, self._journal)
         self.totals = Totals(local, self.group, self._journal)
         self._take(stored_answer(local.store, posted.run))
-        self._failure = ""
+        self._failure = NO_MESSAGE
         self._scope = trio.CancelScope()
         self._asked: tuple[int, bytes, str] | None = None  # by the script
         self._given: bytes | TotalFailed | None = None  # to it
@@ -106,7 +124,9 @@ class StudyRun:
         self._scope.cancel()
 
     async def _link_until_all_end(self) -> None:
-        overlay, group, has_changed = self._local.overlay, self.group, False
+        overlay = self._local.overlay
+        group = self.group
+        has_changed = False
         while not self._scope.cancel_called and self._unfinished():
             if self.answer:
                 group.tell(ended_after=self.answer["totals"])
@@ -138,15 +158,16 @@ class StudyRun:
     def try_again(self) -> bool:
         """Forget a failure. Returns whether there was one."""
         if has_failed := bool(self._failure):
-            self._fail("")
+            self._fail(NO_MESSAGE)
         return has_failed
 
     async def compute(self, learner: Learner) -> None:
         """Wait for the end of training, and compute the answer. Raises LearnerDied."""
         if self.answer or not has_answer(self.job):
             return
-        local, group = self._local, self.group
-        self._fail("")
+        local = self._local
+        group = self.group
+        self._fail(NO_MESSAGE)
         while self._is_outside or not self._is_due:
             await local.news()
         try:
@@ -159,29 +180,32 @@ class StudyRun:
                 number += 1
             await self.end(json.loads(reply.answer))
         except TotalFailed as error:
-            self._fail(str(error))
+            self._fail(Message.of(error))
         except (LearnerFailed, StoreFailed, OSError) as error:
-            self._fail(f"{error}; {AGAIN}")
+            self._fail(Message.of(error).with_remedies(AGAIN))
 
     @property
     def _is_due(self) -> bool:
         progress = self._local.progress
         if not self.job.trains:
-            return progress.has_begun or self.job.statistics.script
-        is_alone_for_good = progress.state == "finished alone" and not progress.may_resume
+            return progress.start.has_begun or self.job.statistics.script
+        is_alone_for_good = progress.state == "finished alone" and not progress.ending.may_resume
         return progress.state == "finished" or is_alone_for_good
 
     @property
     def _is_outside(self) -> bool:
         """Also true of a member that has replaced another one after the end."""
-        states, own = self.group.states(), self.group.own
+        states = self.group.states()
+        own = self.group.own
         if not own or states[own].key or not any(one.ended_after for one in states.values()):
             return not own
         return not self.answer and not self._journal.has("keys")
 
     async def end(self, answer: dict[str, Any]) -> None:
         """This site needs no more totals. Raises StoreFailed."""
-        sites, store, count = self.group.sites, self._local.store, self.totals.count
+        sites = self.group.sites
+        store = self._local.store
+        count = self.totals.count
         answer = answer | {"sites": list(sites), "masked": len(sites) > 2, "totals": count}
         kept = {} if self.job.trains else {job_key(self.run): self.job.to_json()}
         await store.in_thread(store.put, kept | {_key(self.run): json.dumps(answer)})
@@ -189,11 +213,11 @@ class StudyRun:
         self.group.tell(ended_after=count)
         self._local.report("study.answered", {"run": self.run, "totals": count})
 
-    def _fail(self, reason: str) -> None:
+    def _fail(self, reason: Message) -> None:
         self._failure = reason
         self.group.tell(has_failed=bool(reason))
         if reason:
-            self._local.report("study.failed", {"run": self.run, "reason": reason})
+            self._local.report("study.failed", {"run": self.run, "reason": str(reason)})
 
     # Terms from a script.
 
@@ -201,11 +225,14 @@ class StudyRun:
         """As `Totals.add`, but the work goes on if the caller is cancelled. Raises TotalFailed."""
         asked = number, terms, label
         if self._asked != asked:
-            self._asked, self._given = asked, None
+            self._asked = asked
+            self._given = None
             self._local.touch()
         while self._given is None or self._asked != asked:
             await self._local.news()
-        given, self._asked, self._given = self._given, None, None
+        given = self._given
+        self._asked = None
+        self._given = None
         if isinstance(given, TotalFailed):
             raise given
         return given
@@ -221,13 +248,13 @@ class StudyRun:
                 nursery.cancel_scope.cancel()
 
     async def _add_for_script(self, asked: tuple[int, bytes, str]) -> None:
-        self._fail("")
+        self._fail(NO_MESSAGE)
         given: bytes | TotalFailed
         try:
             given = await self.totals.add(*asked)
         except (TotalFailed, OSError) as error:
-            given = TotalFailed(str(error))
-            self._fail(str(error))
+            given = TotalFailed(Message.of(error))
+            self._fail(Message.of(error))
         if self._asked is asked:
             self._given = given
             self._local.touch()
@@ -235,35 +262,40 @@ class StudyRun:
     # For the owner.
 
     def stage(self) -> Stage:
-        """How far the answer is."""
+        """Say how far the answer is."""
         group = self.group
         if self.answer:
-            reason = "the owners' script has computed its own totals, and has the results"
-            return Stage("done", reason * self.job.statistics.script, self._unfinished())
+            reason = BY_SCRIPT if self.job.statistics.script else NO_MESSAGE
+            return Stage("done", reason, self._unfinished())
         if not has_totals(self.job) or self._is_outside:
             return Stage("none", OUTSIDE if has_totals(self.job) else NOT_ASKED)
         if self._failure:
-            return Stage("failed", f"the study's totals have failed here: {self._failure}")
-        if failed := tuple(site for site, one in group.states().items() if one.has_failed):
-            remedy = "gossipctl status at that site says why, and what to do"
-            return Stage(
-                "failed", f"the totals have failed at {', '.join(failed)}; {remedy}", failed
+            return Stage("failed", self._failure.prefixed("the study's totals have failed here: "))
+        if failed := tuple(site for site, state in group.states().items() if state.has_failed):
+            reason = Message(
+                f"the totals have failed at {', '.join(failed)}",
+                Remedy(
+                    "gossipctl status at that site says why, and what to do",
+                    page="the page of that site says why, and what to do",
+                ),
             )
+            return Stage("failed", reason, failed)
         if not self._is_due and not self.job.statistics.script:
-            reason = "training has not ended" if self.job.trains else "the study has not begun"
-            return Stage("not yet", f"{reason}; see: gossipctl status")
+            text = "training has not ended" if self.job.trains else "the study has not begun"
+            return Stage("not yet", Message(text, Remedy("see: gossipctl status", page="")))
         awaited = tuple(sorted(self.totals.awaited) if group.keys else group.without_key())
         if absent := [f"{site} ({why})" for site in awaited if (why := self._why_absent(site))]:
-            reason = f"the study's totals wait for {', '.join(absent)}; {NEVER_WITHOUT}"
-            reason += OTHERWISE * (len(group.sites) - len(absent) >= 2)
+            remedy = OR_WITHOUT if len(group.sites) - len(absent) >= 2 else NEVER_WITHOUT
+            reason = Message(f"the study's totals wait for {', '.join(absent)}", remedy)
             return Stage("waiting", reason, awaited)
         if not group.keys and group.lacks_approval:
-            return Stage("waiting", "too few sites count for you; run: gossipctl job approve")
-        count = self.totals.count  # 0 until a restarted learner or script has replayed one
-        reason = "the sites compute the study's totals" + f"; {count} are complete" * bool(count)
-        reason += f", and the next needs {', '.join(awaited)}" * bool(awaited)
-        return Stage("computing", reason, awaited)
+            return Stage("waiting", TOO_FEW)
+        text = "the sites compute the study's totals"
+        needs = f", and the next needs {', '.join(awaited)}" if awaited else ""
+        if count := self.totals.count:  # 0 until a restarted learner or script has replayed one
+            return Stage("computing", Message(text, f"{count} are complete{needs}"), awaited)
+        return Stage("computing", Message(text + needs), awaited)
 
     def _why_absent(self, name: str) -> str:
-        roster = self._local.progress.roster
+        roster = self._local.progress.start.roster
         return next((s.state for s in roster if s.name == name and s.state != Standing.READY), "")
