@@ -125,7 +125,7 @@ class Reader:
         except RpcError as error:
             jobs = [job for job in catalogue.jobs() if job.posted is not None]
             names = [f"{job.name} ({job.id[:8]})" if job.id else job.name for job in jobs]
-            found = str(error).rpartition(";")[0]
+            found = Message.of(error).text
             raise job_invalid(f"{found}; the jobs here: {', '.join(names) or 'none'}") from None
 
 

@@ -15,6 +15,7 @@ from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.orders import REMOVE
 from daemon.node import Node
+from gossipd.messages import Message, Remedy
 
 SHORT = 4  # digits of an id
 FIRST = "the network's first job cannot be removed; replace it: gossipctl job submit FILE"
@@ -48,7 +49,7 @@ async def add(
     try:
         added = await node.catalogue.add(parsed, Terms(True, data, script, priority))
     except (NotAnAuthor, JobRejected) as error:
-        raise refused(str(error)) from None
+        raise refused(Message.of(error)) from None
     await note_run(node.config.data_dir, added.name, added.run)
     return _answer(added)
 
@@ -102,7 +103,12 @@ def named(node: Node, name: str) -> LocalJob:
         found = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
     if len(found) != 1:
         what = f"{len(found)} jobs are" if found else "no job is"
-        message = f"{what} called {name[:64]!r}; gossipctl job list shows them, with their ids"
+        message = Message(
+            f"{what} called {name[:64]!r}",
+            Remedy(
+                "gossipctl job list shows them, with their ids", page="choose one from the list"
+            ),
+        )
         raise job_invalid(message)
     return found[0]
 
