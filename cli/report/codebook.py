@@ -1,5 +1,9 @@
-"""A study's statistics with the descriptions and labels of the job's columns, for readers who do
-not know its codes."""
+"""Replaces the codes in a study's statistics by readable names, for the report.
+
+A job may give each column a description, and each of its values a label. With these, "sbp" becomes
+"Systolic blood pressure", and "sex=2" becomes "sex=female". The statistics are the JSON form of the
+classes in `learner.metadata.statistics`.
+"""
 
 from __future__ import annotations
 
@@ -10,36 +14,65 @@ Json = dict[str, Any]
 
 
 def with_codebook(answer: Json, columns: dict[str, Json]) -> Json:
-    """A copy of an answer of job.results. `columns` is the job's `data.columns`."""
-    descriptions = [one.get("description") for one in columns.values()]
-
-    def title(name: str) -> str:
-        text = columns.get(name, {}).get("description")
-        return name if not text else text if descriptions.count(text) == 1 else f"{text} ({name})"
-
-    def label(name: str, value: str) -> str:
-        return str(columns.get(name, {}).get("labels", {}).get(value, value))
-
+    """Return a relabelled copy of a result of job.results. `columns` is the job's
+    `data.columns`."""
     answer = deepcopy(answer)
-    if table := answer.get("table_one"):
-        table["groups"][1:] = [label(table["outcome"], one) for one in table["groups"][1:]]
-        for column in table["columns"]:
-            for count in column["counts"]:
-                count["value"] = label(column["column"], count["value"])
-            column["column"] = title(column["column"])
+    if answer.get("table_one"):
+        _relabel_table_one(answer["table_one"], columns)
     for term in answer.get("regression", ()):
-        fitting = (name for name in columns if f"{term['term']}=".startswith(f"{name}="))
-        if not (name := max(fitting, key=len, default="")):
-            continue
-        value = term["term"][len(name) + 1 :]
-        if not value and term["reference"] == "no":
-            value = "yes"
-        term["term"] = title(name) + f"={label(name, value)}" * bool(value)
-        term["reference"] = label(name, term["reference"])
-    if curves := answer.get("curves"):
-        for curve in curves["curves"]:
-            curve["value"] = label(curves["by"], curve["value"])
-        unit = columns.get(curves["time"], {}).get("unit", "")
-        curves["by"], curves["time"] = title(curves["by"]), title(curves["time"])
-        curves["time"] += f" ({unit})" * (unit not in curves["time"].split() and bool(unit))
+        _relabel_term(term, columns)
+    if answer.get("curves"):
+        _relabel_curves(answer["curves"], columns)
     return answer
+
+
+def _relabel_table_one(table: Json, columns: dict[str, Json]) -> None:
+    outcome_values = table["groups"][1:]  # the first group is "all"
+    table["groups"][1:] = [_label(columns, table["outcome"], value) for value in outcome_values]
+    for entry in table["columns"]:
+        name = entry["column"]
+        entry["column"] = _title(columns, name)
+        for count in entry["counts"]:
+            count["value"] = _label(columns, name, count["value"])
+
+
+def _relabel_term(term: Json, columns: dict[str, Json]) -> None:
+    """Relabel a term of the regression, whose key is "column" or "column=value"."""
+    key = term["term"]
+    # A column's name may contain "=" too, so take the longest name that matches.
+    matching = [name for name in columns if key == name or key.startswith(f"{name}=")]
+    name = max(matching, key=len, default="")
+    if not name:
+        return  # the intercept, or a site
+    value = key.removeprefix(name).removeprefix("=")
+    if not value and term["reference"] == "no":
+        value = "yes"
+    term["term"] = _title(columns, name)
+    if value:
+        term["term"] += f"={_label(columns, name, value)}"
+    term["reference"] = _label(columns, name, term["reference"])
+
+
+def _relabel_curves(curves: Json, columns: dict[str, Json]) -> None:
+    for curve in curves["curves"]:
+        curve["value"] = _label(columns, curves["by"], curve["value"])
+    curves["by"] = _title(columns, curves["by"])
+    unit = columns.get(curves["time"], {}).get("unit", "")
+    curves["time"] = _title(columns, curves["time"])
+    if unit and unit not in curves["time"].split():
+        curves["time"] += f" ({unit})"
+
+
+def _title(columns: dict[str, Json], name: str) -> str:
+    """Return a column's description, or else its name. An ambiguous description gets both."""
+    description: str = columns.get(name, {}).get("description", "")
+    if not description:
+        return name
+    uses = sum(column.get("description") == description for column in columns.values())
+    return description if uses == 1 else f"{description} ({name})"
+
+
+def _label(columns: dict[str, Json], name: str, value: str) -> str:
+    """Return the label of a column's value, or the value if it has none."""
+    labels = columns.get(name, {}).get("labels", {})
+    return str(labels.get(value, value))

@@ -1,5 +1,12 @@
-"""The models of a run side by side, from an answer of `gossipctl compare`: every metric with its
-interval and the constant answer, the ROC curve and the calibration plot."""
+"""Builds the report's tables and plots that compare models on this site's held-out records.
+
+The source is `Facts.comparison`, a result of `gossipctl compare`. Its "models" are those in
+MEANINGS, and perhaps "best", the joint model of the best round. Each model has:
+- "figures": by metric, a value with its 95 % interval;
+- "over_alone": the same for its difference from the model "alone";
+- "counts": how many records, groups (such as patients) and events it was evaluated on;
+- "roc" and "calibration": the points of the plots.
+"""
 
 from __future__ import annotations
 
@@ -20,124 +27,162 @@ MEANINGS = {
     "at home": "that model, fine-tuned at this site",
 }
 JOINT = "joint"  # what commands call "last"
-LEAST_IN_BIN = 10
+MIN_BIN_RECORDS = 10
 INTERVALS = "In brackets: 95 % intervals, where there are enough records for one."
 NOT_COMPARED = "It was not compared with a model of this site alone (gossipctl compare)."
 
 
-def counted(counts: Mapping[str, Any]) -> str:
-    """'120 held-out records in 40 groups, with 12 events'."""
-    text = f"{counts['records']} held-out records"
-    if counts["groups"] != counts["records"]:
-        text += f" in {counts['groups']} groups"
-    if (events := counts.get("events")) is not None:
-        text += f", with {events} event{'s' * (events != 1)}"
-    return text
+def comparison_tables(facts: Facts) -> list[Block]:
+    """Return the tables of all models' metrics, with their explanations and warnings."""
+    comparison = facts.comparison
+    models = comparison["models"]
+    names = [name for name in SIDE_BY_SIDE if name in models]
 
+    introduction = [f"On {_describe_counts(models['constant']['counts'])}."]
+    for name in names:
+        meaning = MEANINGS[name].format_map(comparison)
+        introduction.append(f"{_model_title(name).capitalize()}: {meaning}.")
+    if comparison.get("event"):
+        introduction.append("An event is predicted where its probability is above 0.5.")
+    introduction.append(INTERVALS)
+    figures = {name: models[name]["figures"] for name in names}
+    blocks: list[Block] = [Paragraph(" ".join(introduction)), _table(facts, figures, "last")]
 
-def models(facts: Facts) -> list[Block]:
-    """The verdict, and the figures of each model on records that did not choose it."""
-    found = facts.comparison
-    known = {name: found["models"][name] for name in SIDE_BY_SIDE if name in found["models"]}
-    meanings = [
-        f"{named(name).capitalize()}: {MEANINGS[name].format_map(found)}." for name in known
-    ]
-    head = f"On {counted(known['constant']['counts'])}. {' '.join(meanings)}"
-    if found.get("event"):
-        head += " An event is predicted where its probability is above 0.5."
-    figures = {name: model["figures"] for name, model in known.items()}
-    gain = known.get("last", {}).get("over_alone") or {}
-    blocks: list[Block] = [
-        Paragraph(f"{head} {INTERVALS}"),
-        _table(facts, figures, "last", gain),
-    ]
-    if "alone" not in known and not facts.answer.get("evaluation"):
+    if "alone" not in models and not facts.answer.get("evaluation"):
         blocks.append(Paragraph(NOT_COMPARED))
-    if (best := found["models"].get("best")) is not None:
-        text = (
-            f"Best: the joint model after round {best['round']}, on the {counted(best['counts'])}"
-            " that did not choose it."
-        )
-        text += "" if found.get("chosen_on") else " Do not compare this table with the one above."
-        beside = {"constant": best["constant"], "best": best["figures"]}
-        blocks += [Paragraph(text), _table(facts, beside, "best", best.get("over_alone") or {})]
-    for name, (done, wanted) in found.get("rounds", {}).items():
+    if models.get("best") is not None:
+        blocks += _best_model(facts)
+    for name, (done, wanted) in comparison.get("rounds", {}).items():
         if done < wanted:
             text = f"{name.capitalize()}: there was time for only {done} of {wanted} rounds."
             blocks.append(Paragraph(text, is_warning=True))
-    return [*blocks, *map(Paragraph, found.get("notes", ()))]
-
-
-def _table(
-    facts: Facts, figures: Mapping[str, Mapping[str, Any]], model: str, gain: Mapping[str, Any]
-) -> Table:
-    """A row for each metric, the main one first; `gain` is that of `model` over training alone."""
-    found = facts.comparison
-    names = dict.fromkeys([found["main"], *(name for one in figures.values() for name in one)])
-    if "log_loss" in names and not facts.is_script:  # the same figure
-        names.pop("loss", None)
-    unit, rows = found.get("unit") or "", []
-    for name in names:
-        row = [title(facts, name, found.get("event") or "")]
-        cells = [estimate(name, one.get(name), unit) for one in figures.values()]
-        rows.append([*row, *cells, *[difference(name, gain.get(name), unit)] * bool(gain)])
-    head = ("figure", *figures, *[f"{model} − alone"] * bool(gain))
-    return Table([*map(named, head)], rows)
-
-
-def named(heading: str) -> str:
-    """The heading of a model's column, in the report's words."""
-    return heading.replace("last", JOINT)
-
-
-def title(facts: Facts, name: str, event: str = "") -> str:
-    """What a paper calls a figure."""
-    if name != "loss" or facts.is_script:
-        return title_of(name, event)
-    return facts.task.loss_name + " (scaled)" * facts.has_scaled_targets
-
-
-def plots(facts: Facts) -> list[Block]:
-    """The ROC curve and the calibration plot, where the task has them."""
-    found = facts.comparison.get("models", {})
-    drawn = {named(name): found[name] for name in DRAWN if name in found}
-    event = facts.comparison.get("event")
-    blocks: list[Block] = []
-    if roc := {name: [(x, y) for x, y in one["roc"]] for name, one in drawn.items() if one["roc"]}:
-        blocks.append(Plot("ROC curve", ("1 − specificity", "sensitivity"), roc, "constant"))
-    bins = {name: _joined(one["calibration"]) for name, one in drawn.items() if one["calibration"]}
-    if bins:
-        lines = {
-            name: [(one["predicted"], one["observed"]) for one in points]
-            for name, points in bins.items()
-        }
-        axes = f"predicted probability{f' of {event}' * bool(event)}", "observed share"
-        sizes = sorted(one["records"] for points in bins.values() for one in points)
-        span = str(sizes[0]) if sizes[0] == sizes[-1] else f"{sizes[0]} to {sizes[-1]}"
-        text = (
-            f"On the same {counted(found['constant']['counts'])}. A point of the calibration plot"
-            f" stands for {span} predictions with similar probabilities."
-        )
-        blocks += [Plot("Calibration", axes, lines, "ideal", has_marks=True), Paragraph(text)]
+    blocks += [Paragraph(note) for note in comparison.get("notes", ())]
     return blocks
 
 
-def _joined(bins: Sequence[Mapping[str, float]]) -> list[dict[str, float]]:
-    """Neighbouring bins joined until each has LEAST_IN_BIN records. The share of one record is 0 or
-    1, however good the model is."""
-    parts: list[list[Mapping[str, float]]] = [[]]
-    left = sum(one["records"] for one in bins)
-    for one in bins:
-        if min(left, sum(known["records"] for known in parts[-1])) >= LEAST_IN_BIN:
-            parts.append([])
-        parts[-1].append(one)
-        left -= one["records"]
-    found = []
-    for part in parts:
-        records = sum(one["records"] for one in part)
-        means = {
-            key: sum(one[key] * one["records"] for one in part) / records
-            for key in ("predicted", "observed")
-        }
-        found.append({**means, "records": records})
-    return found
+def _best_model(facts: Facts) -> list[Block]:
+    """Show the best round's model apart, on only the records that were not used to choose it."""
+    best = facts.comparison["models"]["best"]
+    text = (
+        f"Best: the joint model after round {best['round']}, on the"
+        f" {_describe_counts(best['counts'])} that did not choose it."
+    )
+    if not facts.comparison.get("chosen_on"):  # then the first table has all held-out records
+        text += " Do not compare this table with the one above."
+    figures = {"constant": best["constant"], "best": best["figures"]}
+    return [Paragraph(text), _table(facts, figures, "best")]
+
+
+def _table(facts: Facts, figures: Mapping[str, Mapping[str, Any]], joint_model: str) -> Table:
+    """Build a table with a row for each metric, and a column for each model in `figures`.
+
+    A last column has the gain of `joint_model` over training alone, if that is known."""
+    comparison = facts.comparison
+    metrics = [comparison["main"]]
+    for by_metric in figures.values():
+        metrics += [metric for metric in by_metric if metric not in metrics]
+    if "loss" in metrics and "log_loss" in metrics and not facts.is_script:
+        metrics.remove("loss")  # they are the same figure
+
+    gain = comparison["models"].get(joint_model, {}).get("over_alone")
+    head = ["figure", *map(_model_title, figures)]
+    if gain:
+        head.append(f"{_model_title(joint_model)} − alone")
+    unit = comparison.get("unit") or ""
+    rows = []
+    for metric in metrics:
+        cells = [estimate(metric, by_metric.get(metric), unit) for by_metric in figures.values()]
+        if gain:
+            cells.append(difference(metric, gain.get(metric), unit))
+        rows.append([metric_title(facts, metric, comparison.get("event") or ""), *cells])
+    return Table(head, rows)
+
+
+def _describe_counts(counts: Mapping[str, Any]) -> str:
+    """Format counts as '120 held-out records in 40 groups, with 12 events'."""
+    text = f"{counts['records']} held-out records"
+    if counts["groups"] != counts["records"]:
+        text += f" in {counts['groups']} groups"
+    events = counts.get("events")
+    if events == 1:
+        text += ", with 1 event"
+    elif events is not None:
+        text += f", with {events} events"
+    return text
+
+
+def _model_title(name: str) -> str:
+    return JOINT if name == "last" else name
+
+
+def metric_title(facts: Facts, metric: str, event: str = "") -> str:
+    """Return a metric's name as a paper would write it."""
+    if metric != "loss" or facts.is_script:
+        return title_of(metric, event)
+    if facts.has_scaled_targets:
+        return f"{facts.task.loss_name} (scaled)"
+    return facts.task.loss_name
+
+
+def plots(facts: Facts) -> list[Block]:
+    """Return the ROC curve and the calibration plot, if the task has them."""
+    models = facts.comparison.get("models", {})
+    roc_lines = {}
+    calibration_lines = {}
+    bin_sizes = []
+    for name in DRAWN:
+        model = models.get(name, {})
+        title = _model_title(name)
+        if model.get("roc"):
+            roc_lines[title] = [(x, y) for x, y in model["roc"]]
+        if model.get("calibration"):
+            points = _merge_small_bins(model["calibration"])
+            calibration_lines[title] = [(point["predicted"], point["observed"]) for point in points]
+            bin_sizes += [point["records"] for point in points]
+
+    blocks: list[Block] = []
+    if roc_lines:
+        blocks.append(Plot("ROC curve", ("1 − specificity", "sensitivity"), roc_lines, "constant"))
+    if calibration_lines:
+        event = facts.comparison.get("event")
+        x_title = f"predicted probability of {event}" if event else "predicted probability"
+        axes = (x_title, "observed share")
+        blocks.append(Plot("Calibration", axes, calibration_lines, "ideal", has_marks=True))
+        sizes = str(min(bin_sizes))
+        if max(bin_sizes) > min(bin_sizes):
+            sizes += f" to {max(bin_sizes)}"
+        caption = (
+            f"On the same {_describe_counts(models['constant']['counts'])}. A point of the"
+            f" calibration plot stands for {sizes} predictions with similar probabilities."
+        )
+        blocks.append(Paragraph(caption))
+    return blocks
+
+
+def _merge_small_bins(bins: Sequence[Mapping[str, float]]) -> list[dict[str, float]]:
+    """Merge neighbouring calibration bins until each has MIN_BIN_RECORDS records.
+
+    The observed share of a single record is 0 or 1, however good the model is."""
+    merged = []
+    pending: list[Mapping[str, float]] = []
+    for index, next_bin in enumerate(bins):
+        if min(_records_in(pending), _records_in(bins[index:])) >= MIN_BIN_RECORDS:
+            merged.append(_merge(pending))
+            pending = []
+        pending.append(next_bin)
+    merged.append(_merge(pending))
+    return merged
+
+
+def _merge(bins: Sequence[Mapping[str, float]]) -> dict[str, float]:
+    """Combine bins into one, weighting their means by their records."""
+    records = _records_in(bins)
+    return {
+        "predicted": sum(part["predicted"] * part["records"] for part in bins) / records,
+        "observed": sum(part["observed"] * part["records"] for part in bins) / records,
+        "records": records,
+    }
+
+
+def _records_in(bins: Sequence[Mapping[str, float]]) -> float:
+    return sum(part["records"] for part in bins)

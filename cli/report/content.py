@@ -1,5 +1,12 @@
-"""What a report says about a run, in the order of a paper: question and answer, sites and records,
-results, limits, methods. What only an operator or an auditor needs is folded away at the end."""
+"""Assembles the report on a run from its sections.
+
+The order is that of a paper: question and answer, sites and records, results, limits, methods. What
+only an operator or an auditor needs is folded away at the end.
+
+If the study has evaluated its model over all sites, that is the main result, and the figures on
+this site's own records are folded away too. Otherwise those figures are the main result. A job that
+computes only statistics has no sections on a model.
+"""
 
 from __future__ import annotations
 
@@ -21,57 +28,71 @@ from cli.tables import moment
 
 
 def report(facts: Facts, now: float) -> Document:
-    """The whole report, written at the Unix time `now`. Parts without content are left out."""
-    job = facts.job["job"]
-    answer = with_codebook(facts.answer, job.get("data", {}).get("columns", {}))
+    """Build the report, dated at the Unix time `now`. Sections without content are left out."""
+    settings = facts.settings
+    answer = with_codebook(facts.answer, settings.get("data", {}).get("columns", {}))
     facts = replace(facts, answer=answer)
-    is_own = facts.trains and not answer.get("evaluation")
-    own = [*results(facts), *plots(facts)] if is_own else []
+    local_results = []
+    results_by_site = []
+    if facts.is_evaluated_locally:
+        local_results = results(facts) + plots(facts)
+        results_by_site = sites(facts)
     sections = [
         Section("Question and answer", opening(facts)),
         Section("Sites and records", _sites_and_records(facts)),
-        *study.findings(answer, own),
-        Section("All sites", sites(facts) if is_own else []),
+        *study.findings(answer, local_results),
+        Section("All sites", results_by_site),
         Section("Limits", limits(facts)),
-        Section("Methods", [*_methods(facts), *(one for one in _details(facts) if one.blocks)]),
+        Section("Methods", [*_methods(facts), *_appendix(facts)]),
     ]
+
+    study_settings = settings.get("study", {})
+    title = study_settings.get("title") or f"{settings['name']}: report"
     about = f"Run {facts.run}, as {facts.info['name']} saw it. Written {moment(now)}."
-    if contact := job.get("study", {}).get("contact"):
-        about += f" Contact: {contact}"
-    title = job.get("study", {}).get("title") or f"{job['name']}: report"
-    return Document(title, about, [one for one in sections if one.blocks])
+    if study_settings.get("contact"):
+        about += f" Contact: {study_settings['contact']}"
+    return Document(title, about, [section for section in sections if section.blocks])
 
 
 def _sites_and_records(facts: Facts) -> list[Block]:
+    """Say which sites took part, and with how many records."""
     blocks: list[Block] = []
     if facts.answer.get("records") is not None:
         blocks.append(Paragraph(study.whose_records(facts.answer)))
     if facts.trains:
-        blocks += took_part(facts.contributions, [*facts.record.get("members", {}).values()])
-    # This site's exact counts could tell a cell that Table 1 withholds.
-    return blocks if facts.answer.get("table_one") else [*blocks, *records(facts)]
+        members = list(facts.record.get("members", {}).values())
+        blocks += took_part(facts.contributions, members)
+    # Beside Table 1, this site's exact counts could reveal a cell that the table withholds.
+    if not facts.answer.get("table_one"):
+        blocks += records(facts)
+    return blocks
 
 
 def _methods(facts: Facts) -> list[Block]:
-    if not facts.trains:
-        return study.methods(facts.answer)
-    own = [] if facts.answer.get("evaluation") else evaluation(facts)
-    return [Paragraph(summary(facts)), *own, *study.methods(facts.answer)]
-
-
-def _details(facts: Facts) -> list[Details]:
-    notes = facts.record.get("notes") or facts.status.get("data_notes") or ()
-    found = [Details("Data", [*columns(facts), *(Paragraph(f"At this site: {n}") for n in notes)])]
-    if facts.answer.get("evaluation"):
-        own = [*results(facts), *evaluation(facts)]
-        found += [Details("Results at this site only", own), Details("All sites", sites(facts))]
+    """Describe how the model was trained and evaluated, and how the statistics were computed."""
+    blocks: list[Block] = []
     if facts.trains:
-        found += [Details("Over the rounds", charts(facts)), Details("Privacy", privacy(facts))]
-    return [
-        *found,
+        blocks.append(Paragraph(summary(facts)))
+    if facts.is_evaluated_locally:
+        blocks += evaluation(facts)
+    return blocks + study.methods(facts.answer)
+
+
+def _appendix(facts: Facts) -> list[Details]:
+    """Return the folded parts that have any content."""
+    notes = [Paragraph(f"At this site: {note}") for note in facts.data_notes]
+    parts = [Details("Data", [*columns(facts), *notes])]
+    if facts.answer.get("evaluation"):
+        parts.append(Details("Results at this site only", results(facts) + evaluation(facts)))
+        parts.append(Details("All sites", sites(facts)))
+    if facts.trains:
+        parts.append(Details("Over the rounds", charts(facts)))
+        parts.append(Details("Privacy", privacy(facts)))
+    parts += [
         Details("What left this machine", sent(facts)),
         Details("What happened", happened(facts)),
         Details("Settings that differ from the defaults", changed_settings(facts)),
         Details("Versions", versions(facts)),
         Details("The whole job", [Code(facts.toml)]),
     ]
+    return [part for part in parts if part.blocks]

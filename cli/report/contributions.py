@@ -1,4 +1,15 @@
-"""Who made a run's model, in words: from `contributions` of job.record, and from nothing else."""
+"""Describes, for the report, which sites have trained a run's model.
+
+Each site signs statements about its training. The daemon sums them up as the `contributions` of
+job.record (docs/studies.md), with these keys:
+- "sites": a *part* for each site that trained in this run, with its name, records and rounds;
+- "continues" and "inherited": the earlier runs whose model this one started from, and their parts;
+- "is_complete" and "gaps": whether all sites are known, and why some may be missing;
+- "model_sha256": the hash of this site's final model, '' before the end;
+- "own": how this site and its present data relate to the model.
+
+The dictionary is empty if it comes from a daemon of an earlier release.
+"""
 
 from __future__ import annotations
 
@@ -17,117 +28,153 @@ REPLACED = (
     "This site's owner has imported another model since. The figures on held-out records are of"
     " that one."
 )
-ROUGH = "In this job, sites tell their number of records rounded to a power of two."
+ROUNDED_COUNTS = "In this job, sites tell their number of records rounded to a power of two."
 WHY_NOT = "did not train, because"
-SEEN = (
+OTHER_MEMBERS = (
     "These other members were seen during the run. Whether they took steps was not recorded. Their"
     " numbers of records are rounded to a power of two here."
 )
 
 
-def who_trained(found: Contributions) -> str:
-    """The subject of "… trained the model"."""
-    count = len(found["sites"] or found["inherited"]) if found.get("is_complete") else 0
-    if count < 2:
-        return "One site" if count else "The sites of a network"
-    return f"{count} sites"
+def site_count(contributions: Contributions) -> int:
+    """Return how many sites trained the model, or 0 if that is not known."""
+    if not contributions.get("is_complete"):
+        return 0
+    return len(contributions["sites"] or contributions["inherited"])
 
 
-def origin(found: Contributions) -> str:
-    """What the model has from earlier runs."""
-    if not found.get("continues"):
+def who_trained(contributions: Contributions) -> str:
+    """Return the subject of the sentence "… trained the model"."""
+    count = site_count(contributions)
+    if count == 0:
+        return "The sites of a network"
+    return "One site" if count == 1 else f"{count} sites"
+
+
+def origin(contributions: Contributions) -> str:
+    """Say which earlier runs the model started from; '' if it started fresh."""
+    if not contributions.get("continues"):
         return ""
-    runs, names = " and ".join(found["continues"]), [part["name"] for part in found["inherited"]]
-    by = f", which has the records of {', '.join(names)}" if names else ""
-    if found["sites"] or not found["is_complete"]:
-        return f"Training went on from the model of run {runs}{by}."
-    return f"No site took a step in this run: its model is that of run {runs}{by}."
+    source = f"run {' and '.join(contributions['continues'])}"
+    names = [part["name"] for part in contributions["inherited"]]
+    if names:
+        source += f", which has the records of {', '.join(names)}"
+    if contributions["sites"] or not contributions["is_complete"]:
+        return f"Training went on from the model of {source}."
+    return f"No site took a step in this run: its model is that of {source}."
 
 
-def warnings(found: Contributions) -> list[Block]:
-    """What a reader must know before the results."""
-    own = found.get("own", {})
-    texts = [
-        NOT_IN_MODEL * (own.get("is_in_model") is False and bool(found["model_sha256"])),
-        OTHER_DATA * (own.get("has_same_data") is False),
-        REPLACED * bool(own.get("is_replaced")),
-    ]
-    return [Paragraph(text, is_warning=True) for text in texts if text]
+def warnings(contributions: Contributions) -> list[Block]:
+    """Warn if this site's data or model are not those of the run."""
+    own = contributions.get("own", {})
+    texts = []
+    if own.get("is_in_model") is False and contributions["model_sha256"]:
+        texts.append(NOT_IN_MODEL)
+    if own.get("has_same_data") is False:
+        texts.append(OTHER_DATA)
+    if own.get("is_replaced"):
+        texts.append(REPLACED)
+    return [Paragraph(text, is_warning=True) for text in texts]
 
 
-def took_part(found: Contributions, seen: list[dict[str, Any]]) -> list[Block]:
-    """The sites in the model. `seen` are the `members` of job.record, for a run whose record has
-    gaps."""
+def took_part(contributions: Contributions, members: list[dict[str, Any]]) -> list[Block]:
+    """List the sites in the model, and then the other `members` that were seen during the run."""
+    sites = contributions.get("sites", [])
+    inherited = contributions.get("inherited", [])
+    any_certified = any(part["is_certified"] for part in sites + inherited)
     blocks: list[Block] = []
-    sites, inherited = found.get("sites", []), found.get("inherited", [])
-    has_sites = any(part["is_certified"] for part in sites + inherited)
-    for title, parts in (("site", sites), ("inherited from", inherited)):
-        if parts:
-            blocks.append(_table(title, parts, has_sites))
-    notes = [ROUGH * any(part["records"] and not part["is_exact"] for part in sites + inherited)]
-    if found.get("model_sha256"):
-        notes += _about_the_end(found)
-    notes += [
-        f"This record may omit sites or data, because {gap}." for gap in found.get("gaps", ())
-    ]
-    if text := " ".join(filter(None, notes)):
-        blocks.append(Paragraph(text))
-    named = {part["name"] for part in sites}
-    others = sorted((one for one in seen if one["name"] not in named), key=lambda one: one["name"])
-    if not found.get("is_complete") and others:
-        told = [(one["name"], _about(one["records"]), one["left_out"]) for one in others]
-        blocks += [Paragraph(SEEN), Table(("member", "records", WHY_NOT), told)]
-    elif reasons := [(one["name"], one["left_out"]) for one in others if one["left_out"]]:
-        blocks.append(Table(("member", WHY_NOT), reasons))
-    return blocks
+    if sites:
+        blocks.append(_parts_table("site", sites, any_certified))
+    if inherited:
+        blocks.append(_parts_table("inherited from", inherited, any_certified))
+
+    notes = []
+    if any(part["records"] and not part["is_exact"] for part in sites + inherited):
+        notes.append(ROUNDED_COUNTS)
+    if contributions.get("model_sha256"):
+        notes += _notes_on_final_models(contributions)
+    for gap in contributions.get("gaps", ()):
+        notes.append(f"This record may omit sites or data, because {gap}.")
+    if notes:
+        blocks.append(Paragraph(" ".join(notes)))
+    return blocks + _other_members(contributions, members)
 
 
-def _table(title: str, parts: list[dict[str, Any]], has_sites: bool) -> Table:
-    head = [title, "training records", "rounds with steps", "held-out records"]
-    rows = [
-        [_name(part, has_sites), records_of(part), rounds_of(part), records_of(part, "held_out")]
-        for part in parts
-    ]
-    end = None if any(row[-1] for row in rows) else -1
-    return Table(head[:end], [row[:end] for row in rows])
+def _other_members(contributions: Contributions, members: list[dict[str, Any]]) -> list[Block]:
+    """List the members without a part: all if the record has gaps, else those that gave a
+    reason."""
+    site_names = {part["name"] for part in contributions.get("sites", [])}
+    others = [member for member in members if member["name"] not in site_names]
+    others.sort(key=lambda member: member["name"])
+    if others and not contributions.get("is_complete"):
+        rows = []
+        for member in others:
+            # 1 stands for a training script that does not report its records.
+            records = f"about {member['records']}" if member["records"] > 1 else None
+            rows.append((member["name"], records, member["left_out"]))
+        return [Paragraph(OTHER_MEMBERS), Table(("member", "records", WHY_NOT), rows)]
+    reasons = [(member["name"], member["left_out"]) for member in others if member["left_out"]]
+    return [Table(("member", WHY_NOT), reasons)] if reasons else []
 
 
-def _name(part: dict[str, Any], has_sites: bool) -> str:
-    notes = ["named by itself"] * (has_sites and not part["is_certified"]) + one_source(part)
-    return str(part["name"]) + (f" ({'; '.join(notes)})" if notes else "")
+def _parts_table(title: str, parts: list[dict[str, Any]], any_certified: bool) -> Table:
+    """Build a table with each site's records and rounds."""
+    has_held_out = any(part.get("held_out") is not None for part in parts)
+    head = [title, "training records", "rounds with steps"]
+    if has_held_out:
+        head.append("held-out records")
+    rows = []
+    for part in parts:
+        row = [_name_with_caveats(part, any_certified), records_of(part), rounds_of(part)]
+        if has_held_out:
+            row.append(records_of(part, "held_out"))
+        rows.append(row)
+    return Table(head, rows)
+
+
+def _name_with_caveats(part: dict[str, Any], any_certified: bool) -> str:
+    """Return a site's name, and say so if no certificate or second site confirms it."""
+    caveats = []
+    if any_certified and not part["is_certified"]:
+        caveats.append("named by itself")
+    caveats += one_source(part)
+    return f"{part['name']} ({'; '.join(caveats)})" if caveats else str(part["name"])
 
 
 def one_source(part: dict[str, Any]) -> list[str]:
-    """A note on an inherited part that no second site confirms."""
-    told_by = part.get("told_by", ())
-    return [f"according to {told_by[0]} alone"] if len(told_by) == 1 else []
+    """Return a caveat if only one site vouches for an inherited part."""
+    sources = part.get("told_by", ())
+    return [f"according to {sources[0]} alone"] if len(sources) == 1 else []
 
 
-def _about(records: int) -> str | None:
-    return f"about {records}" if records > 1 else None  # 1 stands for a script that does not tell
-
-
-def _about_the_end(found: Contributions) -> list[str]:
-    mine, sites = found["model_sha256"], found["sites"]
+def _notes_on_final_models(contributions: Contributions) -> list[str]:
+    """Name the sites that sent no final statement, and those that ended with another model."""
+    unfinished = []
+    differing = []
+    for part in contributions["sites"]:
+        name = part["name"]
+        final_hash = part["model_sha256"]
+        if not part["has_ended"]:
+            # With a final hash, the site's present member did end, so it has replaced another.
+            unfinished.append(f"an earlier member of {name}" if final_hash else name)
+        if final_hash and final_hash != contributions["model_sha256"]:
+            differing.append(name)
     notes = []
-    if missing := [_not_ended(part) for part in sites if not part["has_ended"]]:
-        notes.append(f"The last statement is missing of {', '.join(missing)}.")
-    if apart := [part["name"] for part in sites if part["model_sha256"] not in ("", mine)]:
-        notes.append(f"The final weights of {', '.join(apart)} differ from this site's.")
+    if unfinished:
+        notes.append(f"The last statement is missing of {', '.join(unfinished)}.")
+    if differing:
+        notes.append(f"The final weights of {', '.join(differing)} differ from this site's.")
     return notes
 
 
-def _not_ended(part: dict[str, Any]) -> str:
-    return "an earlier member of " * bool(part["model_sha256"]) + str(part["name"])
-
-
-def records_of(part: dict[str, Any], which: str = "records") -> str | None:
-    """None if the site does not tell."""
-    if part.get(which) is None:
+def records_of(part: dict[str, Any], key: str = "records") -> str | None:
+    """Format a site's number of records; return None if the site does not reveal it."""
+    count = part.get(key)
+    if count is None:
         return None
-    return f"{'' if part['is_exact'] else 'about '}{part[which]}"
+    return str(count) if part["is_exact"] else f"about {count}"
 
 
 def rounds_of(part: dict[str, Any]) -> str:
-    """A site may have gone on after its last statement."""
-    return f"{'' if part['has_ended'] else 'at least '}{part['rounds']}"
+    """Format a site's rounds. Without a final statement, it may have trained more."""
+    return str(part["rounds"]) if part["has_ended"] else f"at least {part['rounds']}"

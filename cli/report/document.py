@@ -1,9 +1,13 @@
-"""What a report consists of, whether it becomes a page or Markdown."""
+"""The structure of a report, independent of its output format.
+
+A `Document` has sections, and a section has blocks: paragraphs, tables, charts and so on. All texts
+are plain. `page` renders a document as HTML and `markdown` as Markdown, and both do the escaping.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 INDENT = "  "  # begins a row that belongs to the row above
 
@@ -18,7 +22,7 @@ class Paragraph:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a reader sees first. Each of the `figures` is a title, a value and a note."""
+    """The highlighted box with the main result. Each figure is (title, value, note)."""
 
     text: str
     figures: Sequence[tuple[str, str, str]]
@@ -26,27 +30,29 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Items:
-    """A list of statements."""
+    """A bulleted list."""
 
     texts: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
 class Forest:
-    """For each row of a table, an estimate with the ends of its interval, or None."""
+    """A forest plot, which draws an estimate and its interval beside each row of a table."""
 
-    spans: Sequence[tuple[float, float, float] | None]
-    is_ratio: bool
+    spans: Sequence[tuple[float, float, float] | None]  # (estimate, low, high), or None
+    is_ratio: bool  # ratios get a logarithmic axis around 1, other values a linear one around 0
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Rows of cells; None is not known. A page draws the `forest` plot beside them."""
+    """A table of texts. A cell is None if its value is not known."""
 
     head: Sequence[str]
     rows: Sequence[Sequence[str | None]]
-    note: str = ""
-    forest: Forest | None = None
+    note: str = ""  # shown below the table
+    forest: Forest | None = None  # drawn only in HTML
+    # What the indented rows below a row are about, by that row's index: "age" for "age, mean (SD)".
+    subjects: Mapping[int, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,44 +64,40 @@ class Code:
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """Lines over the rounds: by name the points (round, value). `unit` follows the values, as in
-    ' %'; `is_logarithmic`: the axis of the values."""
+    """A line chart over the rounds of training."""
 
     title: str
-    lines: Mapping[str, Sequence[tuple[float, float]]]
-    unit: str = ""
-    is_logarithmic: bool = False
+    lines: Mapping[str, Sequence[tuple[float, float]]]  # the points (round, value), by name
+    unit: str = ""  # follows each value, such as ' %'
+    is_logarithmic: bool = False  # of the values' axis
 
 
 @dataclass(frozen=True, slots=True)
 class Plot:
-    """One share against another, both from 0 to 1, beside the diagonal: by name the points (x, y).
-    `axes`: the titles of x and y. `diagonal`: what it stands for. `has_marks`: each point is
-    drawn, not only the line."""
+    """A square plot with both axes from 0 to 1, such as an ROC curve."""
 
     title: str
-    axes: tuple[str, str]
-    lines: Mapping[str, Sequence[tuple[float, float]]]
-    diagonal: str
-    has_marks: bool = False
+    axes: tuple[str, str]  # the titles of x and y
+    lines: Mapping[str, Sequence[tuple[float, float]]]  # the points (x, y), by name
+    diagonal: str  # what the diagonal stands for, such as "chance"
+    has_marks: bool = False  # whether each point is marked on its line
 
 
 @dataclass(frozen=True, slots=True)
 class Survival:
-    """Curves over a `time`: by name the points (time, share, low, high), and the numbers `at_risk`
-    at the `times` of the axis."""
+    """Survival curves with their intervals, above a table of the numbers at risk."""
 
     title: str
-    time: str
-    times: Sequence[float]
-    lines: Mapping[str, Sequence[tuple[float, float, float, float]]]
-    at_risk: Mapping[str, Sequence[str]]
+    time: str  # the title of the time axis
+    times: Sequence[float]  # its ticks
+    lines: Mapping[str, Sequence[tuple[float, float, float, float]]]  # (time, survival, low, high)
+    at_risk: Mapping[str, Sequence[str]]  # for each curve, a number at each tick
     note: str
 
 
 @dataclass(frozen=True, slots=True)
 class Details:
-    """What few readers need. A page folds it away. It stands at the end of its section."""
+    """A subsection that few readers need. It ends its section, and HTML shows it folded."""
 
     title: str
     blocks: Sequence[Block]

@@ -1,5 +1,9 @@
-"""Ask the daemon for all that a report says. What it does not know, for example of a run that an
-earlier version trained, is missing or None."""
+"""Collects everything that the report on a run needs from the daemon's control API.
+
+A run is one execution of a job. The other modules of the report read only `Facts`, which holds the
+API's results as plain JSON (docs/control-api.md). What the daemon does not know, for example of a
+run that an earlier release trained, is missing or None.
+"""
 
 from __future__ import annotations
 
@@ -17,158 +21,187 @@ POINTS = 300  # rounds in a chart
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """`toml`: the whole job as a file. `job`, `record`, `sites`, `evaluation`: the answers of
-    job.show, job.record, model.sites and model.evaluate. `rounds`: metrics of rounds, evenly
-    spread, oldest first. `spent`: the ε of private steps. `status`: train.status if the run is the
-    current one. `comparison`: an answer of `gossipctl compare` about the model and the data as they
-    are now, with its `verdict` and how each model was `picked`, in words; `not_compared` says why
-    there is none. `answer`: job.results, if the job asks for one."""
+    """What is known about one run. A comment such as "job.show" names the API method behind it."""
 
     run: str
-    toml: str
-    job: dict[str, Any]
-    info: dict[str, Any]
-    rounds: list[dict[str, Any]]
-    record: dict[str, Any] = field(default_factory=dict)
-    sites: dict[str, Any] = field(default_factory=dict)
-    evaluation: dict[str, Any] = field(default_factory=dict)
-    not_evaluated: str = ""
-    spent: float | None = None
-    status: dict[str, Any] = field(default_factory=dict)
+    toml: str  # the whole job as a file
+    job: dict[str, Any]  # job.show
+    info: dict[str, Any]  # node.status
+    rounds: list[dict[str, Any]]  # metrics.get: evenly spread rounds, oldest first
+    record: dict[str, Any] = field(default_factory=dict)  # job.record: the run's history
+    sites: dict[str, Any] = field(default_factory=dict)  # model.sites: the figures that sites share
+    evaluation: dict[str, Any] = field(default_factory=dict)  # model.evaluate, at this site
+    not_evaluated: str = ""  # why `evaluation` is empty
+    spent: float | None = None  # the ε of differential privacy, for this site's records
+    status: dict[str, Any] = field(default_factory=dict)  # train.status, if the run is current
+    # The caller of `gather` fills in the next four, from `gossipctl compare`.
     comparison: dict[str, Any] = field(default_factory=dict)
-    not_compared: str = ""
-    verdict: str = ""
-    picked: dict[str, str] = field(default_factory=dict)
+    not_compared: str = ""  # why `comparison` is empty
+    verdict: str = ""  # whether joint training has paid off, in words
+    picked: dict[str, str] = field(default_factory=dict)  # how each compared model was tuned
+    # job.results: the statistics and the evaluation over all sites, if the job asks for them.
     answer: dict[str, Any] = field(default_factory=dict)
 
     @property
+    def settings(self) -> dict[str, Any]:
+        """The job's settings, by section."""
+        settings: dict[str, Any] = self.job["job"]
+        return settings
+
+    @property
     def trains(self) -> bool:
-        """Whether the job has a model."""
-        return not self.job["job"].get("statistics", {}).get("only")
+        """Whether the job trains a model, and does not only compute statistics."""
+        return not self.settings.get("statistics", {}).get("only")
+
+    @property
+    def is_evaluated_locally(self) -> bool:
+        """Whether the job has a model, but no evaluation of it over all sites."""
+        return self.trains and not self.answer.get("evaluation")
 
     @property
     def is_private(self) -> bool:
         """Whether the job asks for differential privacy."""
-        return bool(self.job["job"].get("privacy", {}).get("mechanism", "none") != "none")
+        return bool(self.settings.get("privacy", {}).get("mechanism", "none") != "none")
 
     @property
     def contributions(self) -> dict[str, Any]:
-        """Whose records are in the model; {} from a daemon of an earlier release."""
-        found: dict[str, Any] = self.record.get("contributions", {})
-        if found and "has_same_data" in self.evaluation:  # of a checkpoint, on the files of today
-            return found | {
-                "own": found["own"] | {"has_same_data": self.evaluation["has_same_data"]}
-            }
-        return found
+        """Which sites have trained the model; `cli.report.contributions` explains the keys."""
+        contributions: dict[str, Any] = self.record.get("contributions", {})
+        if contributions and "has_same_data" in self.evaluation:
+            # The evaluation has just read the data, so it knows better whether they have changed.
+            own = contributions["own"] | {"has_same_data": self.evaluation["has_same_data"]}
+            return contributions | {"own": own}
+        return contributions
 
     @property
     def has_trained_on_todays_data(self) -> bool:
         """False if this site took no step in the model's training, or has other data now."""
         own = self.contributions.get("own", {})
-        return False not in (own.get("is_in_model"), own.get("has_same_data"))
+        return own.get("is_in_model") is not False and own.get("has_same_data") is not False
 
     @property
     def continues(self) -> bool:
-        """Whether the model has the training of earlier runs."""
+        """Whether the run started from the model of an earlier run."""
         return bool(self.contributions.get("continues") or self.record.get("taken_before"))
 
     @property
     def is_script(self) -> bool:
         """Whether the sites trained with their own scripts."""
-        return bool(self.job["job"]["model"]["name"] == "script")
+        return bool(self.settings["model"]["name"] == "script")
 
     @property
     def has_scaled_targets(self) -> bool:
         """Whether the loss is that of a column's numbers divided by their spread."""
-        columns = self.job["job"].get("data", {}).get("columns", {}).values()
-        has_number = any(one.get("predict") and one.get("kind") == "number" for one in columns)
-        return has_number and not self.task.has_events
+        for column in self.settings.get("data", {}).get("columns", {}).values():
+            if column.get("predict") and column.get("kind") == "number":
+                return not self.task.has_events
+        return False
+
+    @property
+    def data_notes(self) -> list[str]:
+        """What gossipd noticed when it read this site's data."""
+        return self.record.get("notes") or self.status.get("data_notes") or []
 
     @property
     def data_since(self) -> int:
         """The last round that was evaluated before the data changed, 0 if they never did."""
         return int(self.status.get("data_since") or self.record.get("data_since") or 0)
 
-    def records(self, told: int | None) -> int | None:
-        """A site's number of training records, None if it is not known: 1 stands for a training
-        script that does not tell."""
-        return None if not told or (self.is_script and told == 1) else told
+    @property
+    def training_records(self) -> int | None:
+        """This site's number of training records, None if it is not known."""
+        count: int | None = self.record.get("records")
+        if self.is_script and count == 1:  # the placeholder of a script that does not report it
+            return None
+        return count or None
 
     @property
     def task(self) -> Task:
         """What the model predicts. Raises ControlError if only the daemon knows this task."""
         try:
-            return task_named(self.job["job"].get("data", {}).get("target", DEFAULT))
+            return task_named(self.settings.get("data", {}).get("target", DEFAULT))
         except ValueError as error:
             raise ControlError(REFUSED, str(error)) from None
 
     @property
     def last_round(self) -> int:
-        """How many rounds were done. A site that took the last model from another one has no
-        metrics of the last rounds."""
-        known = [self.status, self.evaluation, *self.rounds]
-        return max(int(one.get("round") or 0) for one in known)
+        """The number of rounds that were done."""
+        # A site that copied the last model from another site has no metrics of the last rounds.
+        sources = [self.status, self.evaluation, *self.rounds]
+        return max(int(source.get("round") or 0) for source in sources)
 
 
 def gather(target: Target, run: str = "") -> Facts:
-    """Everything about the current run, or another one. Raises ControlError."""
-    chosen = {"run": run} if run else {}
-    job = call(target, "job.show", chosen)
+    """Ask the daemon about a run, by default the current one. Raises ControlError."""
+    run_params = {"run": run} if run else {}
+    job = call(target, "job.show", run_params)
     if job["job"] is None:
         message = "there is no job yet, so there is nothing to report: gossipctl job submit FILE"
         raise ControlError(REFUSED, message)
     current = call(target, "train.status")
     is_current = (current["job"] or {}).get("run") == job["run"]
-    record = _known(target, "job.record", chosen)
-    sites = _known(target, "model.sites", {})
-    patient, evaluation, reason = target._replace(timeout_s=MAX_TIMEOUT_S), {}, ""
+    record = _call_if_supported(target, "job.record", run_params)
+    sites = _call_if_supported(target, "model.sites", {})
+    evaluation = {}
+    reason = ""
     try:
         if not job["job"].get("statistics", {}).get("only"):
-            evaluation = call(patient, "model.evaluate", chosen)
+            evaluation = call(
+                target._replace(timeout_s=MAX_TIMEOUT_S), "model.evaluate", run_params
+            )
     except ControlError as error:
         if error.exit_code != REFUSED:
             raise
         reason = str(error)
     toml = "\n".join(map(printable, toml_of(job).split("\n")))
-    found = Facts(
+    facts = Facts(
         run=job["run"],
         toml=toml,
         job=job,
         info=call(target, "node.status"),
-        rounds=_rounds(target, chosen),
+        rounds=_fetch_rounds(target, run_params),
         record=record,
         sites=sites if sites.get("run") == job["run"] else _stored_sites(record),
         evaluation=evaluation,
         not_evaluated=reason,
-        spent=_spent(job["job"].get("privacy", {}), record),
+        spent=_spent_epsilon(job["job"].get("privacy", {}), record),
         status=current if is_current else {},
-        answer=_known(target, "job.results", chosen) if _asks_for_answer(job["job"]) else {},
+        answer=_call_if_supported(target, "job.results", run_params)
+        if _asks_for_answer(job["job"])
+        else {},
     )
-    # Names, reasons and settings come from other machines.
+    # Names, reasons and settings come from other machines, so escape their control characters.
     names = [name for name in Facts.__slots__ if name != "toml"]
-    return replace(found, **{name: printable_answer(getattr(found, name)) for name in names})
+    return replace(facts, **{name: printable_answer(getattr(facts, name)) for name in names})
 
 
 def _asks_for_answer(job: dict[str, Any]) -> bool:
-    asked = [job.get("statistics", {}).get(key) for key in ("table_one", "regression", "curves")]
-    return any(one and one != "none" for one in (*asked, job.get("study", {}).get("evaluation")))
+    """Whether a job computes any statistics or an evaluation over all sites."""
+    statistics = job.get("statistics", {})
+    choices = [statistics.get(key) for key in ("table_one", "regression", "curves")]
+    choices.append(job.get("study", {}).get("evaluation"))
+    return any(choice and choice != "none" for choice in choices)
 
 
 def _stored_sites(record: dict[str, Any]) -> dict[str, Any]:
+    """Return what model.sites said about an earlier run, from that run's record."""
     return {"sites": record.get("sites", []), "total": record.get("total")}
 
 
-def _rounds(target: Target, chosen: dict[str, Any]) -> list[dict[str, Any]]:
+def _fetch_rounds(target: Target, run_params: dict[str, Any]) -> list[dict[str, Any]]:
+    """Fetch the metrics of up to POINTS evenly spread rounds, and of the newest one."""
     # The last round has two rows if the models were averaged at the end: the newest one says so.
-    newest: list[dict[str, Any]] = call(target, "metrics.get", {"limit": 1, **chosen})["history"]
-    spread = _known(target, "metrics.get", {"points": POINTS, **chosen})
+    newest: list[dict[str, Any]] = call(target, "metrics.get", {"limit": 1, **run_params})[
+        "history"
+    ]
+    spread = _call_if_supported(target, "metrics.get", {"points": POINTS, **run_params})
     # Daemons of the first release do not know `points`.
     spread = spread or call(target, "metrics.get", {"limit": POINTS})
     return [*spread["history"], *newest]
 
 
-def _known(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any]:
-    """The answer, {} from a daemon that does not have the method or a parameter."""
+def _call_if_supported(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any]:
+    """Call a method; return {} if the daemon is too old to know it or a parameter."""
     try:
         answer: dict[str, Any] = call(target, method, params)
     except ControlError as error:
@@ -179,11 +212,13 @@ def _known(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any
     return answer
 
 
-def _spent(privacy: dict[str, Any], record: dict[str, Any]) -> float | None:
-    """The ε that this peer's records have spent in the run and in those that it continues; None if
-    nothing was counted, or if the library that computes it is missing."""
+def _spent_epsilon(privacy: dict[str, Any], record: dict[str, Any]) -> float | None:
+    """Compute the ε spent on this site's records, in this run and in those that it continues.
+
+    It includes any ε that the owner has declared. Returns None if no private step was counted, or
+    if the library that computes ε is missing."""
     taken = [*record.get("taken_before", ()), *record.get("taken", ())]
-    steps = [(one["noise"], one["rate"], one["steps"]) for one in taken]
+    steps = [(phase["noise"], phase["rate"], phase["steps"]) for phase in taken]
     if not steps:
         return None
     try:

@@ -1,4 +1,8 @@
-"""What happened during a run, in words: who came, left or was left out, and what went wrong."""
+"""Builds the report's table of events: who came, left or was left out, and what went wrong.
+
+The daemon keeps the important events of a run in its record. Each has a "kind", its "data", and the
+time "at" which it first happened. Repeats are merged, with their "count" and the time "last_at".
+"""
 
 from __future__ import annotations
 
@@ -46,25 +50,32 @@ SENTENCES = {
 
 
 def happened(facts: Facts) -> list[Block]:
-    """The events that matter, oldest first."""
+    """Return the table of the run's events, oldest first; nothing if there are none."""
     events = sorted(facts.record.get("events", ()), key=lambda event: event["at"])
     if not events:
         return []
-    rows = [(moment(event["at"]), sentence(event), _count(event)) for event in events]
+    rows = [(moment(event["at"]), sentence(event), _repeats(event)) for event in events]
     return [Table(("time", "event", "times"), rows)]
 
 
 def sentence(event: dict[str, Any]) -> str:
-    """An event in words, with its round and its reason."""
+    """Describe an event in words, with its reason and its round."""
     data = event["data"]
-    known = {"name": "a member", "run": "?", "order": "?", "epsilon": "?", **data}
-    text = SENTENCES.get(event["kind"], "").format_map(known)
+    defaults = {"name": "a member", "run": "?", "order": "?", "epsilon": "?"}
+    parts = []
+    if event["kind"] in SENTENCES:
+        parts.append(SENTENCES[event["kind"]].format_map(defaults | data))
     reason = data.get("reason") or data.get("cause") or "; ".join(data.get("notes", ()))
-    text = ": ".join(part for part in (text, str(reason)) if part) or event["kind"]
-    return f"{text} (round {data['round']})" if data.get("round") else text
+    if reason:
+        parts.append(str(reason))
+    text: str = ": ".join(parts) or event["kind"]
+    if data.get("round"):
+        text += f" (round {data['round']})"
+    return text
 
 
-def _count(event: dict[str, Any]) -> str:
+def _repeats(event: dict[str, Any]) -> str:
+    """Say how often an event happened, and until when."""
     if event["count"] == 1:
         return "1"
     return f"{event['count']}, until {moment(event['last_at'])}"

@@ -1,11 +1,14 @@
-"""A report as Markdown. Names and reasons from other machines stay text: nothing in them becomes a
-link, a picture or HTML."""
+"""Renders a report (`document.Document`) as Markdown. Charts become tables of some of their points.
+
+Names and reasons come from other machines. So all text is escaped, and nothing in it can become a
+link, a picture or HTML.
+"""
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
-from itertools import groupby
 
 from cli.report.document import (
     INDENT,
@@ -23,16 +26,16 @@ from cli.report.document import (
 )
 from cli.tables import DASH, number
 
-POINTS = 12  # rounds in the table of a chart
+MAX_POINTS = 12  # rounds in the table of a chart
 _SPECIAL = re.compile(r"([\\`*_{}\[\]<>#|~$&!])")
 # What only means something at the beginning of a line: lists, underlined headings.
-_FIRST = re.compile(r"^([-+=]|\d+[.)](?=\s|$))")
+_LINE_MARKER = re.compile(r"^([-+=]|\d+[.)](?=\s|$))")
 # A bare address becomes a link without any markup.
 _ADDRESS = re.compile(r"(?i)(https?|ftp|mailto|xmpp)(:)|(www)(\.)|(@)")
 
 
 def write(document: Document) -> str:
-    """The whole text."""
+    """Render the whole document."""
     parts = [f"# {escaped(document.title)}", escaped(document.about)]
     for section in document.sections:
         parts += [f"## {escaped(section.title)}", *map(_block, section.blocks)]
@@ -40,25 +43,33 @@ def write(document: Document) -> str:
 
 
 def escaped(text: str) -> str:
-    """Text that Markdown shows as it is."""
-    marked = _SPECIAL.sub(r"\\\1", " ".join(text.split()))
-    plain = _FIRST.sub(lambda found: f"{found[0][:-1]}\\{found[0][-1]}", marked)
-    return _ADDRESS.sub(lambda found: _without_link(found[0]), plain)
+    """Escape a text so that Markdown shows it literally, on one line."""
+    text = " ".join(text.split())
+    text = _SPECIAL.sub(r"\\\1", text)
+    text = _LINE_MARKER.sub(_escape_last_character, text)
+    return _ADDRESS.sub(_break_link, text)
 
 
-def _without_link(text: str) -> str:
-    """An entity in place of the last character ends the address for programs, not for readers."""
-    return f"{text[:-1]}&#{ord(text[-1])};"
+def _escape_last_character(match: re.Match[str]) -> str:
+    marker = match[0]
+    return f"{marker[:-1]}\\{marker[-1]}"
+
+
+def _break_link(match: re.Match[str]) -> str:
+    """Write the last character as an HTML entity, which looks the same but starts no link."""
+    prefix = match[0]
+    return f"{prefix[:-1]}&#{ord(prefix[-1])};"
 
 
 def _block(block: Block) -> str:
+    """Render one block."""
     match block:
         case Paragraph(text, is_warning):
             return f"> **{escaped(text)}**" if is_warning else escaped(text)
         case Answer(text, figures):
-            items = [
-                f"{name}: {value}" + f" ({note})" * bool(note) for name, value, note in figures
-            ]
+            items = []
+            for name, value, note in figures:
+                items.append(f"{name}: {value} ({note})" if note else f"{name}: {value}")
             return f"**{escaped(text)}**\n\n{_block(Items(items))}".strip()
         case Items(texts):
             return "\n".join(f"- {escaped(text)}" for text in texts)
@@ -70,7 +81,8 @@ def _block(block: Block) -> str:
             head = [f"number at risk, by {block.time}", *(f"{time:g}" for time in block.times)]
             return _table(head, [[name, *counts] for name, counts in block.at_risk.items()])
         case Code(text):
-            longest = max((len(list(run)) for c, run in groupby(text) if c == "`"), default=0)
+            # The fence must be longer than any run of backticks in the text.
+            longest = max(map(len, re.findall("`+", text)), default=0)
             fence = "`" * max(3, longest + 1)
             return f"{fence}toml\n{text}\n{fence}"
         case Chart():
@@ -80,35 +92,38 @@ def _block(block: Block) -> str:
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str | None]]) -> str:
-    def line(cells: Sequence[str | None]) -> str:
-        indent = "&emsp;" * (cells[0] or "").startswith(INDENT)
-        return (
-            f"| {indent}{' | '.join(DASH if cell is None else escaped(cell) for cell in cells)} |"
-        )
+    separator = "|" + " --- |" * len(head)
+    return "\n".join([_table_row(head), separator, *map(_table_row, rows)])
 
-    return "\n".join([line(head), f"|{' --- |' * len(head)}", *map(line, rows)])
+
+def _table_row(cells: Sequence[str | None]) -> str:
+    texts = [DASH if cell is None else escaped(cell) for cell in cells]
+    if cells[0] and cells[0].startswith(INDENT):
+        texts[0] = "&emsp;" + texts[0]
+    return f"| {' | '.join(texts)} |"
 
 
 def _chart(chart: Chart) -> str:
-    """The lines as a table: some rounds, evenly spread, with the last one."""
-    values = {name: dict(points) for name, points in chart.lines.items()}
-    rounds = sorted({x for points in values.values() for x in points})
-    step = -(-len(rounds) // POINTS) or 1
-    chosen = rounds[::-1][::step][::-1]
-    rows = [
-        [f"{x:g}", *(_value(points.get(x), chart.unit) for points in values.values())]
-        for x in chosen
-    ]
-    return f"**{escaped(chart.title)}**\n\n{_table(['round', *values], rows)}"
+    """Render a chart as a table of evenly spread rounds, which include the last one."""
+    lines = [dict(points) for points in chart.lines.values()]  # each maps a round to its value
+    newest_first = sorted(set[float]().union(*lines), reverse=True)
+    stride = max(1, math.ceil(len(newest_first) / MAX_POINTS))
+    rows = []
+    for round_number in reversed(newest_first[::stride]):
+        cells = [_value(line.get(round_number), chart.unit) for line in lines]
+        rows.append([f"{round_number:g}", *cells])
+    return f"**{escaped(chart.title)}**\n\n{_table(['round', *chart.lines], rows)}"
 
 
 def _plot(plot: Plot) -> str:
-    """The lines as a table: of each some points, evenly spread, with both ends."""
+    """Render a plot as a table of evenly spread points of each line, which include both ends."""
     rows = []
     for name, points in plot.lines.items():
-        count = min(POINTS, len(points))
-        places = (round(n * (len(points) - 1) / max(1, count - 1)) for n in range(count))
-        rows += [[name, *(f"{value:.3f}" for value in points[place])] for place in places]
+        count = min(MAX_POINTS, len(points))
+        for row in range(count):
+            index = round(row * (len(points) - 1) / max(1, count - 1))
+            x, y = points[index]
+            rows.append([name, f"{x:.3f}", f"{y:.3f}"])
     return f"**{escaped(plot.title)}**\n\n{_table(['model', *plot.axes], rows)}"
 
 

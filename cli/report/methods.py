@@ -1,4 +1,12 @@
-"""How a run was trained, for a section on methods: in one paragraph, and in full."""
+"""Describes how a run was trained, for the report's section on methods.
+
+`summary` writes one paragraph that a paper can take over. Each of its helpers returns one or two
+sentences, or '' if its subject does not apply. The functions after these build the tables of the
+appendix: changed settings, columns and versions.
+
+Training goes in rounds: each site takes some optimizer steps on its own records, and then mixes
+(averages) its model with those of other sites.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +14,7 @@ import statistics
 from typing import Any
 
 from cli.control.privacy import not_counted
-from cli.report.contributions import origin, who_trained
+from cli.report.contributions import origin, site_count, who_trained
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import duration, moment, number
@@ -16,7 +24,7 @@ from learner.job.algorithms import traits_of
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
-MISSING = {
+IMPUTATIONS = {
     "number": "a missing number as the job's typical one",
     "date": "a missing date as the job's typical one",
     "yes/no": "a missing yes or no as between the two",
@@ -29,83 +37,125 @@ GROWTH = (
 SCALES = (
     "Typical values are the job's rough scales for the inputs. They do not describe the cohort."
 )
-MOST_COLUMNS = 100
+MAX_COLUMNS = 100
 
 
 def summary(facts: Facts) -> str:
-    """Who trained what and how, in sentences that a paper can take over."""
-    job = facts.job["job"]
-    model, training, gossip = job["model"], job["training"], job["gossip"]
-    is_script = model["name"] == "script"
-    trained = f"the model {model['name']} for {facts.task.title}"
-    if is_script:
-        trained = "a model with their own training scripts"
-    if said := facts.record.get("model") or facts.status.get("model"):
-        trained += f" ({said})"
-    passes = 0 if is_script or _private(facts) else training.get("passes", 0)
-    least = "at least " if passes else ""
-    work = f"{least}{training['local_steps']} optimizer step{'s' * (training['local_steps'] != 1)}"
-    if training.get("local_epochs"):
-        work = f"{training['local_epochs']} passes over its records"
-    if round_s := training.get("round_s"):
-        work = f"as many optimizer steps as it managed in {round_s:g} s"
-    if not is_script:
-        batches = f"batches of {least}{training['batch_size']} records"
-        if 0 < (facts.record.get("records") or 0) < training["batch_size"]:
-            batches += " (all of them, at a site with fewer)"
-        work += f" with {batches} and {_optimizer(job)}"
-    mixing = ""
+    """Say who trained what and how, in one paragraph."""
+    job = facts.settings
+    model = job["model"]
     who = who_trained(facts.contributions)
-    if who != "One site":
-        waiting = "" if training["mode"] == "sync" else " without waiting for others"
-        mixing = (
-            f", and then mixed its model with those of its neighbours{waiting}: by the algorithm"
-            f" {job['algorithm']['name']}, in a graph of the kind {gossip['topology']}"
-        )
-    if sums := facts.job.get("sums"):
-        mixing = (
-            ", and then all took the mean of their updates by secure aggregation (pairwise masks,"
-            f" in groups of at least {sums['smallest']} sites), with the algorithm"
-            f" {job['algorithm']['name']}"
-        )
-    personal = ", ".join(model.get("personal", ()))
-    digest = facts.contributions.get("model_sha256")
     sentences = [
-        f"{who} trained {trained}{_versions(facts)}. The records stayed at the sites.",
+        f"{who} trained {_model_phrase(facts)}{_software_clause(facts)}.",
+        "The records stayed at the sites.",
         origin(facts.contributions),
-        _base(model),
-        "" if is_script else _gaps(job["data"].get("columns", {})),
-        _own_data(facts),
-        _rounds(facts),
-        f"In each, a site did {work}{mixing}.",
-        "All sites scaled their changes to the same number of steps (FedNova)." if round_s else "",
-        GROWTH.format(passes) if passes else "",
-        "" if is_script else _penalty(job),
-        f"These layers stayed at each site: {personal}." if personal else "",
-        "Each site had an intercept of its own." if model.get("site_intercepts") else "",
-        _merge(facts),
-        _private(facts),
+        _pretrained_model(model),
+    ]
+    if not facts.is_script:
+        sentences.append(_missing_values(job["data"].get("columns", {})))
+    sentences.append(_own_data(facts))
+
+    sentences.append(_rounds(facts))
+    sentences.append(f"In each, a site did {_local_work(facts)}{_mixing(facts)}.")
+    if job["training"].get("round_s"):
+        sentences.append("All sites scaled their changes to the same number of steps (FedNova).")
+    if _target_passes(facts):
+        sentences.append(GROWTH.format(_target_passes(facts)))
+    if not facts.is_script:
+        sentences.append(_penalty(job))
+    if model.get("personal"):
+        sentences.append(f"These layers stayed at each site: {', '.join(model['personal'])}.")
+    if model.get("site_intercepts"):
+        sentences.append("Each site had an intercept of its own.")
+
+    sentences += [
+        _final_merge(facts),
+        _privacy_guarantee(facts),
         f"The job's seed is {job['seed']}.",
         _times(facts),
-        f"The final tensors have the SHA-256 {digest}." if digest else "",
     ]
-    return " ".join(filter(None, sentences))
+    digest = facts.contributions.get("model_sha256")
+    if digest:
+        sentences.append(f"The final tensors have the SHA-256 {digest}.")
+    return " ".join(sentence for sentence in sentences if sentence)
 
 
-def _gaps(columns: dict[str, Any]) -> str:
-    """How the model reads missing and unlisted values; see `gossipd.inputs.columns`."""
-    inputs = [one for one in columns.values() if _use(one) == "input"]
-    kinds, said = {one.get("kind", "number") for one in inputs}, []
-    if ways := [way for kind, way in MISSING.items() if kind in kinds]:
-        said.append(f"The model read {'; '.join(ways)}.")
-    if flags := sum(bool(one.get("flag")) for one in inputs):
-        said.append(f"It had a missing indicator for {flags} of {len(inputs)} input columns.")
-    if any(one.get("kind") == "category" and not one.get("buckets") for one in inputs):
-        said.append("A category that the job does not list had no input of its own.")
-    return " ".join(said)
+def _model_phrase(facts: Facts) -> str:
+    """Name the model and its size, as the object of "… trained"."""
+    if facts.is_script:
+        phrase = "a model with their own training scripts"
+    else:
+        phrase = f"the model {facts.settings['model']['name']} for {facts.task.title}"
+    size = facts.record.get("model") or facts.status.get("model")
+    return f"{phrase} ({size})" if size else phrase
 
 
-def _base(model: dict[str, Any]) -> str:
+def _target_passes(facts: Facts) -> int:
+    """Return the passes over the data for which steps and batches grow; 0 if these are fixed."""
+    if facts.is_script or facts.is_private:
+        return 0
+    passes: int = facts.settings["training"].get("passes", 0)
+    return passes
+
+
+def _local_work(facts: Facts) -> str:
+    """Describe a site's training in one round, as the object of "a site did"."""
+    training = facts.settings["training"]
+    at_least = "at least " if _target_passes(facts) else ""
+    if training.get("round_s"):
+        work = f"as many optimizer steps as it managed in {training['round_s']:g} s"
+    elif training.get("local_epochs"):
+        work = f"{training['local_epochs']} passes over its records"
+    elif training["local_steps"] == 1:
+        work = f"{at_least}1 optimizer step"
+    else:
+        work = f"{at_least}{training['local_steps']} optimizer steps"
+    if facts.is_script:
+        return work
+    batches = f"batches of {at_least}{training['batch_size']} records"
+    if facts.training_records and facts.training_records < training["batch_size"]:
+        batches += " (all of them, at a site with fewer)"
+    return f"{work} with {batches} and {_optimizer(facts.settings)}"
+
+
+def _mixing(facts: Facts) -> str:
+    """Return the clause on how the sites combined their models in a round; '' for a single site."""
+    job = facts.settings
+    algorithm = job["algorithm"]["name"]
+    secure_sums = facts.job.get("sums")
+    if secure_sums:
+        return (
+            ", and then all took the mean of their updates by secure aggregation (pairwise masks,"
+            f" in groups of at least {secure_sums['smallest']} sites), with the algorithm"
+            f" {algorithm}"
+        )
+    if site_count(facts.contributions) == 1:
+        return ""
+    waiting = "" if job["training"]["mode"] == "sync" else " without waiting for others"
+    return (
+        f", and then mixed its model with those of its neighbours{waiting}: by the algorithm"
+        f" {algorithm}, in a graph of the kind {job['gossip']['topology']}"
+    )
+
+
+def _missing_values(columns: dict[str, Any]) -> str:
+    """Say how the model reads missing and unlisted values; see `gossipd.inputs.columns`."""
+    inputs = [column for column in columns.values() if _role(column) == "input"]
+    kinds = {column.get("kind", "number") for column in inputs}
+    sentences = []
+    imputations = [phrase for kind, phrase in IMPUTATIONS.items() if kind in kinds]
+    if imputations:
+        sentences.append(f"The model read {'; '.join(imputations)}.")
+    flags = sum(bool(column.get("flag")) for column in inputs)
+    if flags:
+        sentences.append(f"It had a missing indicator for {flags} of {len(inputs)} input columns.")
+    if any(column.get("kind") == "category" and not column.get("buckets") for column in inputs):
+        sentences.append("A category that the job does not list had no input of its own.")
+    return " ".join(sentences)
+
+
+def _pretrained_model(model: dict[str, Any]) -> str:
+    """Describe the pretrained model (the "base") on which the model builds."""
     if not model.get("pinned"):
         return ""
     base = Base.read(model["pinned"])
@@ -121,7 +171,9 @@ def _base(model: dict[str, Any]) -> str:
 
 
 def _rounds(facts: Facts) -> str:
-    wanted, done = facts.job["job"]["training"]["rounds"], facts.last_round
+    """Say how many rounds were trained."""
+    wanted = facts.settings["training"]["rounds"]
+    done = facts.last_round
     if facts.contributions.get("own", {}).get("has_model") is False:
         return f"The job has {wanted} rounds. This site has no model of this run."
     planned = "" if done == wanted else f" of the {wanted} planned"
@@ -130,75 +182,89 @@ def _rounds(facts: Facts) -> str:
     return f"Training had {done} rounds{planned}{after}."
 
 
-def _versions(facts: Facts) -> str:
-    if not (known := facts.record.get("versions")):
+def _software_clause(facts: Facts) -> str:
+    """Return the clause that names the last used versions of gossipd and PyTorch."""
+    installations = facts.record.get("versions")
+    if not installations:
         return ""
-    libraries = [f"gossipd {known[-1]['gossipd']}"]
-    if torch := known[-1].get("torch"):
+    libraries = [f"gossipd {installations[-1]['gossipd']}"]
+    torch = installations[-1].get("torch")
+    if torch:
         libraries.append(f"PyTorch {torch}")
     return f", with {' and '.join(libraries)}"
 
 
 def _own_data(facts: Facts) -> str:
-    """Where the records of this site come from."""
-    job = facts.job["job"]
-    records, part = facts.records(facts.record.get("records")), facts.record.get("part")
-    if records is None or (job["data"]["source"] == "none" and job["model"]["name"] != "script"):
+    """Say how many records this site trained on, and which part of a shared data set they are."""
+    source = facts.settings["data"]["source"]
+    records = facts.training_records
+    if records is None or (source == "none" and not facts.is_script):
         return ""
     if facts.contributions.get("is_complete") and not facts.contributions["own"]["rounds"]:
-        return ""
-    split = job["partition"]
-    if part is None or job["model"]["name"] == "script":
+        return ""  # this site did not train
+    part = facts.record.get("part")
+    if part is None or facts.is_script:
         return f"This site had {records} training records."
-    overlap = " The parts overlapped, and a record counts as often as it was drawn."
-    return (
-        f"The data set {job['data']['source']} was split into {split['parts']} parts"
-        f" ({split['kind']}); this site had part {part}, with {records} training records."
-        + (overlap if split.get("overlap") else "")
+    partition = facts.settings["partition"]
+    text = (
+        f"The data set {source} was split into {partition['parts']} parts ({partition['kind']});"
+        f" this site had part {part}, with {records} training records."
     )
+    if partition.get("overlap"):
+        text += " The parts overlapped, and a record counts as often as it was drawn."
+    return text
 
 
 def _optimizer(job: dict[str, Any]) -> str:
-    """The algorithm's own update takes only the learning rate from the optimizer."""
-    optimizer, algorithm = job["optimizer"], job["algorithm"]
+    """Name the optimizer and its learning rate; only the rate if the algorithm takes its own
+    steps."""
+    optimizer = job["optimizer"]
+    algorithm = job["algorithm"]
     rate = f"a learning rate of {optimizer['lr']:g} ({optimizer['schedule']})"
-    is_own = traits_of(algorithm["name"], algorithm.get("traits", {})).own_steps
-    return rate if is_own else f"{optimizer['name']} with {rate}"
+    has_own_update_rule = traits_of(algorithm["name"], algorithm.get("traits", {})).own_steps
+    return rate if has_own_update_rule else f"{optimizer['name']} with {rate}"
 
 
 def _penalty(job: dict[str, Any]) -> str:
-    if not (penalty := job["optimizer"].get("penalty")):
+    """Describe the L2 penalty."""
+    penalty = job["optimizer"].get("penalty")
+    if not penalty:
         return ""
     is_private = job.get("privacy", {}).get("mechanism", "none") != "none"
     scaled = "" if is_private else ", times the ratio of a batch's loss to the constant answer's"
     return f"The L2 penalty was {penalty:g} divided by the training records of all sites{scaled}."
 
 
-def _private(facts: Facts) -> str:
-    privacy, record = facts.job["job"].get("privacy", {}), facts.record
+def _privacy_guarantee(facts: Facts) -> str:
+    """State the guarantee of differential privacy, or why it does not hold in full."""
+    privacy = facts.settings.get("privacy", {})
+    record = facts.record
     if privacy.get("mechanism", "none") == "none":
         return ""
     limit = f"a limit of ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}"
     if record.get("failed_epsilon"):
         return f"The job asked for differential privacy with {limit}, but this limit did not hold."
-    if causes := not_counted(record):
+    causes = not_counted(record)
+    if causes:
         return f"The job asked for differential privacy with {limit}; here it excludes {causes}."
-    if facts.job["job"].get("data", {}).get("augment") and facts.contributions.get("gaps"):
+    if facts.settings.get("data", {}).get("augment") and facts.contributions.get("gaps"):
         older = "With augmentation, it does not hold at sites with gossipd before 0.3.0."
         return f"The job asked for differential privacy with {limit}. {older}"
     text = f"Training was differentially private for single records, with {limit}"
     if not facts.continues:
         return f"{text}."
-    if (epsilon := facts.contributions.get("epsilon")) is not None:
-        whole = f"ε ≤ {epsilon:g} at every site"
+    epsilon = facts.contributions.get("epsilon")
+    if epsilon is not None:
+        overall = f"ε ≤ {epsilon:g} at every site"
     elif facts.spent is not None:
-        whole = f"ε = {facts.spent:.2f} at this site; that of the others was not recorded"
+        overall = f"ε = {facts.spent:.2f} at this site; that of the others was not recorded"
     else:
-        whole = "a higher ε, which was not recorded"
-    return f"{text} for this run. With the runs that it continues, the model has {whole}."
+        overall = "a higher ε, which was not recorded"
+    return f"{text} for this run. With the runs that it continues, the model has {overall}."
 
 
-def _merge(facts: Facts) -> str:
+def _final_merge(facts: Facts) -> str:
+    """Say whether the sites averaged their models after the last round."""
     if all(row.get("merged") is None for row in facts.rounds):
         return ""
     has_all = all(site["model_sha256"] for site in facts.contributions.get("sites", ()))
@@ -207,18 +273,18 @@ def _merge(facts: Facts) -> str:
 
 
 def _times(facts: Facts) -> str:
-    """Without a record, only what this site's metrics say."""
-    found = facts.contributions
-    if found.get("is_complete"):
-        if not found["sites"]:
+    """Say when training ran: by the sites' signed statements, or else by this site's metrics."""
+    contributions = facts.contributions
+    if contributions.get("is_complete"):
+        if not contributions["sites"]:
             return ""
-        return (
-            f"The rounds took {duration(found['seconds'])}, between {moment(found['began_at'])} and"
-            f" {moment(found['ended_at'])}."
-        )
+        began = moment(contributions["began_at"])
+        ended = moment(contributions["ended_at"])
+        return f"The rounds took {duration(contributions['seconds'])}, between {began} and {ended}."
     if not facts.rounds:
         return ""
-    began, ended = moment(facts.rounds[0]["at"]), moment(facts.rounds[-1]["at"])
+    began = moment(facts.rounds[0]["at"])
+    ended = moment(facts.rounds[-1]["at"])
     took = statistics.median(row["round_s"] for row in facts.rounds)
     return (
         f"This site's rounds are from {began} to {ended}; the median of a round is"
@@ -227,13 +293,14 @@ def _times(facts: Facts) -> str:
 
 
 def changed_settings(facts: Facts) -> list[Block]:
-    """The job's settings that are not the defaults, with these."""
-    defaults, own = flat(as_table(Job())), flat(facts.job["job"])
-    rows = [
-        (key, toml_value(value), toml_value(defaults[key]) if key in defaults else None)
-        for key, value in own.items()
-        if not key.startswith("data.columns.") and value != _as_json(defaults.get(key))
-    ]
+    """Build the table of the settings that differ from their defaults."""
+    defaults = flat(as_table(Job()))
+    rows = []
+    for key, value in flat(facts.settings).items():
+        if key.startswith("data.columns.") or value == _as_json(defaults.get(key)):
+            continue
+        default = toml_value(defaults[key]) if key in defaults else None
+        rows.append((key, toml_value(value), default))
     return [Table(("setting", "value", "default"), rows)] if rows else []
 
 
@@ -241,33 +308,36 @@ def _as_json(value: Any) -> Any:
     return list(value) if isinstance(value, tuple) else value
 
 
-def _use(column: dict[str, Any]) -> str | None:
+def _role(column: dict[str, Any]) -> str | None:
+    """Return a column's role in the model: "predicted", "input", or None if it has none."""
     if column.get("predict"):
         return "predicted"
     return None if column.get("kind") in ("left out", "group") else "input"
 
 
 def columns(facts: Facts) -> list[Block]:
-    """What the columns of a table mean, and the classes."""
-    data = facts.job["job"]["data"]
+    """Build the table of the data's columns, and list the classes."""
+    data = facts.settings["data"]
+    all_columns = data.get("columns") or {}
+    rows = []
+    for name, column in list(all_columns.items())[:MAX_COLUMNS]:
+        unit = column.get("unit") or None
+        rows.append((name, column.get("kind"), unit, _typical_values(column), _role(column)))
     blocks: list[Block] = []
-    if known := data.get("columns"):
-        rows = [
-            (name, column.get("kind"), column.get("unit") or None, _values(column),
-             _use(column))
-            for name, column in list(known.items())[:MOST_COLUMNS]
-        ]  # fmt: skip
+    if rows:
         blocks.append(Table(("column", "kind", "unit", "typical values", "use"), rows, SCALES))
-        if len(known) > MOST_COLUMNS:
-            blocks.append(Paragraph(f"And {len(known) - MOST_COLUMNS} more columns."))
+    if len(all_columns) > MAX_COLUMNS:
+        blocks.append(Paragraph(f"And {len(all_columns) - MAX_COLUMNS} more columns."))
     if data.get("classes"):
         blocks.append(Paragraph(f"Classes: {', '.join(data['classes'])}."))
     return blocks
 
 
-def _values(column: dict[str, Any]) -> str | None:
+def _typical_values(column: dict[str, Any]) -> str | None:
+    """Describe a column's categories, or the rough scale of its numbers."""
     if column.get("values"):
-        return ", ".join(with_label(str(one), column.get("labels", {})) for one in column["values"])
+        labels = column.get("labels", {})
+        return ", ".join(with_label(str(value), labels) for value in column["values"])
     if column.get("log_around"):
         return f"skewed, usually about {number(column['log_around'])}; its logarithm is used"
     if "typical" in column and column.get("spread") != 0:
@@ -276,12 +346,13 @@ def _values(column: dict[str, Any]) -> str | None:
 
 
 def versions(facts: Facts) -> list[Block]:
-    """What computed the results."""
+    """Build the table of the software and the device that computed the results."""
     record = facts.record
-    rows = [
-        (name, version) for used in record.get("versions", ()) for name, version in used.items()
-    ]
-    if device := record.get("device"):
+    rows: list[tuple[str, str]] = []
+    for installation in record.get("versions", ()):  # several after an upgrade during the run
+        rows.extend(installation.items())
+    device = record.get("device")
+    if device:
         rows.append(("device", device))
     if not rows:
         return []

@@ -1,10 +1,16 @@
-"""A report's first screen: the question, the answer, and what no reader may miss. Also the limits
-of that answer."""
+"""Builds two sections of the report: "Question and answer", which comes first, and "Limits".
+
+The first has the study's question, its answer in a few sentences and figures, and the warnings that
+no reader may miss. The answer comes from the results over all sites (`Facts.answer`) or, for a
+model without those, from this site's held-out records. `learner.metadata.in_short` words it, so
+that it reads the same in the terminal and on the page.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import Any
 
 from cli.report.contributions import warnings
 from cli.report.document import Answer, Block, Items, Paragraph
@@ -33,7 +39,8 @@ OWN_NOTES = (
     "This site's data have notes, under “Data” in the report's file. They withhold no small"
     " counts, so read them before you pass the file on."
 )
-CODES = re.compile(r"(.*?): (.*) may stand for a missing value")  # in a note on the data
+NOTE_ON_CODES = re.compile(r"(.*?): (.*) may stand for a missing value")
+ROW_COUNT = re.compile(r" \(\d+ rows?\)")
 SCALES = {
     "auroc": "An AUROC of 0.5 is guessing, and 1 ranks all records rightly.",
     "c_index": "A C-index of 0.5 is guessing, and 1 ranks all times rightly.",
@@ -42,87 +49,140 @@ SCALES = {
 
 
 def opening(facts: Facts) -> list[Block]:
-    """The section "Question and answer"."""
-    job, answer = facts.job["job"], facts.answer
-    asked = job.get("study", {}).get("purpose", ""), question(job)
-    is_own = facts.trains and not answer.get("evaluation")
-    found = _own_answer(facts) if is_own else of_study(answer)
-    blocks: list[Block] = [Paragraph(text) for text in asked if text]
-    if found.sentences:
-        figures = [(one.title, one.value, one.note) for one in found.figures]
-        blocks.append(Answer(" ".join(found.sentences), figures))
+    """Build the section "Question and answer"."""
+    blocks: list[Block] = []
+    purpose = facts.settings.get("study", {}).get("purpose")
+    if purpose:
+        blocks.append(Paragraph(purpose))
+    blocks.append(Paragraph(question(facts.settings)))
+
+    summary = _local_summary(facts) if facts.is_evaluated_locally else of_study(facts.answer)
+    if summary.sentences:
+        figures = [(figure.title, figure.value, figure.note) for figure in summary.figures]
+        blocks.append(Answer(" ".join(summary.sentences), figures))
     elif facts.trains:
         blocks.append(Paragraph(NO_FIGURE))
-    main = (answer.get("evaluation") or facts.comparison).get("main", "")
-    more = [SCALES.get(main, "") * bool(found.figures), facts.verdict * is_own]
-    more.append(on_within(answer.get("evaluation") or {}))
-    if facts.trains and answer.get("regression"):
-        more.append(associations(answer))
-    if any(more):
-        blocks.append(Paragraph(" ".join(filter(None, more))))
-    blocks += warnings(facts.contributions) if facts.trains else []
-    return [*blocks, *(Paragraph(text, is_warning=True) for text in _warnings(facts))]
+    explanation = _explanation(facts, summary)
+    if explanation:
+        blocks.append(Paragraph(explanation))
+
+    if facts.trains:
+        blocks += warnings(facts.contributions)
+    blocks += [Paragraph(text, is_warning=True) for text in _warnings(facts)]
+    return blocks
 
 
-def _own_answer(facts: Facts) -> InShort:
-    """From the same figures as the tables below it."""
-    found, stands = facts.comparison, facts.status.get("standing", "")
-    if model := found.get("models", {}).get("last"):
-        figures, constant = (
-            {name: one["value"] for name, one in known["figures"].items()}
-            for known in (model, found["models"]["constant"])
-        )
-        last = found | model["counts"] | {"figures": figures, "constant": constant}
-        return of_one_site(last, stands, model["figures"].get(found["main"]))
-    if facts.status.get("last") or facts.job["job"]["training"].get("patience"):
-        return of_one_site(facts.status.get("last") or {}, stands)
-    seen, scores = facts.evaluation, facts.evaluation.get("scores") or {}
-    figures = {"accuracy": seen.get("accuracy"), **(seen.get("figures") or {})}
-    last = {"main": "accuracy", **scores, "figures": figures, "records": seen.get("samples")}
-    return of_one_site(last, stands)
+def _explanation(facts: Facts, summary: InShort) -> str:
+    """Explain the figures of the answer, and add the findings that it has no room for."""
+    evaluation = facts.answer.get("evaluation") or {}
+    sentences = []
+    if summary.figures:
+        main_metric = (evaluation or facts.comparison).get("main", "")
+        sentences.append(SCALES.get(main_metric, ""))
+    if facts.is_evaluated_locally:
+        sentences.append(facts.verdict)
+    sentences.append(on_within(evaluation))  # what "within sites" means
+    if facts.trains and facts.answer.get("regression"):
+        sentences.append(associations(facts.answer))
+    return " ".join(sentence for sentence in sentences if sentence)
+
+
+def _local_summary(facts: Facts) -> InShort:
+    """Summarise the final model on this site's records, from the best source that there is.
+
+    Each source is brought into the form of `last` in train.status, which `of_one_site` reads."""
+    standing = facts.status.get("standing", "")  # whether the model beats a constant prediction
+
+    # The comparison has intervals, and is also the source of the report's tables.
+    comparison = facts.comparison
+    model = comparison.get("models", {}).get("last")
+    if model:
+        last = comparison | model["counts"]
+        last["figures"] = _metric_values(model)
+        last["constant"] = _metric_values(comparison["models"]["constant"])
+        return of_one_site(last, standing, interval=model["figures"].get(comparison["main"]))
+
+    # With early stopping, the evaluation below would include the records that chose the model.
+    if facts.status.get("last") or facts.settings["training"].get("patience"):
+        return of_one_site(facts.status.get("last") or {}, standing)
+
+    evaluation = facts.evaluation
+    last = {"main": "accuracy", **(evaluation.get("scores") or {})}
+    last["figures"] = {"accuracy": evaluation.get("accuracy"), **(evaluation.get("figures") or {})}
+    last["records"] = evaluation.get("samples")
+    return of_one_site(last, standing)
+
+
+def _metric_values(model: dict[str, Any]) -> dict[str, float]:
+    """Return a compared model's metrics without their intervals."""
+    return {metric: figure["value"] for metric, figure in model["figures"].items()}
+
+
+def _suspected_codes(data_notes: list[str]) -> list[str]:
+    """List the numbers that may be codes for missing values, such as '999 in age'.
+
+    A run's stored record has them only within its notes. Their counts are dropped, because they may
+    be small."""
+    suspects = []
+    for note in data_notes:
+        match = NOTE_ON_CODES.match(note)
+        if match:
+            column, numbers = match.groups()
+            suspects.append(f"{ROW_COUNT.sub('', numbers)} in {column}")
+    return suspects
 
 
 def _warnings(facts: Facts) -> Iterator[str]:
+    """Yield the warnings about the results, the data and the course of training."""
     if facts.answer and facts.answer["records"] is None:
         yield no_results(facts.answer)
-    yield from cautions(facts.answer)
-    notes = facts.record.get("notes") or facts.status.get("data_notes") or ()
-    if codes := [f"{found[2]} in {found[1]}" for found in map(CODES.match, notes) if found]:
-        listed = re.sub(r" \(\d+ rows?\)", "", "; ".join(codes))  # counts may be small
+    for caution in cautions(facts.answer):
+        yield str(caution)
+    listed = "; ".join(_suspected_codes(facts.data_notes))
+    if listed:
         yield (
             f"At this site, these numbers were used as real values: {listed}. If they stand for"
             " missing values, the results are wrong."
         )
     if not facts.trains:
         return
-    wanted, state = facts.job["job"]["training"]["rounds"], facts.status.get("state")
+    wanted = facts.settings["training"]["rounds"]
+    state = facts.status.get("state")
     if facts.last_round < wanted and state != "finished":
         yield f"This site's model has {facts.last_round} of the {wanted} planned rounds."
     if state == "finished alone":
         yield "This site has finished without the others, so their models may differ from its own."
     if facts.is_private:
         yield NOT_COVERED
-    if failed := facts.record.get("failed_epsilon"):
+    failed = facts.record.get("failed_epsilon")
+    if failed:
         yield f"{failed}."
     if not facts.record.get("versions"):
         yield WITHOUT_RECORD
-    if changed := facts.status.get("data_changed") or facts.record.get("data_changed"):
+    changed = facts.status.get("data_changed") or facts.record.get("data_changed")
+    if changed:
         yield f"At this site: {changed}"
 
 
 def limits(facts: Facts) -> list[Block]:
-    """Those that follow from the design of this run. The authors know others."""
-    found = [*(_of_model(facts) if facts.trains else ()), *_of_statistics(facts)]
-    if without := facts.job["job"].get("study", {}).get("without"):
-        found.insert(0, f"The study began without {', '.join(without)}.")
-    found += [f"At this site: {text}" for text in facts.status.get("warnings", ())]
-    if facts.record.get("notes") or facts.status.get("data_notes"):
-        found.append(OWN_NOTES)
-    return [Items(found)] if found else []
+    """Build the section "Limits", with the limitations that follow from the run's design."""
+    texts = []
+    absent_sites = facts.settings.get("study", {}).get("without")
+    if absent_sites:
+        texts.append(f"The study began without {', '.join(absent_sites)}.")
+    if facts.trains:
+        texts.extend(_model_limits(facts))
+    texts.extend(_statistics_limits(facts))
+    for warning in facts.status.get("warnings", ()):
+        texts.append(f"At this site: {warning}")
+    if facts.data_notes:
+        texts.append(OWN_NOTES)
+    return [Items(texts)] if texts else []
 
 
-def _of_model(facts: Facts) -> Iterator[str]:
-    if not (evaluation := facts.answer.get("evaluation")):
+def _model_limits(facts: Facts) -> Iterator[str]:
+    evaluation = facts.answer.get("evaluation")
+    if not evaluation:
         yield "The answer rests on this site's held-out records. Other sites get other figures."
     elif evaluation["method"] == "cross-validation":
         yield "Cross-validation judges models that were trained like the final one, not that one."
@@ -133,8 +193,9 @@ def _of_model(facts: Facts) -> Iterator[str]:
         yield "Training was not differentially private: the model can tell about single records."
 
 
-def _of_statistics(facts: Facts) -> Iterator[str]:
-    fit, has_curves = facts.answer.get("regression_fit"), bool(facts.answer.get("curves"))
+def _statistics_limits(facts: Facts) -> Iterator[str]:
+    fit = facts.answer.get("regression_fit")
+    has_curves = bool(facts.answer.get("curves"))
     if fit and not fit["failure"]:
         yield (
             "The regression shows associations, not causes. It has no interactions, and takes each"

@@ -1,5 +1,9 @@
-"""A report as one page that needs nothing else: it works from a file, without a script, in light
-and dark, and on paper."""
+"""Renders a report (`document.Document`) as one self-contained HTML page.
+
+The page works from a file, without scripts, in light and dark, and on paper. Charts are inline SVG,
+and each table has a link that holds it as CSV. All texts are escaped, because names come from other
+machines.
+"""
 
 from __future__ import annotations
 
@@ -120,15 +124,16 @@ svg polygon { opacity: .12; }
   a[download], details:not([open]) { display: none; }
 }
 """
-# A line breaks neither in a number nor in an interval.
-UNBROKEN = re.compile(r"(\([-\d.,e+ %]+ to [-\d.,e+ %]+\)$|^(?:< )?[-+\d.,]+(?: %)?)")
-MOST_COLUMNS = 6  # that fit on paper without breaks in their intervals
+LEADING_NUMBER = r"^(?:< )?[-+\d.,]+(?: %)?"  # "81.5 %" or "< 0.001"
+TRAILING_INTERVAL = r"\([-\d.,e+ %]+ to [-\d.,e+ %]+\)$"  # "(0.79 to 0.93)"
+UNBROKEN = re.compile(f"({TRAILING_INTERVAL}|{LEADING_NUMBER})")
+MAX_COLUMNS = 6  # that fit on paper without breaks in their intervals
 # Nothing can be loaded or run, whatever a name contains.
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 
 
 def write(document: Document) -> str:
-    """The page's HTML."""
+    """Render the whole document."""
     sections = "\n".join(map(_section, document.sections))
     return f"""<!doctype html>
 <html lang="en">
@@ -156,7 +161,8 @@ def _section(section: Section) -> str:
 
 
 def _blocks(blocks: Sequence[Block], heading: str) -> str:
-    """Charts that follow each other stand side by side."""
+    """Render blocks, with consecutive charts side by side. `heading` names the tables' CSV
+    files."""
     parts = []
     for are_charts, group in groupby(blocks, lambda block: isinstance(block, Chart | Plot)):
         inner = "\n".join(_block(block, heading) for block in group)
@@ -165,20 +171,22 @@ def _blocks(blocks: Sequence[Block], heading: str) -> str:
 
 
 def _block(block: Block, heading: str) -> str:
+    """Render one block."""
     match block:
         case Paragraph(text, is_warning):
             kind = ' class="warning"' if is_warning else ""
             return f"<p{kind}>{escape(text)}</p>"
         case Answer(text, figures):
-            form = '<div><dt>{}</dt><dd><b>{}</b></dd><dd class="note">{}</dd></div>'
-            inner = "".join(form.format(*map(escape, figure)) for figure in figures)
+            template = '<div><dt>{}</dt><dd><b>{}</b></dd><dd class="note">{}</dd></div>'
+            inner = "".join(template.format(*map(escape, figure)) for figure in figures)
             return f'<div class="answer"><p>{escape(text)}</p><dl>{inner}</dl></div>'
         case Items(texts):
-            return f"<ul>{''.join(f'<li>{escape(text)}</li>' for text in texts)}</ul>"
+            items = "".join(f"<li>{escape(text)}</li>" for text in texts)
+            return f"<ul>{items}</ul>"
         case Details(title, blocks):
             return f"<details><summary>{escape(title)}</summary>{_blocks(blocks, title)}</details>"
         case Table():
-            link = _download(block, heading)
+            link = _csv_link(block, heading)
             return f'{_scrolling(_table(block))}<p class="note">{escape(block.note)} {link}</p>'
         case Code(text):
             return f"<pre>{escape(text)}</pre>"
@@ -187,44 +195,58 @@ def _block(block: Block, heading: str) -> str:
 
 
 def _scrolling(inner: str) -> str:
+    """Wrap wide content so that it scrolls sideways, also by keyboard."""
     return f'<div class="scrolls" tabindex="0">{inner}</div>'
 
 
 def _table(table: Table) -> str:
+    """Render a table, with its forest plot as a last column."""
     head = "".join(f"<th>{escape(cell)}</th>" for cell in table.head)
-    rows = ["".join(map(_cell, row)) for row in table.rows]
+    forest_rows: list[str] = []
     if table.forest:
-        axis, spans = forest_cells(table.forest)
+        axis, forest_rows = forest_cells(table.forest)
         head += f'<th class="forest">forest plot{axis}</th>'
-        rows = [f'{row}<td class="forest">{one}</td>' for row, one in zip(rows, spans, strict=True)]
-    kinds = [' class="below"' * (row[0] or "").startswith(INDENT) for row in table.rows]
-    body = "".join(f"<tr{kind}>{row}</tr>" for kind, row in zip(kinds, rows, strict=True))
-    wide = ' class="wide"' * (len(table.head) > MOST_COLUMNS)
-    return f"<table{wide}><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
+    body = ""
+    for index, row in enumerate(table.rows):
+        cells = "".join(map(_cell, row))
+        if table.forest:
+            cells += f'<td class="forest">{forest_rows[index]}</td>'
+        is_indented = (row[0] or "").startswith(INDENT)
+        row_class = ' class="below"' if is_indented else ""
+        body += f"<tr{row_class}>{cells}</tr>"
+    table_class = ' class="wide"' if len(table.head) > MAX_COLUMNS else ""
+    return f"<table{table_class}><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
 
 
 def _cell(text: str | None) -> str:
-    parts = [*map(escape, UNBROKEN.split(DASH if text is None else text))]
-    parts[1::2] = [f"<span>{part}</span>" for part in parts[1::2]]
-    return f"<td>{''.join(parts)}</td>"
+    """Render a cell, with its number and its interval in spans that do not wrap."""
+    html = ""
+    for index, part in enumerate(UNBROKEN.split(DASH if text is None else text)):
+        is_match = index % 2 == 1  # `split` alternates between other text and matches
+        html += f"<span>{escape(part)}</span>" if is_match else escape(part)
+    return f"<td>{html}</td>"
 
 
-def _download(table: Table, heading: str) -> str:
-    """The link holds the file, so it needs neither a script nor a server."""
+def _csv_link(table: Table, heading: str) -> str:
+    """Return a link that holds the table as CSV, and so needs neither a script nor a server."""
     name = "-".join(re.findall(r"\w+", f"{heading} {table.head[0]}".lower()))[:80]
     data = b64encode(as_csv(table)).decode()
     return f'<a download="{name}.csv" href="data:text/csv;base64,{data}">Save as CSV</a>'
 
 
 def _figure(chart: Chart | Plot | Survival) -> str:
-    keys = [(f"line {line_style(number)}", name) for number, name in enumerate(chart.lines)]
-    keys = keys if len(keys) > 1 else []
+    """Render a chart with its caption and legend."""
+    legend_entries = []  # (CSS classes, name)
+    if len(chart.lines) > 1:
+        for number, name in enumerate(chart.lines):
+            legend_entries.append((f"line {line_style(number)}", name))
     if isinstance(chart, Plot):
-        picture, keys = square_svg(chart), [*keys, ("diagonal", chart.diagonal)]
+        picture = square_svg(chart)
+        legend_entries.append(("diagonal", chart.diagonal))
     elif isinstance(chart, Survival):
         picture = f'{_scrolling(survival_svg(chart))}<p class="note">{escape(chart.note)}</p>'
     else:
         picture = svg(chart)
-    form = ' <span><svg aria-hidden="true"><path class="{}" d="M0 4H22"/></svg> {}</span>'
-    legend = "".join(form.format(style, escape(name)) for style, name in keys)
+    template = ' <span><svg aria-hidden="true"><path class="{}" d="M0 4H22"/></svg> {}</span>'
+    legend = "".join(template.format(style, escape(name)) for style, name in legend_entries)
     return f"<figure><figcaption>{escape(chart.title)}{legend}</figcaption>{picture}</figure>"

@@ -1,14 +1,21 @@
-"""What a run has told others about this site: the limit, the measurement, and what was sent."""
+"""Builds the report's parts on what a run has revealed about this site.
+
+"Privacy" describes the protection: secure aggregation, and differential privacy with its ε and δ.
+It also has the result of the privacy meter, a membership inference attack that the site runs on its
+own messages. "What left this machine" sums up the daemon's log of sent data.
+"""
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter
+from typing import Any
 
 from cli.control.privacy import not_counted
 from cli.report.document import Block, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import size
 
+# What each kind of entry in the log of sent data contains.
 KINDS = {
     "round": "the model, or its changes, after a round",
     "terms": "its terms of the study's totals, masked from three sites on",
@@ -36,72 +43,92 @@ KINDS = {
 
 
 def privacy(facts: Facts) -> list[Block]:
-    """ε and δ, and how well an attack recognised this site's records."""
-    chosen, meter = facts.job["job"].get("privacy", {}), facts.record.get("meter")
+    """Describe the run's protection, and how well an attack recognised this site's records."""
     blocks: list[Block] = []
-    if failed := facts.record.get("failed_epsilon"):
-        blocks.append(Paragraph(f"{failed}. The figures below are no guarantee."))
-    if sums := facts.job.get("sums"):
-        said = " ".join([*sums["sentences"], sums["whom"]]).strip()
-        blocks.append(Paragraph(f"Secure aggregation, as this site's owner is told: {said}"))
-    if chosen.get("mechanism", "none") == "none":
-        text = "Training was not private: nothing limits what the models tell about single records."
-        if sums:
-            text = (
-                "Training was not differentially private: nothing limits what the sums tell about"
-                " single records."
-            )
-        blocks.append(Paragraph(text))
-    else:
-        spent = None if facts.spent is None else f"ε = {facts.spent:.2f}"
-        noises = dict.fromkeys(f"{one['noise']:.3g}" for one in facts.record.get("taken", ()))
-        rows = [
-            ("limit for each record", f"ε = {chosen['epsilon']:g}, δ = {chosen['delta']:g}"),
-            (f"spent on this site's records{', with earlier runs' * facts.continues}", spent),
-            ("clipping norm of a record's gradient", f"{chosen['clip']:g}"),
-            ("noise, relative to this norm", ", ".join(noises) or None),
-        ]
-        if causes := not_counted(facts.record):
-            rows.append(("not counted", causes))
-        blocks.append(Table(("differential privacy", "value"), rows))
-    if meter and abs(meter["right"] - 0.5) > 2 * meter["error"]:  # otherwise it may be chance
-        right = f"{100 * meter['right']:.0f} (± {200 * meter['error']:.0f})"
-        seen = "own messages measured what other sites can recognise"
-        if sums:
-            seen = "unmasked updates measured what colluding sites could recognise"
+    failure = facts.record.get("failed_epsilon")
+    if failure:
+        blocks.append(Paragraph(f"{failure}. The figures below are no guarantee."))
+    secure_sums = facts.job.get("sums")
+    if secure_sums:
+        text = " ".join([*secure_sums["sentences"], secure_sums["whom"]]).strip()
+        blocks.append(Paragraph(f"Secure aggregation, as this site's owner is told: {text}"))
+
+    if facts.is_private:
+        blocks.append(_differential_privacy(facts))
+    elif secure_sums:
         text = (
-            f"An attack on this site's {seen}: of a"
-            f" training record and another one, it found the training record in {right} of 100"
-            f" pairs; 50 is blind guessing. This is from {meter['members']} training records and"
-            f" {meter['others']} others, up to round {meter['round']}. A better attack may find"
-            " more."
+            "Training was not differentially private: nothing limits what the sums tell about"
+            " single records."
         )
         blocks.append(Paragraph(text))
+    else:
+        text = "Training was not private: nothing limits what the models tell about single records."
+        blocks.append(Paragraph(text))
+
+    # Show the attack only if its success rate is over two standard errors away from guessing.
+    meter = facts.record.get("meter")
+    if meter and abs(meter["right"] - 0.5) > 2 * meter["error"]:
+        blocks.append(_attack_result(meter, is_masked=bool(secure_sums)))
     return blocks
 
 
+def _differential_privacy(facts: Facts) -> Table:
+    """Build the table of the privacy budget, the spent ε, and the parameters of DP-SGD."""
+    settings = facts.settings["privacy"]
+    spent_title = "spent on this site's records"
+    if facts.continues:
+        spent_title += ", with earlier runs"
+    noises = [f"{phase['noise']:.3g}" for phase in facts.record.get("taken", ())]
+    distinct_noises = dict.fromkeys(noises)
+    rows = [
+        ("limit for each record", f"ε = {settings['epsilon']:g}, δ = {settings['delta']:g}"),
+        (spent_title, None if facts.spent is None else f"ε = {facts.spent:.2f}"),
+        ("clipping norm of a record's gradient", f"{settings['clip']:g}"),
+        ("noise, relative to this norm", ", ".join(distinct_noises) or None),
+    ]
+    outside_epsilon = not_counted(facts.record)
+    if outside_epsilon:
+        rows.append(("not counted", outside_epsilon))
+    return Table(("differential privacy", "value"), rows)
+
+
+def _attack_result(meter: dict[str, Any], *, is_masked: bool) -> Paragraph:
+    """Say how often the membership inference attack was right."""
+    successes = f"{100 * meter['right']:.0f} (± {200 * meter['error']:.0f})"
+    if is_masked:
+        measured = "unmasked updates measured what colluding sites could recognise"
+    else:
+        measured = "own messages measured what other sites can recognise"
+    return Paragraph(
+        f"An attack on this site's {measured}: of a training record and another one, it found the"
+        f" training record in {successes} of 100 pairs; 50 is blind guessing. This is from"
+        f" {meter['members']} training records and {meter['others']} others, up to round"
+        f" {meter['round']}. A better attack may find more."
+    )
+
+
 def sent(facts: Facts) -> list[Block]:
-    """Kinds of data and bytes, in all and by receiver."""
+    """Sum up what this site has sent, by kind and by receiver, the largest first."""
     entries = facts.record.get("sent")
     if entries is None:
         return []
     if not entries:
         return [Paragraph("Nothing of this run was sent to other sites.")]
-    kinds: dict[str, list[int]] = defaultdict(lambda: [0, 0])
+    messages_by_kind = Counter[str]()
+    bytes_by_kind = Counter[str]()
+    bytes_by_receiver = Counter[str]()
     for entry in entries:
-        kinds[entry["what"]][0] += entry["messages"]
-        kinds[entry["what"]][1] += entry["bytes"]
-    by_kind = [
-        (KINDS.get(what, what), str(messages), size(total))
-        for what, (messages, total) in sorted(kinds.items(), key=lambda item: -item[1][1])
+        messages_by_kind[entry["what"]] += entry["messages"]
+        bytes_by_kind[entry["what"]] += entry["bytes"]
+        bytes_by_receiver[entry["name"]] += entry["bytes"]
+    kind_rows = [
+        (KINDS.get(kind, kind), str(messages_by_kind[kind]), size(total))
+        for kind, total in bytes_by_kind.most_common()
     ]
-    receivers: dict[str, int] = defaultdict(int)
-    for entry in entries:
-        receivers[entry["name"]] += entry["bytes"]
-    total = sum(receivers.values())
-    by_receiver = sorted(receivers.items(), key=lambda item: -item[1])
+    receiver_rows = [(name, size(total)) for name, total in bytes_by_receiver.most_common()]
+    total_size = size(bytes_by_kind.total())
     return [
-        Paragraph(f"gossipd sent no records. Other sites were given {size(total)}:"),
-        Table(("what", "messages", "size"), by_kind),
-        Table(("to", "size"), [(name, size(count)) for name, count in by_receiver]),
+        Paragraph(f"gossipd sent no records. Other sites were given {total_size}:"),
+        Table(("what", "messages", "size"), kind_rows),
+        Table(("to", "size"), receiver_rows),
     ]

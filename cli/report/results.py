@@ -1,59 +1,75 @@
-"""The results of a run: figures with their number of records and interval, and curves."""
+"""Builds the report's results on held-out records at single sites, and the charts of the training.
+
+This site's results come from `gossipctl compare` if possible (see `comparison`). Otherwise the
+daemon's plain evaluation is shown, which has no intervals. The *joint* model is the one that the
+sites trained together. The *constant* answer is a baseline that predicts the same for every record.
+A *figure* is the value of a metric.
+"""
 
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 from typing import Any
 
-from cli.report.comparison import JOINT, models, named, title
+from cli.report.comparison import JOINT, comparison_tables, metric_title
 from cli.report.document import Block, Chart, Paragraph, Table
 from cli.report.facts import Facts
 from cli.tables import number
 from daemon.study.sites_in_words import in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 
-MOST_REPORTED = 12  # charts of the task's metrics, or of a training script's figures
+MAX_METRIC_CHARTS = 12  # of the task's metrics, or of a training script's figures
 TOO_GOOD = "It was chosen on these same records, so its figures are too good and are left out."
-# By the name in the metrics: what a chart shows, and how its values are written.
-CURVES = (
-    ("Accuracy on held-out records",
-     {"accuracy_after": "after mixing", "accuracy_before": "before"}, 100.0, " %"),
-    ("Loss on held-out records", {"test_loss": "loss"}, 1.0, ""),
-    ("Training loss", {"loss": "loss"}, 1.0, ""),
-    ("Distance between the sites' models", {"consensus_distance": "distance"}, 1.0, ""),
-)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class _StandardChart:
+    """A chart that every run gets, if it has the values."""
+
+    title: str
+    labels: dict[str, str]  # of its lines, by the key in a round's metrics
+    factor: float = 1.0
+    unit: str = ""
+    is_logarithmic: bool = False
+
+
+STANDARD_CHARTS = (
+    _StandardChart(
+        "Accuracy on held-out records",
+        {"accuracy_after": "after mixing", "accuracy_before": "before"},
+        factor=100.0,
+        unit=" %",
+    ),
+    _StandardChart("Loss on held-out records", {"test_loss": "loss"}),
+    _StandardChart("Training loss", {"loss": "loss"}),
+    _StandardChart(
+        "Distance between the sites' models",
+        {"consensus_distance": "distance"},
+        is_logarithmic=True,
+    ),
+)
 
 
 def results(facts: Facts) -> list[Block]:
-    """The figures of the run's models on this site's held-out records."""
+    """Show the figures of the run's models on this site's held-out records."""
     if "models" not in facts.comparison:
         return _without_comparison(facts)
-    blocks = models(facts)
-    known = {name for model in facts.comparison["models"].values() for name in model["figures"]}
-    own = [(name, number(value)) for name, value in _reported(facts).items() if name not in known]
-    if facts.is_script and own:
-        blocks.append(Table(("the script's own figure", JOINT), own))
+    blocks = comparison_tables(facts)
+    if facts.is_script:
+        compared = set()
+        for model in facts.comparison["models"].values():
+            compared.update(model["figures"])
+        latest = _latest_figures(facts)
+        rows = [(name, number(value)) for name, value in latest.items() if name not in compared]
+        if rows:
+            blocks.append(Table(("the script's own figure", JOINT), rows))
     return blocks
 
 
 def _without_comparison(facts: Facts) -> list[Block]:
-    """What the daemon knows of the last model and the best one: figures without intervals."""
-    found, blocks = facts.evaluation, list[Block]()
-    scores = found.get("scores") or {}
-    last = {"accuracy": found.get("accuracy"), "loss": found.get("test_loss"), **_reported(facts)}
-    records, constant = found.get("samples"), scores.get("constant") or {}
-    caveat = ""
-    if facts.job["job"]["training"].get("patience"):
-        if scores.get("reporting"):
-            last, constant = dict(scores["reporting"]), scores["reporting_constant"]
-            records = int(last.pop("records"))
-        elif not scores:
-            caveat = " These records also decided when training ended, so the figures are too good."
-    if table := _figures(facts, JOINT, last, constant):
-        on = f", on {records} held-out records" if records else ""
-        text = f"The joint model after round {found.get('round', facts.last_round)}{on}."
-        blocks += [Paragraph(text + caveat), table]
-    blocks += _best(facts)
+    """Show the last and the best model without intervals, and say why there is no more."""
+    blocks = _last_model(facts) + _best_model(facts)
     if facts.not_evaluated:
         reason = f"The model was not evaluated for this report: {facts.not_evaluated}"
         blocks.append(Paragraph(reason))
@@ -62,102 +78,164 @@ def _without_comparison(facts: Facts) -> list[Block]:
     return blocks
 
 
-def _best(facts: Facts) -> list[Block]:
+def _last_model(facts: Facts) -> list[Block]:
+    """Show the figures of the joint model after the last round."""
+    evaluation = facts.evaluation
+    scores = evaluation.get("scores") or {}
+    stops_early = facts.settings["training"].get("patience")
+    if stops_early and scores.get("reporting"):
+        # These are of the held-out records that did not decide when to stop.
+        figures = dict(scores["reporting"])
+        constant = scores["reporting_constant"]
+        records = int(figures.pop("records"))
+    else:
+        figures = {"accuracy": evaluation.get("accuracy"), "loss": evaluation.get("test_loss")}
+        figures |= _latest_figures(facts)
+        constant = scores.get("constant") or {}
+        records = evaluation.get("samples", 0)
+    table = _figures_table(facts, JOINT, figures, constant)
+    if table is None:
+        return []
+
+    text = f"The joint model after round {evaluation.get('round', facts.last_round)}"
+    text += f", on {records} held-out records." if records else "."
+    if stops_early and not scores:
+        text += " These records also decided when training ended, so the figures are too good."
+    return [Paragraph(text), table]
+
+
+def _best_model(facts: Facts) -> list[Block]:
+    """Show the figures of the best round's model, unless that is the last one."""
     best = facts.status.get("best") or facts.record.get("best")
     if not best or best["round"] == facts.last_round:
         return []
     text = f"Best: the joint model after round {best['round']}"
     if best.get("chosen_on") != "other records":
         return [Paragraph(f"{text}. {TOO_GOOD}")]
-    table = _figures(facts, "best", best["figures"], best.get("constant") or {})
+    table = _figures_table(facts, "best", best["figures"], best.get("constant") or {})
     text += f", on the {best['records']} held-out records that did not choose it."
     return [Paragraph(text), table] if table else []
 
 
-def _figures(
+def _figures_table(
     facts: Facts, model: str, figures: dict[str, Any], constant: dict[str, float]
 ) -> Table | None:
-    """A model's figures, beside those of the constant answer if they are known."""
-    scores, rows = facts.evaluation.get("scores") or {}, list[list[str | None]]()
-    for name, value in figures.items():
+    """Build a table of a model's figures, beside those of the constant answer if they are known."""
+    scores = facts.evaluation.get("scores") or {}
+    unit = scores.get("unit", "")
+    rows: list[list[str | None]] = []
+    for metric, value in figures.items():
         if value is None:
             continue
-        both = [constant.get(name)] * bool(constant) + [value]
-        cells = [None if one is None else _shown(name, one, scores.get("unit", "")) for one in both]
-        rows.append([title(facts, name, scores.get("event", "")), *cells])
-        if name == "loss" and not constant:
-            rows += map(list, _in_units(facts, value))
-    return Table(("figure", *["constant"] * bool(constant), model), rows) if rows else None
+        title = metric_title(facts, metric, scores.get("event", ""))
+        cell = _format_figure(metric, value, unit)
+        if constant:
+            rows.append([title, _format_figure(metric, constant.get(metric), unit), cell])
+        else:
+            rows.append([title, cell])
+            if metric == "loss":
+                rows += _error_in_unit(facts, value)
+    head = ("figure", "constant", model) if constant else ("figure", model)
+    return Table(head, rows) if rows else None
 
 
-def _shown(name: str, value: float, unit: str) -> str | None:
-    """A script's own figure may have any scale."""
-    return shown(name, value, unit) if name in (*METRICS, "accuracy") else number(value)
+def _format_figure(metric: str, value: float | None, unit: str) -> str | None:
+    """Format a known metric in its usual way, and any other figure as a plain number."""
+    if value is None:
+        return None
+    return shown(metric, value, unit) if metric in (*METRICS, "accuracy") else number(value)
 
 
-def _in_units(facts: Facts, loss: float) -> list[tuple[str, str]]:
-    """The loss as an error in the unit of the predicted column, if there is one such column and the
-    task can convert it. The loss itself is that of scaled numbers."""
-    data = facts.job["job"].get("data", {})
-    predicted = [item for item in data.get("columns", {}).items() if item[1].get("predict")]
+def _error_in_unit(facts: Facts, loss: float) -> list[list[str | None]]:
+    """Convert the loss of scaled numbers into a row with the error in the predicted column's unit.
+
+    Returns no row unless exactly one column is predicted, and the task can convert its loss."""
+    columns = facts.settings.get("data", {}).get("columns", {})
+    predicted = [name for name, column in columns.items() if column.get("predict")]
     if len(predicted) != 1:
         return []
-    ((name, column),) = predicted
-    if (found := facts.task.error_in_unit(loss, column.get("spread", 1.0))) is None:
+    name = predicted[0]
+    converted = facts.task.error_in_unit(loss, columns[name].get("spread", 1.0))
+    if converted is None:
         return []
-    title, error = found
-    return [(f"{title} of {name}", f"{number(error, 3)} {column.get('unit', '')}".strip())]
+    title, error = converted
+    unit = columns[name].get("unit", "")
+    return [[f"{title} of {name}", f"{number(error, 3)} {unit}".strip()]]
 
 
-def _reported(facts: Facts) -> dict[str, float]:
-    """The last values of the task's metrics, or of a training script's figures."""
-    last: dict[str, float] = {}
+def _latest_figures(facts: Facts) -> dict[str, float]:
+    """Return the last value of each metric that the task or a training script has reported."""
+    latest: dict[str, float] = {}
     for row in facts.rounds:
         if row["round"] > facts.data_since:
-            last |= row.get("reported") or {}
-    return last | (facts.evaluation.get("figures") or {})
+            latest |= row.get("reported") or {}
+    return latest | (facts.evaluation.get("figures") or {})
 
 
 def sites(facts: Facts) -> list[Block]:
-    """The table of all sites that show their figures; of this one alone, if the results lack it."""
-    known = facts.sites.get("sites", ())
-    is_above = "alone" in facts.comparison.get("models", {})
-    if not known or (is_above and all(site["self"] for site in known)):
+    """Build the table of the sites that share their figures, unless it would only repeat
+    `results`."""
+    sharing = facts.sites.get("sites", ())
+    is_only_this_site = all(site["self"] for site in sharing)
+    is_in_results = "alone" in facts.comparison.get("models", {})
+    if not sharing or (is_only_this_site and is_in_results):
         return []
-    worded = in_words(facts.sites, own="this site")
-    notes = [note.replace("Last: the last joint", "Joint: the joint") for note in worded.notes]
-    return [Table([*map(named, worded.head)], worded.rows), *map(Paragraph, notes)]
+    worded = in_words(facts.sites, own="this site", is_report=True)
+    return [Table(worded.head, worded.rows), *map(Paragraph, worded.notes)]
 
 
 def charts(facts: Facts) -> list[Block]:
-    """The curves of a run since its data last changed, as far as there are any."""
+    """Chart the metrics over the rounds since this site's data last changed."""
     rounds = [row for row in facts.rounds if row["round"] > facts.data_since]
-    found: list[Block] = []
-    for heading, lines, factor, unit in CURVES:
-        points = {
-            label: _finite([(row["round"], row.get(name)) for row in rounds], factor)
-            for name, label in lines.items()
-        }
-        if drawn := {label: line for label, line in points.items() if line}:
-            found.append(Chart(heading, drawn, unit, is_logarithmic="Distance" in heading))
-    names = dict.fromkeys(name for row in rounds for name in row.get("reported") or {})
-    if "models" in facts.comparison:  # which has all the task's metrics, of the last round
-        names = {n: None for n in names if n == facts.comparison["main"] or n not in METRICS}
-    for name in list(names)[:MOST_REPORTED]:
-        rows = [(row["round"], (row.get("reported") or {}).get(name)) for row in rounds]
-        if line := _finite(rows, 1.0):
-            found.append(Chart(title_of(name), {title_of(name): line}))
-    if not found:
+    drawn = _standard_charts(rounds) + _metric_charts(facts, rounds)
+    if not drawn:
         return []
     text = (
         "These curves show the course of training. Their best point is no result: it is too good."
     )
     if facts.data_since:
         text += f" They begin after round {facts.data_since}, because the data changed then."
-    return [Paragraph(text), *found]
+    return [Paragraph(text), *drawn]
 
 
-def _finite(rows: list[tuple[int, float | None]], factor: float) -> list[tuple[float, float]]:
-    """The points with a value, one a round: a merge repeats the last round's."""
-    known = {x: factor * y for x, y in rows if y is not None and math.isfinite(y)}
-    return sorted(known.items())
+def _standard_charts(rounds: list[dict[str, Any]]) -> list[Chart]:
+    drawn = []
+    for chart in STANDARD_CHARTS:
+        lines = {}
+        for key, label in chart.labels.items():
+            points = _finite_points([(row["round"], row.get(key)) for row in rounds], chart.factor)
+            if points:
+                lines[label] = points
+        if lines:
+            drawn.append(Chart(chart.title, lines, chart.unit, chart.is_logarithmic))
+    return drawn
+
+
+def _metric_charts(facts: Facts, rounds: list[dict[str, Any]]) -> list[Chart]:
+    """Chart the further metrics that the task or a training script has reported."""
+    history: dict[str, list[tuple[int, float | None]]] = {}
+    for row in rounds:
+        for metric, value in (row.get("reported") or {}).items():
+            history.setdefault(metric, []).append((row["round"], value))
+    metrics = list(history)
+    if "models" in facts.comparison:  # its table has all built-in metrics, so chart the main one
+        main = facts.comparison["main"]
+        metrics = [metric for metric in metrics if metric == main or metric not in METRICS]
+    drawn = []
+    for metric in metrics[:MAX_METRIC_CHARTS]:
+        points = _finite_points(history[metric])
+        if points:
+            drawn.append(Chart(title_of(metric), {title_of(metric): points}))
+    return drawn
+
+
+def _finite_points(
+    values: list[tuple[int, float | None]], factor: float = 1.0
+) -> list[tuple[float, float]]:
+    """Return the finite (round, value × factor) in order. If a round repeats, its last value
+    counts."""
+    by_round = {}
+    for round_number, value in values:
+        if value is not None and math.isfinite(value):
+            by_round[round_number] = factor * value
+    return sorted(by_round.items())

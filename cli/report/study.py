@@ -1,4 +1,9 @@
-"""A study's answer as sections, for `gossipctl results` and the report."""
+"""Arranges a study's results over all sites into sections, for `gossipctl results` and the report.
+
+An `answer` is a result of the API method job.results. It may have statistics (Table 1, a
+regression, survival curves) and an "evaluation" of the model. Its "records" are None as long as it
+has neither.
+"""
 
 from __future__ import annotations
 
@@ -7,44 +12,48 @@ from typing import Any
 
 from cli.report import statistics, study_evaluation
 from cli.report.document import Block, Paragraph, Section
+from cli.report.table_one import table_one
 from learner.metadata.study_evaluation import StudyEvaluation, method
 
 
 def no_results(answer: dict[str, Any]) -> str:
-    """Why an answer of job.results has no `records`."""
+    """Say why an answer has no results."""
     yet = "" if answer["state"] in ("none", "failed", "done") else " yet"
     return f"Over all sites, there are no results{yet}: {answer['reason'].rstrip('.')}."
 
 
 def whose_records(answer: dict[str, Any]) -> str:
-    """The records on which an answer rests."""
+    """Say how many records the answer rests on, and at which sites."""
     is_held_out = (answer.get("evaluation") or {}).get("method") == "held-out"
-    kind = "held-out " * (is_held_out and "least_records" not in answer)  # statistics count all
-    return (
-        f"The results rest on {answer['records']:,} {kind}records at {', '.join(answer['sites'])}."
+    has_statistics = "least_records" in answer  # then "records" counts all records
+    kind = "held-out records" if is_held_out and not has_statistics else "records"
+    return f"The results rest on {answer['records']:,} {kind} at {', '.join(answer['sites'])}."
+
+
+def findings(answer: dict[str, Any], local_results: Sequence[Block] = ()) -> list[Section]:
+    """Build the sections on Table 1, the model, the regression and the curves, where they exist.
+
+    Without an evaluation over all sites, the model's section has this site's `local_results`."""
+    model = (
+        study_evaluation.blocks(answer["evaluation"]) if answer.get("evaluation") else local_results
     )
-
-
-def findings(answer: dict[str, Any], own: Sequence[Block] = ()) -> list[Section]:
-    """Table 1, the model, the regression and the curves, as far as there are any. Without an
-    evaluation over all sites, the model has this site's `own` results."""
-    model = study_evaluation.blocks(answer["evaluation"]) if answer.get("evaluation") else own
-    found = [
-        Section("Table 1", statistics.table_one(answer)),
+    sections = [
+        Section("Table 1", table_one(answer)),
         Section("The joint model", model),
         *statistics.estimates(answer),
     ]
-    return [section for section in found if section.blocks]
+    return [section for section in sections if section.blocks]
 
 
 def methods(answer: dict[str, Any]) -> list[Block]:
-    """How the findings were computed."""
+    """Describe how the findings were computed, in one paragraph."""
     if answer.get("records") is None:
         return []
-    said = [
+    sentences = [
         "The results were computed from totals over the sites, where the records stayed.",
         f"The sites' parts of each total were {'' if answer['masked'] else 'not '}masked.",
     ]
-    if evaluation := answer.get("evaluation"):
-        said.append(method(StudyEvaluation.from_json(evaluation)))
-    return [Paragraph(" ".join([*said, *statistics.methods(answer)]))]
+    evaluation = answer.get("evaluation")
+    if evaluation:
+        sentences.append(method(StudyEvaluation.from_json(evaluation)))
+    return [Paragraph(" ".join([*sentences, *statistics.methods(answer)]))]

@@ -1,4 +1,10 @@
-"""The evaluation of a study's model, for `gossipctl results` and the report."""
+"""Lays out the evaluation of a study's model over all sites, for `gossipctl results` and the
+report.
+
+It shows the metrics of the jointly trained model on all records, its ROC curve and its calibration.
+A folded part compares it with baselines, such as each site's own model. Those comparisons are
+"within sites": a record is ranked only against others of its own site.
+"""
 
 from __future__ import annotations
 
@@ -12,53 +18,76 @@ from learner.metadata.study_evaluation import JOINT, TITLES, Figure, StudyEvalua
 INTERVALS = "Brackets give 95 % intervals."
 
 
-def blocks(evaluation: Mapping[str, Any]) -> list[Block]:
-    """Sentences, tables and plots for `StudyEvaluation.to_json`."""
-    found = StudyEvaluation.from_json(evaluation)
-    said = sentences(found)
-    shown: list[Block] = [*map(Paragraph, said[:1]), *[Items(said[1:])] * (len(said) > 1)]
-    if not found.figures:
-        return shown
-    shown.append(_table(found, "all records", {JOINT: found.figures}))
-    if found.roc:
-        axes = "1 − specificity", "sensitivity"
-        shown.append(Plot("ROC curve of all sites", axes, {TITLES[JOINT]: found.roc}, "chance"))
-    if found.calibration:
-        shown.append(_calibration(found))
-    if found.within_sites:
-        compared = {"within sites": found.within_sites, "the joint model minus": found.joint_minus}
-        tables = [_table(found, head, models) for head, models in compared.items() if models]
-        shown.append(Details("All comparisons within sites", tables))
-    return shown
+def blocks(as_json: Mapping[str, Any]) -> list[Block]:
+    """Build the sentences, tables and plots for the JSON form of a `StudyEvaluation`."""
+    evaluation = StudyEvaluation.from_json(as_json)
+    content: list[Block] = []
+    texts = sentences(evaluation)
+    if texts:
+        content.append(Paragraph(texts[0]))
+    if len(texts) > 1:
+        content.append(Items(texts[1:]))
+    if not evaluation.figures:
+        return content
+
+    content.append(_metrics_table(evaluation, "all records", {JOINT: evaluation.figures}))
+    if evaluation.roc:
+        axes = ("1 − specificity", "sensitivity")
+        lines = {TITLES[JOINT]: evaluation.roc}
+        content.append(Plot("ROC curve of all sites", axes, lines, diagonal="chance"))
+    if evaluation.calibration:
+        content.append(_calibration(evaluation))
+    if evaluation.within_sites:
+        tables = [_metrics_table(evaluation, "within sites", evaluation.within_sites)]
+        if evaluation.joint_minus:
+            tables.append(
+                _metrics_table(evaluation, "the joint model minus", evaluation.joint_minus)
+            )
+        content.append(Details("All comparisons within sites", tables))
+    return content
 
 
-def _table(found: StudyEvaluation, head: str, models: Mapping[str, Mapping[str, Figure]]) -> Table:
-    order = [model for model in TITLES if model in models]
-    names = sorted(models[order[0]], key=lambda name: (name != found.main, name))
-    rows = [
-        (title_of(name, found.event), *(models[one][name].text(name, found.unit) for one in order))
-        for name in names
-        if name != "loss" or "log_loss" not in names  # they are the same
-    ]
-    return Table((head, *(TITLES[model] for model in order)), rows, INTERVALS)
+def _metrics_table(
+    evaluation: StudyEvaluation, title: str, figures: Mapping[str, Mapping[str, Figure]]
+) -> Table:
+    """Build a table of `figures[model][metric]`, with the main metric in the first row."""
+    models = [model for model in TITLES if model in figures]
+    metrics = sorted(figures[models[0]], key=lambda metric: (metric != evaluation.main, metric))
+    rows = []
+    for metric in metrics:
+        if metric == "loss" and "log_loss" in metrics:
+            continue  # they are the same
+        cells = [figures[model][metric].text(metric, evaluation.unit) for model in models]
+        rows.append((title_of(metric, evaluation.event), *cells))
+    head = (title, *(TITLES[model] for model in models))
+    return Table(head, rows, INTERVALS)
 
 
-def _calibration(found: StudyEvaluation) -> Block:
-    if "log_loss" in found.figures:
-        points = [(one.predicted, one.observed) for one in found.calibration]
-        axes = f"predicted probability{f' of {found.event}' * bool(found.event)}", "observed share"
-        lines = {TITLES[JOINT]: points}
-        return Plot("Calibration of all sites", axes, lines, "ideal", has_marks=True)
-    if "c_index" in found.figures:
-        events = [
-            (f"{n:,}", f"{n * one.predicted:,.1f}", f"{one.observed / (one.predicted or 1):.2f}")
-            for one in found.calibration
-            if (n := one.predictions)
-        ]
-        expected = "events expected in their follow-up"
-        return Table(("records, by rising risk", expected, "observed / expected"), events)
-    rows = [
-        (f"{one.predictions:,}", f"{one.predicted:,.6g}", f"{one.observed:,.6g}")
-        for one in found.calibration
-    ]
+def _calibration(evaluation: StudyEvaluation) -> Block:
+    """Compare predictions with outcomes, in the form that suits what the model predicts."""
+    points = evaluation.calibration
+    if "log_loss" in evaluation.figures:  # probabilities
+        x_title = "predicted probability"
+        if evaluation.event:
+            x_title += f" of {evaluation.event}"
+        axes = (x_title, "observed share")
+        lines = {TITLES[JOINT]: [(point.predicted, point.observed) for point in points]}
+        return Plot("Calibration of all sites", axes, lines, diagonal="ideal", has_marks=True)
+
+    rows = []
+    if "c_index" in evaluation.figures:  # a time to an event
+        for point in points:
+            if point.predictions:
+                expected = point.predictions * point.predicted
+                ratio = point.observed / (point.predicted or 1)
+                rows.append((f"{point.predictions:,}", f"{expected:,.1f}", f"{ratio:.2f}"))
+        head = (
+            "records, by rising risk",
+            "events expected in their follow-up",
+            "observed / expected",
+        )
+        return Table(head, rows)
+
+    for point in points:  # numbers
+        rows.append((f"{point.predictions:,}", f"{point.predicted:,.6g}", f"{point.observed:,.6g}"))
     return Table(("records, by rising prediction", "predicted mean", "observed mean"), rows)

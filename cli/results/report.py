@@ -88,7 +88,7 @@ def _compared(target: Target, facts: Facts) -> Facts:
         facts,
         comparison=found,
         verdict=verdict(found) if "alone" in found["models"] else "",
-        picked={name: picked(name, found) for name in tuned},
+        picked={name: picked(name, found, records="the training records") for name in tuned},
     )
 
 

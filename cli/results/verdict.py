@@ -111,7 +111,7 @@ def interval(name: str, figure: Mapping[str, Any] | None, unit: str = "") -> str
     return f"{value} ({low} to {high})"
 
 
-def picked(name: str, answer: Answer) -> str:
+def picked(name: str, answer: Answer, *, records: str = "your training records") -> str:
     """With which settings `alone` or `at home` was trained, and why; '' if gossipd has not."""
     choice = answer["models"].get(name, {}).get("picked")
     if choice is None:
@@ -128,7 +128,7 @@ def picked(name: str, answer: Answer) -> str:
     way = f"{choice['folds']}-fold cross-validation" if choice["folds"] > 1 else "validation"
     tried = f"best of {choice['tried']} settings"
     more = "" if choice["complete"] else "; a higher --limit would try more"
-    return f"{settings}; {tried} by {way} on your training records{more}"
+    return f"{settings}; {tried} by {way} on {records}{more}"
 
 
 def _remarks(answer: Answer) -> Iterator[str]:

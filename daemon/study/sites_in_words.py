@@ -10,20 +10,9 @@ from typing import Any
 from gossipd.tasks.metrics import form_of, is_larger_better, shown, title_of
 
 Cell = str | None
-HEAD = (
-    "site",
-    "records",
-    "round",
-    "figure",
-    "constant",
-    "alone",
-    "last",
-    "at home",
-    "last − alone",
-)
 MODELS = (
     "Each site on its own held-out records, with 95 % intervals. Constant: the same answer for"
-    " every record. Alone: trained on the site's data only. Last: the last joint model. At home:"
+    " every record. Alone: trained on the site's data only. {joint}. At home:"
     " that model, fine-tuned at the site."
 )
 NO_GAIN = (
@@ -48,13 +37,21 @@ class Worded:
 
 
 def in_words(
-    answer: Mapping[str, Any], *, is_narrow: bool = False, own: str = "this peer"
+    answer: Mapping[str, Any],
+    *,
+    is_narrow: bool = False,
+    own: str = "this peer",
+    is_report: bool = False,
 ) -> Worded:
     """The table of all sites, with `own` beside this one's name. If it `is_narrow`, only the last
-    model and its gain have intervals."""
+    model and its gain have intervals. A report calls the last model "joint"."""
+    joint = "joint" if is_report else "last"
+    meaning = "Joint: the joint model" if is_report else "Last: the last joint model"
+    models = ("constant", "alone", joint, "at home", f"{joint} − alone")
+    head = ("site", "records", "round", "figure", *models)
     sites, total = answer["sites"], answer.get("total")
     rows = [_row(site, own, is_narrow=is_narrow) for site in sites]
-    notes = [MODELS] if sites else []
+    notes = [MODELS.format(joint=meaning)] if sites else []
     if total:
         cells = _cells(total, is_narrow=is_narrow)
         rows.append([f"total of {len(total['peers'])} sites", str(total["records"]), None, *cells])
@@ -65,7 +62,7 @@ def in_words(
         notes.append(NO_GAIN)
     if any(map(_is_too_good, sites)):
         notes.append(TOO_GOOD)
-    return Worded(HEAD, rows, notes, _hints(answer))
+    return Worded(head, rows, notes, _hints(answer))
 
 
 def _hints(answer: Mapping[str, Any]) -> list[str]:

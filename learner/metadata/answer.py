@@ -2,12 +2,22 @@
 
 A study's answer is one JSON object: `records`, the fields of `statistics.StudyStatistics`,
 `evaluation` (`study_evaluation`), and the `standing` against the constant answer.
+
+Its notes and the regression's failure are strings in the terminal's wording. Where the page words
+one differently, the stored answer also has that wording, under PAGE_WORDING. Answers of 0.3.0 lack
+this key, and read the same in both places.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from gossipd.messages import Message
 from learner.job.settings import Job
 from learner.metadata import statistics, study_evaluation
+
+PAGE_WORDING = "page_wording"
 
 MASKED = "Your part of each total is masked. All other sites together could work it out."
 PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
@@ -34,10 +44,25 @@ def revealed(job: Job) -> list[str]:
     """What an owner reads about the totals before approving the job."""
     if not has_totals(job):
         return []
-    return [
-        PLAIN if has_plain_totals(job) else MASKED,
-        *statistics.revealed(job),
-        *study_evaluation.revealed(job),
-        *[OF_SCRIPT] * job.statistics.script,
-        DIFFERENCES,
-    ]
+    sentences = [PLAIN if has_plain_totals(job) else MASKED]
+    sentences += statistics.revealed(job)
+    sentences += study_evaluation.revealed(job)
+    if job.statistics.script:
+        sentences.append(OF_SCRIPT)
+    sentences.append(DIFFERENCES)
+    return sentences
+
+
+def page_wording(messages: Iterable[Message]) -> dict[str, str]:
+    """Map the terminal's wording of each message to the page's, where they differ."""
+    wording = {}
+    for message in messages:
+        on_page = str(message.for_page())
+        if on_page != str(message):
+            wording[str(message)] = on_page
+    return wording
+
+
+def stored_message(answer: Mapping[str, Any], text: str) -> Message:
+    """Return a note or failure of an answer with both of its wordings."""
+    return Message(text, page=answer.get(PAGE_WORDING, {}).get(text))

@@ -10,7 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
+from gossipd.messages import NO_MESSAGE, Message
 from gossipd.tasks.metrics import shown, title_of
+from learner.metadata.answer import stored_message
 from learner.metadata.model_figures import SAME
 from learner.metadata.statistics import KINDS, is_of_column
 from learner.metadata.study_evaluation import (
@@ -31,9 +33,9 @@ NAMED = 3  # terms of a regression in a sentence
 TONES: dict[str, Tone] = {"ahead": "good", "behind": "attention"}
 STANDINGS = {1: "ahead", 0: "unclear", -1: "behind"}
 AGAINST_CONSTANT = {
-    "ahead": "It is better than giving all records of a site the same answer.",
-    "unclear": "It is not shown to be better than giving all records of a site the same answer.",
-    "behind": "It is worse than giving all records of a site the same answer.",
+    "ahead": "It is better than giving all records of a site the same answer",
+    "unclear": "It is not shown to be better than giving all records of a site the same answer",
+    "behind": "It is worse than giving all records of a site the same answer",
 }
 WITHIN = (
     "“Within sites” compares a record only with others of its site. The figure over all sites can"
@@ -48,9 +50,9 @@ DOUBTS = {
     "behind": "These records do not show that the model is useful.",
 }
 AGAINST_ALONE = {
-    1: "On average, it beats each site's own model.",
-    0: "It does not differ clearly from the sites' own models.",
-    -1: "On average, each site's own model is better.",
+    1: "On average, it beats each site's own model",
+    0: "It does not differ clearly from the sites' own models",
+    -1: "On average, each site's own model is better",
 }
 
 
@@ -74,11 +76,14 @@ class InShort:
 
 def question(job: Json) -> str:
     """What a job asks. It is given as a table, perhaps by an earlier release."""
-    data, statistics = job.get("data", {}), job.get("statistics", {})
+    data = job.get("data", {})
+    statistics = job.get("statistics", {})
     predicted = {name: one for name, one in data.get("columns", {}).items() if one.get("predict")}
     events = {name: one for name, one in predicted.items() if one.get("events")}
     names = [f"“{one.get('description') or name}”" for name, one in (events or predicted).items()]
-    outcome = "the time to " * bool(events) + (_listed(names) if names else "the outcome")
+    outcome = _listed(names) if names else "the outcome"
+    if events:
+        outcome = f"the time to {outcome}"
     if statistics.get("script"):
         return "What does the sites' script find in all their records?"
     if not statistics.get("only"):
@@ -96,29 +101,54 @@ def standing(found: StudyEvaluation) -> str:
 
 def on_within(evaluation: Json) -> str:
     """What the figure within sites means, if `of_study` shows one."""
-    main, within = evaluation.get("main"), evaluation.get("within_sites", {}).get(JOINT, ())
+    main = evaluation.get("main")
+    within = evaluation.get("within_sites", {}).get(JOINT, ())
     return WITHIN if main in KNOWING_SITE and main in within else ""
 
 
-def cautions(answer: Json) -> list[str]:
-    """The warnings that belong beside a study's answer. A model can rank a new site's records
-    well, and still give all of them too high a risk."""
+def cautions(answer: Json) -> list[Message]:
+    """Return the warnings that belong beside a study's answer."""
+    warnings = [stored_message(answer, note) for note in answer.get("notes", ())]
+    # A model can rank a new site's records well, and still give all of them too high a risk.
     gains = (answer.get("evaluation") or {}).get("joint_minus", {}).get(NEW_SITE, {})
-    is_worse = "loss" in gains and Figure(**gains["loss"]).side("loss") > 0
-    return [*answer.get("notes", ()), *[WORSE_ELSEWHERE] * is_worse]
+    if "loss" in gains and Figure(**gains["loss"]).side("loss") > 0:
+        warnings.append(Message(WORSE_ELSEWHERE))
+    return warnings
 
 
-def of_study(answer: Json) -> InShort:
-    """From a study's answer (`learner.metadata.answer`): its evaluation, or else its statistics."""
+def regression_failure(answer: Json) -> Message:
+    """Return the sentence that says why a study's regression has failed, if it has."""
+    fit = answer.get("regression_fit")
+    if not (fit and fit["failure"]):
+        return NO_MESSAGE
+    reason = stored_message(answer, fit["failure"])
+    return Message(f"{reason.text}.", page=f"{reason.page}.").prefixed("There is no regression: ")
+
+
+def study_message(answer: Json) -> Message:
+    """Return the sentences of `of_study` as one message with both wordings."""
+    in_terminal = of_study(answer).sentences
+    on_page = of_study(answer, on_page=True).sentences
+    return Message(" ".join(in_terminal), page=" ".join(on_page))
+
+
+def of_study(answer: Json, *, on_page: bool = False) -> InShort:
+    """Summarise a study's answer (`learner.metadata.answer`): its evaluation, or else its
+    statistics.
+
+    The sentences have the terminal's wording, or with `on_page` the page's."""
     if answer.get("records") is None:
         return InShort()
     sites = len(answer["sites"])
     if not answer.get("evaluation"):
-        return _of_statistics(answer, sites)
+        return _of_statistics(answer, sites, on_page=on_page)
     found = StudyEvaluation.from_json(answer["evaluation"])
-    if (figure := found.figures.get(main := found.main)) is None:
+    main = found.main
+    figure = found.figures.get(main)
+    if figure is None:
         return InShort(["The study has no figure for its model; its report says why."])
-    records, title = "held-out " * (found.method == HELD_OUT) + "records", title_of(main)
+    records = "held-out records" if found.method == HELD_OUT else "records"
+    title = title_of(main)
     basis = f"{found.records:,} {records} of {sites} sites"
     figures = [_key_figure(title, main, figure, found.unit)]
     if main in KNOWING_SITE and (within := found.within_sites.get(JOINT, {}).get(main)):
@@ -139,7 +169,9 @@ def of_study(answer: Json) -> InShort:
 
 def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShort:
     """From `last` and `standing` of train.status, for a run without a study's evaluation."""
-    main, unit, ends = last.get("main", ""), last.get("unit") or "", interval or {}
+    main = last.get("main", "")
+    unit = last.get("unit") or ""
+    ends = interval or {}
     if (value := last.get("figures", {}).get(main)) is None:
         return InShort()
     figure = Figure(value, ends.get("low"), ends.get("high"))
@@ -159,15 +191,18 @@ def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShor
     return InShort(sentences, figures, TONES.get(stands, "quiet"))
 
 
-def _of_statistics(answer: Json, sites: int) -> InShort:
+def _of_statistics(answer: Json, sites: int, *, on_page: bool) -> InShort:
+    def worded(message: Message) -> str:
+        return str(message.for_page() if on_page else message)
+
     if not any(answer.get(part) for part in ("table_one", "regression_fit", "curves")):
-        return InShort([*answer.get("notes", ())][:1], tone="attention")
+        return InShort([worded(note) for note in cautions(answer)[:1]], tone="attention")
     records = f"{answer['records']:,}"
     sentences = [f"The statistics of {records} records at {sites} sites are ready."]
     figures = [KeyFigure("Records", records, f"at {sites} sites")]
     found = InShort(sentences, figures, "good")
     if (fit := answer.get("regression_fit")) and fit["failure"]:
-        sentences.append(f"There is no regression: {fit['failure']}.")
+        sentences.append(worded(regression_failure(answer)))
         found = replace(found, tone="attention")
     elif fit:
         sentences.append(associations(answer))
@@ -184,7 +219,7 @@ def associations(answer: Json) -> str:
     fit = answer["regression_fit"]
     terms = [one for one in answer["regression"] if is_of_column(one["term"], fit, answer["sites"])]
     clear = [one["term"] for one in sorted(terms, key=lambda one: one["p"]) if one["p"] < 0.05]
-    lacking = "; some terms have no estimate" * bool(fit["not_estimated"])
+    lacking = "; some terms have no estimate" if fit["not_estimated"] else ""
     return (
         f"{KINDS[fit['kind']][0]} regression finds an association (p < 0.05) for"
         f" {_listed(clear) if clear else 'no term'}{lacking}."
@@ -199,13 +234,15 @@ def _side(found: StudyEvaluation, other: str) -> int | None:
 
 
 def _judged(sentence: str, found: StudyEvaluation, other: str) -> str:
-    """Says so if the comparison is not by the main metric."""
-    return sentence if found.main in found.joint_minus[other] else f"{sentence[:-1]}, by the loss."
+    """End a sentence, and say so if the comparison is not by the main metric."""
+    if found.main in found.joint_minus[other]:
+        return f"{sentence}."
+    return f"{sentence}, by the loss."
 
 
 def _first(name: str, figure: Figure, unit: str, records: str) -> str:
     key = _key_figure("", name, figure, unit)
-    interval = f" ({key.note})" * bool(key.note)
+    interval = f" ({key.note})" if key.note else ""
     return f"The joint model's {title_of(name)} is {key.value}{interval} on {records}."
 
 

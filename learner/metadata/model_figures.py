@@ -20,8 +20,10 @@ from gossipd.tasks.metrics import shown, title_of
 from gossipd.tasks.withholding import SETTING
 from learner.metadata.checkpoint_facts import read_metadata
 
-OTHER, SAME = "other records", "same records"
-LAST, BEST = "last", "best"
+OTHER = "other records"
+SAME = "same records"
+LAST = "last"
+BEST = "best"
 EXPORTED = "gossipd.inputs"  # the key of an exported file's facts, as `gossipd.load` reads them
 TOO_GOOD = "it was chosen on the records that report it, so its figures are too good"
 
@@ -52,16 +54,22 @@ def model_figures(round: int, figures: Mapping[str, float | None], **more: Any) 
 
 def _text(found: Figures) -> str:
     """'AUROC 0.871 (constant answer 0.500), accuracy 81.0 % (54.0 %) on 61 held-out records'."""
-    figures, constant, unit = found["figures"], found["constant"], found["unit"]
+    figures = found["figures"]
+    constant = found["constant"]
+    unit = found["unit"]
     words: list[str] = []
     for name in dict.fromkeys(name for name in (found["main"], "accuracy") if name in figures):
         word = f"{title_of(name, found['event'])} {shown(name, figures[name], unit)}"
         if name in constant:
             word += f" ({'' if words else 'constant answer '}{shown(name, constant[name], unit)})"
         words.append(word)
-    records = f"{found['records'] or 'the'} held-out record{'s' * (found['records'] != 1)}"
+    records = f"{found['records'] or 'the'} held-out record"
+    if found["records"] != 1:
+        records += "s"
     if found["groups"] < found["records"]:
-        records += f" in {found['groups']} group{'s' * (found['groups'] != 1)}"
+        records += f" in {found['groups']} group"
+        if found["groups"] != 1:
+            records += "s"
     how = {OTHER: " that did not choose it", SAME: f"; {TOO_GOOD}"}.get(found["chosen_on"], "")
     return f"{', '.join(words)} on {records}{how}".lstrip()
 
@@ -76,7 +84,8 @@ def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> dict[str, 
             facts = {"which": LAST if not_chosen else wanted, "chosen_on": ""}
     except (OSError, ValueError, KeyError, TypeError):  # of the first release
         facts = {}
-    model, notes = facts.get("which", wanted), []
+    model = facts.get("which", wanted)
+    notes = []
     if model != wanted:
         reason = not_chosen or "no best model was kept in this run"
         notes.append(f"this is the last model: {reason}")

@@ -158,6 +158,7 @@ class StudyStatistics:
     regression_fit: RegressionFit | None = None
     curves: Curves | None = None
     notes: list[str] = field(default_factory=list)
+    page_wording: dict[str, str] = field(default_factory=dict)  # see `learner.metadata.answer`
 
 
 def is_of_column(term: str, fit: Mapping[str, Any], sites: Sequence[str]) -> bool:
@@ -202,15 +203,18 @@ def revealed(job: Job) -> list[str]:
     """For the approval: what the totals of the job's statistics show to the other sites."""
     if not job.has_statistics:
         return []
-    asked, said = job.statistics, [IN_GENERAL]
+    asked = job.statistics
+    sentences = [IN_GENERAL]
     if asked.table_one:
-        said.append(OF_TABLE_ONE)
+        sentences.append(OF_TABLE_ONE)
     if asked.regression != "none":
-        said += [OF_REGRESSION, *[OF_IDLE_SITES] * (not job.privacy.secure_aggregation)]
+        sentences.append(OF_REGRESSION)
+        if not job.privacy.secure_aggregation:
+            sentences.append(OF_IDLE_SITES)
         if asked.site_effects and asked.regression != "cox":
-            said.append(OF_SITE_EFFECTS)
+            sentences.append(OF_SITE_EFFECTS)
     if asked.curves:
         step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
         by = f", by {asked.curves_by}" if asked.curves_by else ""
-        said.append(OF_CURVES.format(step=step, by=by))
-    return said
+        sentences.append(OF_CURVES.format(step=step, by=by))
+    return sentences

@@ -16,8 +16,12 @@ from gossipd.tasks.metrics import METRICS, is_larger_better, shown, title_of
 if TYPE_CHECKING:
     from learner.job.settings import Job
 
-CROSS_VALIDATION, HELD_OUT = "cross-validation", "held-out"
-JOINT, CONSTANT, ALONE, NEW_SITE = "joint", "constant", "alone", "new_site"
+CROSS_VALIDATION = "cross-validation"
+HELD_OUT = "held-out"
+JOINT = "joint"
+CONSTANT = "constant"
+ALONE = "alone"
+NEW_SITE = "new_site"
 KNOWING_SITE = ("auroc", "r2")  # over all sites, they rise where base rates differ
 TITLES = {
     JOINT: "the joint model",
@@ -83,8 +87,8 @@ class StudyEvaluation:
 
     def to_json(self) -> dict[str, Any]:
         """Each of the `figures` is a key of its own."""
-        found: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
-        return {**found.pop("figures"), **found}
+        evaluation: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
+        return {**evaluation.pop("figures"), **evaluation}
 
     @classmethod
     def from_json(cls, given: Mapping[str, Any]) -> StudyEvaluation:
@@ -95,48 +99,59 @@ class StudyEvaluation:
         return msgspec.convert({**given, "figures": figures}, cls)
 
 
-def sentences(found: StudyEvaluation) -> list[str]:
+def sentences(evaluation: StudyEvaluation) -> list[str]:
     """What the figures say, with the notes."""
-    if (figure := found.figures.get(main := found.main)) is None:
-        return [*found.notes]
-    is_held_out, title = found.method == HELD_OUT, title_of(main)
-    records = f"{found.records:,} {'held-out ' * is_held_out}records"
-    records += f" ({found.groups:,} different ids or inputs)" * (found.groups != found.records)
+    main = evaluation.main
+    figure = evaluation.figures.get(main)
+    if figure is None:
+        return [*evaluation.notes]
+    title = title_of(main)
+    kind = "held-out records" if evaluation.method == HELD_OUT else "records"
+    records = f"{evaluation.records:,} {kind}"
+    if evaluation.groups != evaluation.records:
+        records += f" ({evaluation.groups:,} different ids or inputs)"
     lines = [f"On the {records} of all sites, the joint model's {title} is {figure.text(main)}."]
     if figure.low is None:
         lines.append("They are too few for an interval.")
-    within = found.within_sites.get(JOINT, {})
+    within = evaluation.within_sites.get(JOINT, {})
     if main in KNOWING_SITE:
         rest = f"; within sites it is {within[main].text(main)}" if main in within else ""
         lines.append(f"This {title} includes knowing the site, where base rates differ{rest}.")
     elif main == "c_index":
         lines.append("It compares records only with others of their site.")
     name = main if main in within else "loss"
-    lines += [_compared(found, one, name) for one in (CONSTANT, ALONE) if one in found.joint_minus]
-    if NEW_SITE in found.joint_minus:
-        lines.append(_at_new_site(found, name))
-    return [*lines, *found.notes]
+    lines += [
+        _compared(evaluation, one, name)
+        for one in (CONSTANT, ALONE)
+        if one in evaluation.joint_minus
+    ]
+    if NEW_SITE in evaluation.joint_minus:
+        lines.append(_at_new_site(evaluation, name))
+    return [*lines, *evaluation.notes]
 
 
-def method(found: StudyEvaluation) -> str:
+def method(evaluation: StudyEvaluation) -> str:
     """For a section on methods."""
     text = (
         "The model was evaluated by five-fold cross-validation: it was trained anew five times, and"
         " each record was predicted by the model that had not seen it."
     )
-    if found.method == HELD_OUT:
+    if evaluation.method == HELD_OUT:
         text = "The model was evaluated on the records that each site had held out of training."
-    if "sensitivity" in found.figures:
+    if "sensitivity" in evaluation.figures:
         text += " An event is predicted where its probability is above 0.5."
     return f"{text} The constant answer is the same for all records of a site."
 
 
-def _compared(found: StudyEvaluation, other: str, name: str) -> str:
-    gains = found.joint_minus[other]
-    gain, side = gains[name], gains[name].side(name)
+def _compared(evaluation: StudyEvaluation, other: str, name: str) -> str:
+    gains = evaluation.joint_minus[other]
+    gain = gains[name]
+    side = gains[name].side(name)
     verdict = {1: "better", 0: "not shown to be better or worse", -1: "worse"}[side]
-    mine, theirs = (shown(name, found.within_sites[one][name].value) for one in (JOINT, other))
-    whom = TITLES[other] + ", on average" * (other == ALONE)
+    mine, theirs = (shown(name, evaluation.within_sites[one][name].value) for one in (JOINT, other))
+    whom = TITLES[other]
+    if other == ALONE:
+        whom += ", on average"
     text = (
         f"Within sites, the joint model is {verdict} than {whom}: {title_of(name)} {mine}"
         f" against {theirs}, a difference of {gain.text(name)}."
@@ -146,10 +161,10 @@ def _compared(found: StudyEvaluation, other: str, name: str) -> str:
     return text
 
 
-def _at_new_site(found: StudyEvaluation, name: str) -> str:
-    figure = found.within_sites[NEW_SITE][name].text(name)
+def _at_new_site(evaluation: StudyEvaluation, name: str) -> str:
+    figure = evaluation.within_sites[NEW_SITE][name].text(name)
     text = f"At a site that was left out of training, the {title_of(name)} is {figure}."
-    if found.joint_minus[NEW_SITE]["loss"].side("loss") > 0:
+    if evaluation.joint_minus[NEW_SITE]["loss"].side("loss") > 0:
         text += " Its loss is worse than if it takes part: check the calibration at a new site."
     return text
 
@@ -158,7 +173,8 @@ def revealed(job: Job) -> list[str]:
     """What an owner must know about the evaluation's totals before approving the job."""
     if job.study.evaluation == "none":
         return []
-    is_held_out, sites = job.study.evaluation == HELD_OUT, len(job.study.expected)
+    is_held_out = job.study.evaluation == HELD_OUT
+    sites = len(job.study.expected)
     records = "held-out records" if is_held_out else "records, also the held-out ones"
     lines = [
         f"For the evaluation, every site gets totals over all sites' {records}: their number, the"
@@ -166,12 +182,13 @@ def revealed(job: Job) -> list[str]:
         " record, so a member who knows a person's inputs may learn that person's outcome."
     ]
     if not is_held_out:
-        lines.append(
+        text = (
             "Cross-validation trains five more models, and every site gets their averages in each"
             " round."
-            + " Their intercepts show this site's base rate in each fold."
-            * bool(job.model.site_intercepts)
         )
+        if job.model.site_intercepts:
+            text += " Their intercepts show this site's base rate in each fold."
+        lines.append(text)
     is_secure = job.privacy.secure_aggregation
     if not is_held_out and not why_none_left_out(job, sites):
         unmasked = {

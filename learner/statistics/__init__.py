@@ -1,1 +1,9 @@
-"""What a study computes from totals over its sites: statistics, and the model's evaluation."""
+"""Computes a study's statistics and its model's evaluation, while all records stay at their sites.
+
+Every site runs the same code on its own records, and the sites exchange only totals: sums of
+vectors over all sites. Start with `computation`, which explains how. `analysis` runs Table 1, the
+regression and the survival curves, `evaluation` judges the model, and `study` connects both to the
+daemon.
+
+Sites of different releases compute together, so the order and layout of the totals must not change.
+"""

@@ -1,4 +1,12 @@
-"""All statistics that a job asks for, as one computation (docs/statistics.md)."""
+"""Runs all statistics that a job asks for: Table 1, a regression, survival curves.
+
+Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
+sites (see `computation`), so all sites end with the same result. docs/statistics.md describes the
+methods.
+
+Each owner sets the minimum number of patients behind a published figure. The highest of these
+limits, `min_records`, applies to the whole study.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +15,11 @@ from dataclasses import replace
 import numpy as np
 
 from gossipd.inputs.columns import LIMIT
+from gossipd.messages import Message
 from learner.data.tables.encoding import logarithms
 from learner.job.analysis import Analysis
 from learner.job.settings import Job
+from learner.metadata.answer import page_wording
 from learner.metadata.statistics import StudyStatistics
 from learner.statistics.categories import with_common_levels
 from learner.statistics.computation import Computation, Group
@@ -20,47 +30,69 @@ from learner.statistics.table_one import table_one
 
 
 def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistics]:
-    """From this site's `read_rows`. What cannot be computed is named in the result."""
-    analysis, asked = Analysis.of(job), job.statistics
-    limits = [group.least_records * (at == group.own) for at in range(len(group.sites))]
+    """Compute the job's statistics over all sites. The result names what could not be computed."""
+    analysis = Analysis.of(job)
+    settings = job.statistics
+
+    # Each site writes its limit into its own slot, so the total lists the limits of all sites.
+    limits = [0] * len(group.sites)
+    limits[group.own] = group.least_records
     total = yield np.array([len(rows), rows.patients, rows.without_outcome, *limits], np.int64)
     records, patients, without_outcome, *limits = total.tolist()
-    least, is_grouped = max(limits), patients < records
-    found = StudyStatistics(records, without_outcome, least)
-    notes = found.notes
-    if patients < max(2, least):
-        notes.append(f"There are no statistics: under {max(2, least)} records have an outcome.")
-        return found
+    min_records = max(limits)
+
+    result = StudyStatistics(records, without_outcome, min_records)
+    needed = max(2, min_records)
+    if patients < needed:
+        note = f"There are no statistics: under {needed} records have an outcome."
+        return replace(result, notes=[note])
+
+    notes: list[Message] = []  # the steps below append to it
+    is_grouped = patients < records  # some patients have several rows
     if is_grouped:
-        notes.append(f"The {records:,} records are of {patients:,} ids; the tables count records.")
-    notes += yield from _far_numbers(rows)
-    rows = yield from with_common_levels(rows, group, least)
-    if asked.table_one:
-        table = yield from table_one(rows, analysis.outcome, least, notes, is_grouped=is_grouped)
-        found = replace(found, table_one=table)
-    if asked.regression != "none":
-        strictest = replace(group, least_records=least)
-        terms, fit = yield from regression(rows, analysis, strictest, notes)
-        found = replace(found, regression=terms, regression_fit=fit)
-    if asked.curves:
-        drawn = yield from curves(rows, analysis, least, notes, is_grouped=is_grouped)
-        found = replace(found, curves=drawn)
-    return found
+        text = f"The {records:,} records are of {patients:,} ids; the tables count records."
+        notes.append(Message(text))
+    notes += yield from _warn_of_outliers(rows)
+    rows = yield from with_common_levels(rows, group, min_records)
 
-
-def _far_numbers(rows: Rows) -> Computation[list[str]]:
-    """A warning of numbers that training would clip. Here, one code such as 999 spoils a mean."""
-    is_far = {}
-    for name, one in sorted(rows.variables.items()):
-        if (column := one.column).kind == "number" and column.spread:
-            distances = abs(logarithms(one.values, column.log_around) - column.typical)
-            is_far[name] = (distances > LIMIT * column.spread).any()
-    if not is_far:
-        return []
-    sites = yield np.array([*is_far.values()], np.int64)
-    names = ", ".join(name for name, count in zip(is_far, sites, strict=True) if count)
-    warning = (
-        f"Extreme numbers were used as they are, in: {names}. If they are codes for missing values"
-        " or mistakes, the figures are wrong: each site should look at its own."
+    if settings.table_one:
+        table = yield from table_one(
+            rows, analysis.outcome, min_records, notes, is_grouped=is_grouped
+        )
+        result = replace(result, table_one=table)
+    failure = Message()
+    if settings.regression != "none":
+        strictest = replace(group, least_records=min_records)
+        terms, fit, failure = yield from regression(rows, analysis, strictest, notes)
+        result = replace(result, regression=terms, regression_fit=fit)
+    if settings.curves:
+        survival = yield from curves(rows, analysis, min_records, notes, is_grouped=is_grouped)
+        result = replace(result, curves=survival)
+    return replace(
+        result, notes=[str(note) for note in notes], page_wording=page_wording([*notes, failure])
     )
-    return [warning] if names else []
+
+
+def _warn_of_outliers(rows: Rows) -> Computation[list[Message]]:
+    """Return a warning if any site has numbers so extreme that training would clip them.
+
+    The statistics do not clip, so a single code such as 999 can spoil a mean."""
+    has_outlier = {}
+    for name, variable in sorted(rows.variables.items()):
+        column = variable.column
+        if column.kind == "number" and column.spread:
+            # The job's typical value and spread are on a log scale if the column is skewed.
+            distances = abs(logarithms(variable.values, column.log_around) - column.typical)
+            has_outlier[name] = (distances > LIMIT * column.spread).any()
+    if not has_outlier:
+        return []
+    site_counts = yield np.array(list(has_outlier.values()), np.int64)
+    names = ", ".join(name for name, count in zip(has_outlier, site_counts, strict=True) if count)
+    if not names:
+        return []
+    warning = Message(
+        f"Extreme numbers were used as they are, in: {names}.",
+        "If they are codes for missing values or mistakes, the figures are wrong: each site should"
+        " look at its own.",
+    )
+    return [warning]

@@ -1,7 +1,11 @@
-"""The sites agree on the values of each category, also on those that the job does not list.
+"""Makes the sites agree on the levels (the possible values) of each categorical column.
 
-A site names such a value by the rule of a drafted job: if enough of its patients have it. All
-values that no site names count as one.
+Counts can be added over sites only if level i means the same everywhere. The job lists some levels,
+but a site may have further values. It proposes such a value as a level if at least `min_records` of
+its patients have it, because a rare value could identify a patient. All values that no site
+proposes share the last level, OTHER.
+
+Each `yield` sends a vector and gets back its sum over all sites (see `computation`).
 """
 
 from __future__ import annotations
@@ -15,60 +19,87 @@ from gossipd.inputs.columns import folded
 from learner.statistics.computation import Computation, Group
 from learner.statistics.rows import OTHER, Rows, Variable
 
-MOST_NAMED = 50  # values of a column by one site; a table with more lines is not read
-LONGEST_NAME = 200  # characters
+MAX_PROPOSED = 50  # levels of one column by one site; a longer table would be unreadable
+MAX_NAME_LENGTH = 200  # characters
 
 
-def with_common_levels(rows: Rows, group: Group, least: int) -> Computation[Rows]:
-    """The same rows, in which each input category has the same levels at all sites."""
-    categories = {
-        name: one
-        for name, one in rows.variables.items()
-        if one.column.kind == "category" and not one.column.predict
-    }
-    if not categories:
+def with_common_levels(rows: Rows, group: Group, min_records: int) -> Computation[Rows]:
+    """Recode the rows so that each categorical input has the same levels at all sites."""
+    categorical = []
+    for name, variable in rows.variables.items():
+        if variable.column.kind == "category" and not variable.column.predict:
+            categorical.append(name)
+    if not categorical:
         return rows
-    own = {name: values for name in categories if (values := _frequent(rows, name, least))}
-    texts = yield from _texts_of_all(json.dumps(own) if own else "", group)
-    named = [json.loads(text) for text in texts if text]
-    common = {
-        name: _with_levels(one, [value for site in named for value in site.get(name, ())])
-        for name, one in categories.items()
-    }
-    return replace(rows, variables={**rows.variables, **common})
+
+    own_proposal = {}
+    for name in categorical:
+        values = _frequent_unlisted_values(rows, name, min_records)
+        if values:
+            own_proposal[name] = values
+    texts = yield from _gather_texts(json.dumps(own_proposal) if own_proposal else "", group)
+    proposals = [json.loads(text) for text in texts if text]
+
+    variables = dict(rows.variables)
+    for name in categorical:
+        proposed: list[str] = []
+        for proposal in proposals:
+            proposed += proposal.get(name, ())
+        variables[name] = _recode(variables[name], proposed)
+    return replace(rows, variables=variables)
 
 
-def _frequent(rows: Rows, name: str, least: int) -> list[str]:
+def _frequent_unlisted_values(rows: Rows, name: str, min_records: int) -> list[str]:
+    """Return this site's values of a column that the job does not list, and enough patients
+    have."""
     variable = rows.variables[name]
-    levels = variable.levels
-    _, patients = rows.counted(variable.places(), len(levels) + 1)
-    others = sorted(range(len(variable.column.values), len(levels)), key=lambda at: -patients[at])
-    frequent = (levels[at] for at in others[:MOST_NAMED] if patients[at] >= max(1, least))
-    return sorted(filter(_is_name, frequent))
+    levels = variable.levels  # the job's values come first, then this site's others
+    _, patients = rows.count_by_cell(variable.level_indices(), len(levels) + 1)
+    unlisted = range(len(variable.column.values), len(levels))
+    by_frequency = sorted(unlisted, key=lambda index: -patients[index])
+    frequent = []
+    for index in by_frequency[:MAX_PROPOSED]:
+        if patients[index] >= max(1, min_records) and _is_valid_name(levels[index]):
+            frequent.append(levels[index])
+    return sorted(frequent)
 
 
-def _is_name(value: str) -> bool:
-    return value.isprintable() and len(value) <= LONGEST_NAME and value != OTHER
+def _is_valid_name(value: str) -> bool:
+    return value.isprintable() and len(value) <= MAX_NAME_LENGTH and value != OTHER
 
 
-def _texts_of_all(text: str, group: Group) -> Computation[list[str]]:
-    """Each site's ASCII text. A site writes into its own part of a vector of zeros."""
-    lengths = np.zeros(len(group.sites), np.int64)
-    lengths[group.own] = len(text)
-    ends = np.cumsum((yield lengths))
-    if not ends[-1]:
+def _gather_texts(text: str, group: Group) -> Computation[list[str]]:
+    """Exchange one ASCII text per site, using only sums.
+
+    Each site writes into its own part of a vector of zeros: first its text's length, then its
+    bytes."""
+    own_lengths = np.zeros(len(group.sites), np.int64)
+    own_lengths[group.own] = len(text)
+    lengths = yield own_lengths
+    if not lengths.sum():
         return []
-    letters = np.zeros(ends[-1], np.int64)
-    letters[ends[group.own] - len(text) : ends[group.own]] = list(text.encode())
-    return [bytes(part.tolist()).decode() for part in np.split((yield letters), ends[:-1])]
+    ends = np.cumsum(lengths)
+    own_end = ends[group.own]
+    own_bytes = np.zeros(lengths.sum(), np.int64)
+    own_bytes[own_end - len(text) : own_end] = list(text.encode())
+    all_bytes = yield own_bytes
+    return [bytes(part.tolist()).decode() for part in np.split(all_bytes, ends[:-1])]
 
 
-def _with_levels(variable: Variable, named: list[str]) -> Variable:
+def _recode(variable: Variable, proposed: list[str]) -> Variable:
+    """Give a variable the common levels: the job's, then the `proposed` ones, then OTHER."""
     exact = variable.column.exact
-    levels: dict[str, str] = {}
-    for value in (*variable.column.values, *sorted(filter(_is_name, named))):
-        levels.setdefault(folded(value, exact=exact), value)
-    places = {word: place for place, word in enumerate(levels)}
-    moved = [places.get(folded(value, exact=exact), len(places)) for value in variable.levels]
-    values = np.array([*moved, np.nan])[variable.places()]
-    return Variable(variable.column, values, (*levels.values(), OTHER))
+    levels: list[str] = []
+    index_of: dict[str, int] = {}  # by normalised spelling, so that "East" and "east" are one
+    for value in (*variable.column.values, *sorted(filter(_is_valid_name, proposed))):
+        spelling = folded(value, exact=exact)
+        if spelling not in index_of:
+            index_of[spelling] = len(levels)
+            levels.append(value)
+
+    other_index = len(levels)
+    new_indices = [
+        index_of.get(folded(value, exact=exact), other_index) for value in variable.levels
+    ]
+    old_to_new = np.array([*new_indices, np.nan])  # the last entry keeps missing values missing
+    return Variable(variable.column, old_to_new[variable.level_indices()], (*levels, OTHER))

@@ -4,8 +4,9 @@
         total = yield np.array([len(rows)])
         return int(total[0])
 
-Every site runs the same generator on its own records. It yields its terms, and gets their exact
-total over the sites. One computation calls another with `yield from`.
+Every site runs the same generator on its own records. It yields its *terms*, an int64 vector, and
+gets back their *total*: the exact elementwise sum over all sites. The daemons do the adding, with
+masks that hide each site's terms. One computation calls another with `yield from`.
 
 Rules for every computation:
 - equal records and totals give equal terms. After a crash, it runs again with the stored totals;
@@ -24,29 +25,42 @@ import numpy as np
 from numpy.typing import NDArray
 
 Result = TypeVar("Result")
-Integers = NDArray[np.int64]  # [n]
+Integers = NDArray[np.int64]
 Computation = Generator[Integers, Integers, Result]
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """The `sites` of a computation, in the same order everywhere, and this site's place in them.
-    `least_records` is its owner's `share.least_records`."""
+    """The sites that compute together."""
 
-    sites: tuple[str, ...]
-    own: int
-    least_records: int
+    sites: tuple[str, ...]  # their names, in the same order everywhere
+    own: int  # this site's index in `sites`
+    least_records: int  # this owner's minimum of patients behind a published figure
 
     @property
     def is_masked(self) -> bool:
-        """Each of two sites can subtract its terms from the total, so masks would hide nothing."""
+        """Whether terms are masked. With two sites, each could subtract its own from the total."""
         return len(self.sites) > 2
 
 
-def all_agree(is_so: bool) -> Computation[bool]:
-    """Whether this is true at every site."""
-    objections = yield np.array([not is_so], np.int64)
+def all_agree(condition: bool) -> Computation[bool]:
+    """Return whether `condition` is true at every site."""
+    objections = yield np.array([not condition], np.int64)
     return not objections[0]
+
+
+def totals_of_counts(*arrays: Integers) -> Computation[list[Integers]]:
+    """Sum several integer arrays over the sites in one exchange. Each total keeps its shape."""
+    total = yield np.concatenate([array.ravel() for array in arrays])
+    ends = np.cumsum([array.size for array in arrays])
+    parts = np.split(total, ends[:-1])
+    return [part.reshape(array.shape) for part, array in zip(parts, arrays, strict=True)]
+
+
+def total_of_counts(array: Integers) -> Computation[Integers]:
+    """Sum an integer array of any shape over the sites."""
+    total = yield array.ravel()
+    return total.reshape(array.shape)
 
 
 def run_together(sites: Sequence[Computation[Result]]) -> list[Result]:
@@ -54,7 +68,8 @@ def run_together(sites: Sequence[Computation[Result]]) -> list[Result]:
     do not keep in step."""
     total: Integers | None = None
     while True:
-        terms, results = [], []
+        terms = []
+        results = []
         for site in sites:
             try:
                 terms.append(next(site) if total is None else site.send(total.copy()))

@@ -1,6 +1,14 @@
-"""Cox regression: one site's partial log likelihood, with Efron's rule for ties.
+"""Cox regression: one site's partial log likelihood and its derivatives, for `newton`.
+
+A row has the relative risk exp(x·β). Each event is compared with its *risk set*, the rows that were
+followed at least as long, and adds log(its row's risk / the sum of risks in the set) to the
+likelihood. Ties follow Efron's rule: in the risk set of the k-th of d simultaneous events (k from
+0), the d tied rows have the weight 1 − k/d.
 
 Each site is a stratum. Its rows are compared only with each other, so no time leaves it.
+
+Arrays have one entry per row, per event (a row that is not censored), or per distinct time. A
+`point` is β followed by an intercept, which Cox regression does not use.
 """
 
 from __future__ import annotations
@@ -13,58 +21,81 @@ from learner.statistics.rows import Mask
 
 
 class Cox:
-    """A `Likelihood` of x [rows, terms]. Each event has a risk set: the rows that are followed at
-    least as long. In that of the k-th of d tied events, the tied rows count 1 − k/d."""
+    """The `newton.Likelihood` of one site's rows."""
 
     def __init__(self, x: Floats, times: Floats, has_event: Mask) -> None:
-        self._x, self._has_event = x - x.sum(0) / max(1, len(x)), has_event
-        different, self._time = np.unique(times, return_inverse=True)
-        self._times = len(different)
-        self._when = when = self._time[has_event]
-        self._ties = np.bincount(when, minlength=self._times)
-        ranks = np.argsort(np.argsort(when, kind="stable"))
-        self._gone = (ranks - (np.cumsum(self._ties) - self._ties)[when]) / self._ties[when]
+        """`x` is the design matrix [rows, terms]; `times` and `has_event` are [rows]."""
+        self._x = x - x.sum(0) / max(1, len(x))  # centring does not change the likelihood
+        self._has_event = has_event
+        # From here on, a time is an index into the sorted distinct times.
+        distinct_times, self._row_time = np.unique(times, return_inverse=True)
+        self._time_count = len(distinct_times)
+        self._event_time = self._row_time[has_event]
+
+        events_at_time = np.bincount(self._event_time, minlength=self._time_count)
+        events_before_time = np.cumsum(events_at_time) - events_at_time
+        rank = np.argsort(np.argsort(self._event_time, kind="stable"))
+        rank_in_tie = rank - events_before_time[self._event_time]  # k, [events]
+        self._tie_size = events_at_time[self._event_time]  # d, [events]
+        self._efron_fraction = rank_in_tie / self._tie_size
 
     @np.errstate(all="ignore")
     def derivatives(self, point: Floats) -> Derivatives:
-        """See `Likelihood`."""
-        x, (risks, sums, means) = self._x, self._risk_sets(point)
-        expected = risks * self._over_events(1 / sums)
-        value = float(np.log(risks[self._has_event] / sums).sum())
-        information = (x.T * expected) @ x - means.T @ means
-        gradient = (self._has_event - expected) @ x
-        return Derivatives(value, gradient, information, np.zeros(x.shape[1]))
+        """Compute the log likelihood, its gradient and the information matrix at a point."""
+        x = self._x
+        risks, set_risks, set_means = self._risk_sets(point)
+        expected_events = risks * self._sum_while_at_risk(1 / set_risks)  # [rows]
+        return Derivatives(
+            log_likelihood=float(np.log(risks[self._has_event] / set_risks).sum()),
+            gradient=(self._has_event - expected_events) @ x,
+            information=(x.T * expected_events) @ x - set_means.T @ set_means,
+            means=np.zeros(x.shape[1]),
+        )
 
     def scores(self, point: Floats) -> Floats:
-        """The score residuals (Therneau and Grambsch, "Modeling survival data", 2000)."""
-        risks, sums, means = self._risk_sets(point)
-        residuals = self._has_event - risks * self._over_events(1 / sums)
-        found = np.zeros((len(risks), len(point)))
-        for at, mean in enumerate(means.T):
-            found[:, at] = self._x[:, at] * residuals + risks * self._over_events(mean / sums)
-            found[self._has_event, at] -= self._by_time(mean)[self._when] / self._ties[self._when]
-        return found
+        """Compute the score residuals [rows, terms + 1]: each row's share of the gradient.
+
+        That is the sum, over the events, of (x − the risk set's mean) × (observed − expected). See
+        Therneau and Grambsch, "Modeling survival data", 2000. The intercept's column is zero."""
+        risks, set_risks, set_means = self._risk_sets(point)
+        martingale_residuals = self._has_event - risks * self._sum_while_at_risk(1 / set_risks)
+        scores = np.zeros((len(risks), len(point)))
+        for term, means in enumerate(set_means.T):
+            expected_means = risks * self._sum_while_at_risk(means / set_risks)
+            observed_means = self._sum_by_time(means)[self._event_time] / self._tie_size
+            scores[:, term] = self._x[:, term] * martingale_residuals + expected_means
+            scores[self._has_event, term] -= observed_means
+        return scores
 
     def _risk_sets(self, point: Floats) -> tuple[Floats, Floats, Floats]:
-        """Each row's risk; and for each event, its set's sum of risks and weighted means of x."""
-        z = self._x @ point[:-1]
-        risks = np.exp(z - z.max(initial=0))
-        sums = self._over_rows(risks)
-        weighted = np.column_stack([self._over_rows(risks * column) for column in self._x.T])
-        return risks, sums, weighted / sums[:, None]
+        """Return the risks [rows], and each risk set's sum of risks [events] and risk-weighted mean
+        of x [events, terms]."""
+        predictor = self._x @ point[:-1]
+        risks = np.exp(predictor - predictor.max(initial=0))  # shifted to avoid overflow
+        set_risks = self._sum_over_risk_set(risks)
+        weighted_sums = np.column_stack(
+            [self._sum_over_risk_set(risks * column) for column in self._x.T]
+        )
+        return risks, set_risks, weighted_sums / set_risks[:, None]
 
-    def _by_time(self, of_events: Floats) -> Floats:
-        return np.bincount(self._when, of_events, self._times).astype(np.float64)
+    def _sum_by_time(self, event_values: Floats) -> Floats:
+        """Sum the values of simultaneous events: [events] → [times]."""
+        return np.bincount(self._event_time, event_values, self._time_count).astype(np.float64)
 
-    def _over_rows(self, of_rows: Floats) -> Floats:
-        """For each event, the sum over its risk set."""
-        later = np.cumsum(np.bincount(self._time, of_rows, self._times)[::-1])[::-1]
-        tied = self._by_time(of_rows[self._has_event])
-        found: Floats = later[self._when] - self._gone * tied[self._when]
-        return found
+    def _sum_over_risk_set(self, row_values: Floats) -> Floats:
+        """Sum, for each event, the values of the rows in its risk set: [rows] → [events]."""
+        at_time = np.bincount(self._row_time, row_values, self._time_count)
+        from_time_on = np.cumsum(at_time[::-1])[::-1]
+        tied = self._sum_by_time(row_values[self._has_event])
+        sums: Floats = (
+            from_time_on[self._event_time] - self._efron_fraction * tied[self._event_time]
+        )
+        return sums
 
-    def _over_events(self, of_events: Floats) -> Floats:
-        """For each row, the sum over the events in whose risk sets it is."""
-        earlier, tied = np.cumsum(self._by_time(of_events)), self._by_time(self._gone * of_events)
-        found: Floats = earlier[self._time] - self._has_event * tied[self._time]
-        return found
+    def _sum_while_at_risk(self, event_values: Floats) -> Floats:
+        """Sum, for each row, the values of the events whose risk sets have it: [events] →
+        [rows]."""
+        up_to_time = np.cumsum(self._sum_by_time(event_values))
+        tie_correction = self._sum_by_time(self._efron_fraction * event_values)
+        sums: Floats = up_to_time[self._row_time] - self._has_event * tie_correction[self._row_time]
+        return sums

@@ -1,7 +1,13 @@
-"""The terms of a regression, which are the same at all sites, and a site's matrix of them.
+"""Chooses the terms of a regression, and builds a site's design matrix from them.
+
+A numeric column gives one term. A categorical column gives an indicator term for each of its levels
+except the reference level. All sites need the same terms, so the choice rests on totals: each
+`yield` sends a vector and gets back its sum over all sites (see `computation`). A row is *complete*
+if it has a value in every column of the regression.
 
 Numbers are centred and scaled, so that a column near a million loses no digits. The scale is that
-of all rows: sums over the complete rows would differ from Table 1's by the few that are left out.
+of all rows: sums over only the complete rows could be subtracted from those of Table 1, and would
+then reveal the few incomplete rows.
 """
 
 from __future__ import annotations
@@ -12,92 +18,133 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from learner.statistics.computation import Computation
+from gossipd.messages import Message
+from learner.statistics.computation import Computation, Integers, totals_of_counts
 from learner.statistics.fixed_point import Floats
-from learner.statistics.rows import OTHER, Rows
+from learner.statistics.rows import OTHER, Rows, Variable
 from learner.statistics.summaries import Moments, moments
 
 
 @dataclass(frozen=True, slots=True)
 class Regressor:
-    """One term: whether a `column` has a `level`, or (its number − `centre`) / `scale`."""
+    """One term: the indicator of a `level` of a `column`, or (its number − `centre`) / `scale`."""
 
     name: str
     column: str
-    level: int | None = None
+    level: int | None = None  # an index into the column's levels; None for a number
     centre: float = 0.0
     scale: float = 1.0
     unit: str = ""
-    reference: str = ""
+    reference: str = ""  # the level with which an indicator is compared
 
 
 def usable_columns(
-    rows: Rows, names: Sequence[str], least: int, reasons: dict[str, str]
+    rows: Rows, names: Sequence[str], min_records: int, not_estimated: dict[str, str]
 ) -> Computation[dict[str, Moments]]:
-    """The moments of the columns that can be terms. The others get their `reasons`."""
-    counts = yield np.array([(~np.isnan(rows.variables[name].values)).sum() for name in names])
-    for name, count in zip(names, counts, strict=True):
-        if count < max(1, least):
-            reasons[name] = f"under {least} rows have a value" if count else "no site has a value"
-    names = [name for name in names if name not in reasons]
-    found = dict(zip(names, (yield from moments([rows.variables[n] for n in names])), strict=True))
-    for name, one in found.items():
-        if math.isnan(one.deviation):
-            reasons[name] = "it has numbers too large to total"
-    return {name: one for name, one in found.items() if name not in reasons}
+    """Return the mean and deviation over all sites of each column that a regression can use.
+
+    The other columns are added to `not_estimated`, with the reason."""
+    value_counts = yield np.array([len(rows.variables[name].known_values()) for name in names])
+    for name, count in zip(names, value_counts, strict=True):
+        if count == 0:
+            not_estimated[name] = "no site has a value"
+        elif count < min_records:
+            not_estimated[name] = f"under {min_records} rows have a value"
+
+    candidates = [name for name in names if name not in not_estimated]
+    all_moments = yield from moments([rows.variables[name] for name in candidates])
+    usable = {}
+    for name, column_moments in zip(candidates, all_moments, strict=True):
+        if math.isnan(column_moments.deviation):
+            not_estimated[name] = "it has numbers too large to total"
+        else:
+            usable[name] = column_moments
+    return usable
 
 
 def regressors(
     complete: Rows,
     columns: Mapping[str, Moments],
     references: Mapping[str, str],
-    least: int,
-    reasons: dict[str, str],
-    notes: list[str],
+    min_records: int,
+    not_estimated: dict[str, str],
+    notes: list[Message],
 ) -> Computation[list[Regressor]]:
-    """The terms of these columns. A reference that no complete row has gives way to the first value
-    that one has. Sites count their values only up to `least`, which is all that matters here."""
-    variables = {name: complete.variables[name] for name in columns}
-    own = [
-        complete.counted(one.places(), len(one.levels))[1] if one.levels else np.zeros(1, np.int64)
-        for one in variables.values()
-    ]
-    total = yield np.minimum(np.concatenate(own), max(1, least))
-    counts = np.split(total, np.cumsum([len(one) for one in own])[:-1])
-    found, rare = [], []
-    for (name, variable), patients in zip(variables.items(), counts, strict=True):
-        if not (levels := variable.levels):
-            centre, scale = columns[name].mean, columns[name].deviation or 1.0
+    """Return the terms for the usable `columns`, given this site's `complete` rows.
+
+    `references` are the job's reference levels by column. Omitted terms are added to
+    `not_estimated`, and a warning about rare levels to `notes`."""
+    own_counts = [_capped_patients_by_level(complete, name, min_records) for name in columns]
+    counts = yield from totals_of_counts(*own_counts)
+
+    terms = []
+    rare_levels = []
+    for name, patients in zip(columns, counts, strict=True):
+        variable = complete.variables[name]
+        if not variable.levels:
             unit = "day" if variable.column.kind == "date" else variable.unit
-            found.append(Regressor(name, name, None, centre, scale, unit))
+            scale = columns[name].deviation or 1.0
+            terms.append(Regressor(name, name, centre=columns[name].mean, scale=scale, unit=unit))
             continue
-        present = {value: count for value, count in zip(levels, patients, strict=True) if count}
+        present = {
+            value: count for value, count in zip(variable.levels, patients, strict=True) if count
+        }
         if len(present) < 2:
-            reasons[name] = "all complete rows have the same value"
+            not_estimated[name] = "all complete rows have the same value"
             continue
-        rare += [f"{name}={value}" for value, count in present.items() if count < least]
+        rare_levels += [
+            f"{name}={value}" for value, count in present.items() if count < min_records
+        ]
         reference = references[name] if references.get(name) in present else next(iter(present))
-        for level, value in enumerate(levels):
-            is_yes = variable.column.kind == "yes/no" and level == 1
-            term = name if is_yes else f"{name}={value}"
-            if value in present and value != reference:
-                found.append(Regressor(term, name, level, reference=reference))
-            elif value not in (*present, OTHER):
-                reasons[term] = "no complete row has this value"
-    if rare:
-        notes.append(
-            f"Under {least} records have {', '.join(rare)}. Such estimates are unreliable and can"
-            " tell of single patients: before you publish, their sites should match them to"
-            " other values or declare them missing (gossipd manual matching)."
+        terms += _indicator_terms(name, variable, list(present), reference, not_estimated)
+
+    if rare_levels:
+        warning = (
+            f"Under {min_records} records have {', '.join(rare_levels)}. Such estimates are"
+            " unreliable and can tell of single patients: before you publish, their sites should"
+            " match them to other values or declare them missing"
         )
-    return found
+        notes.append(Message(f"{warning} (gossipd manual matching).", page=f"{warning}."))
+    return terms
 
 
-def matrix(rows: Rows, terms: Sequence[Regressor], *, has_ones: bool) -> Floats:
-    """[rows, terms], after a column of ones if it `has_ones`."""
-    x = np.ones((len(rows), has_ones + len(terms)), order="F")
-    for at, term in enumerate(terms, has_ones):
+def _capped_patients_by_level(rows: Rows, name: str, min_records: int) -> Integers:
+    """Count this site's patients at each level of a column; a numeric column gets one zero.
+
+    Counts stop at `min_records`. That is enough to find absent and rare levels, and reveals
+    less."""
+    variable = rows.variables[name]
+    if not variable.levels:
+        return np.zeros(1, np.int64)
+    _, patients = rows.count_by_cell(variable.level_indices(), len(variable.levels))
+    capped: Integers = np.minimum(patients, max(1, min_records))
+    return capped
+
+
+def _indicator_terms(
+    name: str, variable: Variable, present: list[str], reference: str, not_estimated: dict[str, str]
+) -> list[Regressor]:
+    """Return a term for each level that is `present` at some site, except the reference."""
+    terms = []
+    for level, value in enumerate(variable.levels):
+        is_yes = variable.column.kind == "yes/no" and level == 1
+        term_name = name if is_yes else f"{name}={value}"
+        if value in present and value != reference:
+            terms.append(Regressor(term_name, name, level, reference=reference))
+        elif value not in present and value != OTHER:
+            not_estimated[term_name] = "no complete row has this value"
+    return terms
+
+
+def matrix(rows: Rows, terms: Sequence[Regressor], *, has_intercept: bool) -> Floats:
+    """Build the design matrix [rows, terms], with a leading column of ones if it
+    `has_intercept`."""
+    first_term = 1 if has_intercept else 0
+    x = np.ones((len(rows), first_term + len(terms)), order="F")
+    for index, term in enumerate(terms, first_term):
         values = rows.variables[term.column].values
-        is_number = term.level is None
-        x[:, at] = (values - term.centre) / term.scale if is_number else values == term.level
+        if term.level is None:
+            x[:, index] = (values - term.centre) / term.scale
+        else:
+            x[:, index] = values == term.level
     return x

@@ -1,8 +1,8 @@
 """Solves symmetric systems with the same bits on every machine, and finds dependent columns.
 
 LAPACK's last bits depend on the processor. The sweep operator (Goodnight, "A tutorial on the SWEEP
-operator", 1979) needs only elementwise arithmetic, which IEEE 754 fixes. So all sites take the same
-steps and stop together, without a total in which they agree on it.
+operator", 1979) needs only elementwise arithmetic, which IEEE 754 fixes. So all sites of a study
+take the same Newton steps and stop together, without having to exchange their decisions.
 """
 
 from __future__ import annotations
@@ -14,35 +14,52 @@ import numpy as np
 from learner.statistics.fixed_point import Floats
 from learner.statistics.rows import Mask
 
-DEPENDENT = 1e-11  # a column is, if the columns before it leave less than this share of its square
+# A column is linearly dependent on those before it if they leave less than this share of its
+# diagonal entry.
+MIN_PIVOT_SHARE = 1e-11
 
 
 @dataclass(frozen=True, slots=True)
-class Solved:
-    """Of A x = b: `square` is b·x, and the product of the `pivots` is the determinant. Columns that
-    are not `kept` have zeros."""
+class Solution:
+    """The solution of A x = b. Dependent columns are dropped, and have zeros in all arrays."""
 
-    x: Floats
-    inverse: Floats
-    square: float
-    kept: Mask
-    pivots: Floats
+    x: Floats  # [n]
+    inverse: Floats  # of A, [n, n]
+    quadratic_form: float  # bᵀ A⁻¹ b
+    kept: Mask  # [n], false for the dropped columns
+    pivots: Floats  # [n]; the product of the kept ones is the determinant
 
 
-def solve(matrix: Floats, vector: Floats, least_pivots: Floats | None = None) -> Solved:
-    """For a positive semi-definite matrix. A column is kept if its pivot is above the least."""
+def solve(matrix: Floats, vector: Floats, min_pivots: Floats | None = None) -> Solution:
+    """Solve A x = b for a positive semi-definite `matrix` A [n, n] and a `vector` b [n].
+
+    A column is dropped unless its pivot exceeds its entry in `min_pivots`."""
     size = len(vector)
-    least = DEPENDENT * np.abs(np.diag(matrix)) if least_pivots is None else least_pivots
+    if min_pivots is None:
+        min_pivots = MIN_PIVOT_SHARE * np.abs(np.diag(matrix))
+
+    # Sweeping all columns of A turns [[A, b], [bᵀ, 0]] into [[−A⁻¹, x], [xᵀ, −bᵀx]].
     table = np.zeros((size + 1, size + 1))
-    table[:size, :size], table[size, :size], table[:size, size] = matrix, vector, vector
+    table[:size, :size] = matrix
+    table[size, :size] = vector
+    table[:size, size] = vector
     pivots = np.zeros(size)
-    for at in range(size):
-        line, pivot = table[at].copy(), table[at, at]
-        if pivot > least[at]:
-            table -= np.outer(line, line) / pivot
-            table[at] = table[:, at] = line / pivot
-            table[at, at], pivots[at] = -1 / pivot, pivot
+    for index in range(size):
+        row = table[index].copy()
+        pivot = table[index, index]
+        if pivot > min_pivots[index]:
+            table -= np.outer(row, row) / pivot
+            table[index, :] = row / pivot
+            table[:, index] = row / pivot
+            table[index, index] = -1 / pivot
+            pivots[index] = pivot
         else:
-            table[at] = table[:, at] = 0
-    x, inverse = table[size, :size], -table[:size, :size]
-    return Solved(x, inverse, -float(table[size, size]), pivots > 0, pivots)
+            table[index, :] = 0
+            table[:, index] = 0
+    return Solution(
+        x=table[size, :size],
+        inverse=-table[:size, :size],
+        quadratic_form=-float(table[size, size]),
+        kept=pivots > 0,
+        pivots=pivots,
+    )

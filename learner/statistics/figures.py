@@ -1,4 +1,9 @@
-"""Which figures the results show, and with how many digits."""
+"""Rounds the figures of a study's results, and decides which counts to withhold.
+
+A count of only a few patients could identify them, so the results withhold counts below
+`min_records`. They also withhold further counts if a reader could otherwise get a small one by
+subtraction. Statistical offices call this primary and secondary cell suppression.
+"""
 
 from __future__ import annotations
 
@@ -11,27 +16,29 @@ NORMAL_95 = 1.959963984540054  # standard errors on each side of a 95 % interval
 
 
 def rounded(value: float, digits: int = 8) -> float:
-    """Without the last bits, in which the machines' exp and log differ."""
+    """Round to significant `digits`, so that all sites agree although their exp and log differ."""
     return float(f"{value:.{digits}g}")
 
 
-def is_small(counts: Integers, least: int) -> Mask:
-    """Which counts are of too few patients. Zero tells of nobody."""
-    return (counts > 0) & (counts < least)
+def is_small(counts: Integers, min_records: int) -> Mask:
+    """Mark the counts that are too small to show. Zero may be shown: it identifies no patient."""
+    return (counts > 0) & (counts < min_records)
 
 
-def withheld_lines(counts: Integers, least: int, already: Mask | None = None) -> Mask:
-    """Which lines of a table [lines, groups] to withhold, if each group's sum is known.
+def withheld_lines(counts: Integers, min_records: int, already: Mask | None = None) -> Mask:
+    """Choose the lines to withhold from a table [lines, columns] whose column sums are public.
 
-    These are the lines with a small cell, and then the smallest others, until the withheld cells
-    of each group add up to `least`. So no subtraction gives a small cell."""
-    hidden: Mask = np.any(is_small(counts, least), axis=1)
+    These are the lines with a small cell, and those `already` withheld. The smallest other lines
+    are added until the withheld cells of each column sum to at least `min_records`."""
+    withheld: Mask = np.any(is_small(counts, min_records), axis=1)
     if already is not None:
-        hidden |= already
-    while hidden.any():
-        is_short = counts[hidden].sum(0) < least
-        useful = np.flatnonzero(~hidden & counts[:, is_short].any(1))
-        if not len(useful):
+        withheld |= already
+    while withheld.any():
+        exposed_columns = counts[withheld].sum(axis=0) < min_records
+        would_help = counts[:, exposed_columns].any(axis=1)
+        candidates = np.flatnonzero(would_help & ~withheld)
+        if len(candidates) == 0:
             break
-        hidden[useful[counts[useful].sum(1).argmin()]] = True
-    return hidden
+        smallest = candidates[counts[candidates].sum(axis=1).argmin()]
+        withheld[smallest] = True
+    return withheld

@@ -1,6 +1,7 @@
-"""Totals of float64 arrays, in fixed point.
+"""Sums float64 arrays over the sites of a study.
 
-The result has the same bits at every site, so it may decide what comes next.
+The sites can add only integers (see `computation`), so each float travels as several integer digits
+of a fixed-point number. The result has the same bits at every site, so code may branch on it.
 """
 
 from __future__ import annotations
@@ -15,15 +16,19 @@ Floats = NDArray[np.float64]
 
 
 def total_of_floats(terms: ArrayLike) -> Computation[Floats]:
-    """The total over the sites, of the same shape. Each term is rounded to 2e-22. Where a site's
-    term is not finite or beyond ±3e26, all sites get NaN."""
+    """Sum an array elementwise over the sites.
+
+    Each term is rounded to 2e-22. Where a site's term is not finite or beyond ±3e26, all sites get
+    NaN."""
     digits = digits_of(np.asarray(terms, np.float64))
-    return floats_of((yield digits.ravel()).reshape(digits.shape))
+    total = yield digits.ravel()
+    return floats_of(total.reshape(digits.shape))
 
 
 def totals_of_floats(*terms: ArrayLike) -> Computation[list[Floats]]:
-    """The same for several arrays, in one total."""
-    arrays = [np.asarray(one, np.float64) for one in terms]
-    total = yield from total_of_floats(np.concatenate([one.ravel() for one in arrays]))
-    parts = np.split(total, np.cumsum([one.size for one in arrays])[:-1])
-    return [part.reshape(one.shape) for part, one in zip(parts, arrays, strict=True)]
+    """Sum several arrays over the sites in one exchange. Each total keeps its shape."""
+    arrays = [np.asarray(array, np.float64) for array in terms]
+    total = yield from total_of_floats(np.concatenate([array.ravel() for array in arrays]))
+    ends = np.cumsum([array.size for array in arrays])
+    parts = np.split(total, ends[:-1])
+    return [part.reshape(array.shape) for part, array in zip(parts, arrays, strict=True)]

@@ -1,4 +1,12 @@
-"""Logistic, linear and Poisson regression: one site's log likelihood and its derivatives."""
+"""Generalized linear models (logistic, linear, Poisson): one site's log likelihood and derivatives.
+
+With the canonical link, all three have the gradient Xᵀr and the information XᵀWX. A row's residual
+r is its outcome minus its fitted mean, and its weight W is the variance at that mean. `newton` sums
+these over the sites, and maximises the likelihood.
+
+A `point` is the coefficients that all sites share, followed by this site's own intercept (0 if it
+has none). That intercept is eliminated from the equations by centring X on its weighted means.
+"""
 
 from __future__ import annotations
 
@@ -11,43 +19,44 @@ from scipy import special
 from learner.statistics.fixed_point import Floats
 from learner.statistics.newton import Derivatives
 
-Parts = tuple[float, Floats, Floats]  # the log likelihood; each row's residual and weight
+RowFit = tuple[float, Floats, Floats]  # the log likelihood; each row's residual and weight
 
 
-def _logistic(z: Floats, y: Floats) -> Parts:
+def _logistic(predictor: Floats, y: Floats) -> RowFit:
     sign = 2 * y - 1
-    right, wrong = special.expit(sign * z), special.expit(-sign * z)
-    return float(np.log(right).sum()), sign * wrong, right * wrong
+    p_observed = special.expit(sign * predictor)  # the probability of the outcome that the row has
+    p_opposite = special.expit(-sign * predictor)  # 1 − p_observed, without cancellation
+    return float(np.log(p_observed).sum()), sign * p_opposite, p_observed * p_opposite
 
 
-def _linear(z: Floats, y: Floats) -> Parts:
-    residuals = y - z
+def _linear(predictor: Floats, y: Floats) -> RowFit:
+    residuals = y - predictor
     return -float(residuals @ residuals) / 2, residuals, np.ones(len(y))
 
 
-def _poisson(z: Floats, y: Floats) -> Parts:
-    mean = np.exp(z)
-    return float((y * z - mean).sum()), y - mean, mean
+def _poisson(predictor: Floats, y: Floats) -> RowFit:
+    mean = np.exp(predictor)
+    return float((y * predictor - mean).sum()), y - mean, mean
 
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """`parts` takes the linear predictor and the outcome; `link` gives the predictor of a mean."""
+    """The distribution of the outcome."""
 
-    parts: Callable[[Floats, Floats], Parts]
-    link: Callable[[float], float]
+    fit: Callable[[Floats, Floats], RowFit]  # takes the linear predictor and the outcome, [rows]
+    link: Callable[[float], float]  # turns a mean outcome into a linear predictor
 
 
 FAMILIES = {
     "logistic": Family(_logistic, special.logit),
-    "linear": Family(_linear, float),
+    "linear": Family(_linear, float),  # with the variance 1
     "poisson": Family(_poisson, np.log),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Generalized:
-    """A `Likelihood` of x [rows, terms] and y [rows]; the linear one has the variance 1."""
+    """The `newton.Likelihood` of one site's design matrix x [rows, terms] and outcomes y [rows]."""
 
     family: Family
     x: Floats
@@ -55,29 +64,48 @@ class Generalized:
     has_own_intercept: bool
 
     @np.errstate(all="ignore")
-    def parts(self, point: Floats) -> Parts:
-        """The family's, at this point."""
-        return self.family.parts(self.x @ point[:-1] + point[-1], self.y)
+    def fit_at(self, point: Floats) -> RowFit:
+        """Compute the log likelihood, the residuals and the weights at a point."""
+        predictor = self.x @ point[:-1] + point[-1]
+        return self.family.fit(predictor, self.y)
 
     def derivatives(self, point: Floats) -> Derivatives:
-        """See `Likelihood`."""
-        return self.derivatives_of(*self.parts(point))
+        """Compute the log likelihood, its gradient and the information matrix at a point."""
+        return self.derivatives_of(*self.fit_at(point))
 
     @np.errstate(all="ignore")
-    def derivatives_of(self, value: float, residuals: Floats, weights: Floats) -> Derivatives:
-        """From the `parts`."""
-        means, step, weight = np.zeros(self.x.shape[1]), 0.0, 0.0
+    def derivatives_of(
+        self, log_likelihood: float, residuals: Floats, weights: Floats
+    ) -> Derivatives:
+        """Compute the gradient and the information matrix from given residuals and weights."""
+        means = np.zeros(self.x.shape[1])
+        intercept_step = 0.0
+        intercept_information = 0.0
         if self.has_own_intercept:
-            weight = weights.sum()
-            means, step = weights @ self.x / weight, residuals.sum() / weight
+            intercept_information = weights.sum()
+            intercept_step = residuals.sum() / intercept_information
+            means = weights @ self.x / intercept_information
         x = self.x - means
         gradient = residuals @ x
-        x *= np.sqrt(weights)[:, None]
-        return Derivatives(value, gradient, x.T @ x, means, float(step), float(weight))
+        x *= np.sqrt(weights)[:, None]  # in place, to save a copy
+        information = x.T @ x
+        return Derivatives(
+            log_likelihood,
+            gradient,
+            information,
+            means,
+            float(intercept_step),
+            float(intercept_information),
+        )
 
     def scores(self, point: Floats) -> Floats:
-        """See `Likelihood`."""
-        own, residuals = self.derivatives(point), self.parts(point)[1]
-        last = np.full(len(self.y), 1 / own.own_weight if self.has_own_intercept else 0.0)
-        found: Floats = np.column_stack([self.x - own.means, last]) * residuals[:, None]
-        return found
+        """Compute each row's share of the gradient and of the intercept's step: [rows, terms +
+        1]."""
+        derivatives = self.derivatives(point)
+        _, residuals, _ = self.fit_at(point)
+        intercept_column = np.zeros(len(self.y))
+        if self.has_own_intercept:
+            intercept_column[:] = 1 / derivatives.intercept_information
+        centred = self.x - derivatives.means
+        scores: Floats = np.column_stack([centred, intercept_column]) * residuals[:, None]
+        return scores

@@ -1,190 +1,305 @@
-"""Kaplan-Meier curves over all sites, and the log-rank test.
+"""Computes Kaplan-Meier survival curves over all sites, and decides what of them may be shown.
 
-Times are rounded up to whole steps. The sites first total in which steps events happen, and then
-count who is at risk only there, so the time of a censored row does not leave its site. The results
-have the curves at a few round times, with enough patients between any two.
+Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
+sites (see `computation`). The sites:
+
+- count their rows at each level of the grouping column. A level with enough patients gets a curve;
+- round times up to whole *steps*, and agree on a *grid*: the steps in which any site has an event,
+  and a few round times, the *ticks*;
+- count their rows at risk and their events on that grid only, so that the time of a censored row
+  does not leave its site. `life_table` turns the sums into curves and tests.
+
+A full curve would show the time of each patient's event. So the result has a curve only at round
+times, and withholds (as None) every figure from which a count below `min_records` would follow.
 """
 
 from __future__ import annotations
 
-import itertools
+import math
+from dataclasses import dataclass
 
 import numpy as np
-from scipy import special
 
+from gossipd.messages import Message
 from learner.job.analysis import Analysis
-from learner.metadata.statistics import Curve, Curves, LogRank, Point
-from learner.statistics.computation import Computation, Integers
-from learner.statistics.elimination import solve
-from learner.statistics.figures import NORMAL_95, is_small, rounded, withheld_lines
+from learner.metadata.statistics import Curve, Curves, Point
+from learner.statistics.computation import Computation, Integers, total_of_counts, totals_of_counts
+from learner.statistics.figures import is_small, rounded, withheld_lines
 from learner.statistics.fixed_point import Floats, totals_of_floats
-from learner.statistics.rows import Rows
+from learner.statistics.life_table import LifeTable, excess_events, log_rank_test
+from learner.statistics.rows import Mask, Rows
 
-MOST_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
-MOST_POINTS = 12  # of a curve in the results
-FINER = 10  # times as many points may be drawn
+MAX_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
+MAX_TICKS = 12
+POINTS_PER_TICK = 10  # of the finer points, which are only for drawing
 ROUNDING = 1e-12  # 1.1 / 0.1 is a little more than 11
 
 
+@dataclass(frozen=True, slots=True)
+class _Grid:
+    """The times at which all sites count."""
+
+    step_length: float  # in the unit of the time column
+    steps: Integers  # the times as rising numbers of steps
+    ticks: Integers  # the indices of the round times in `steps`
+
+    def time(self, index: int) -> float:
+        """Return a time of the grid in the unit of the time column."""
+        return rounded(float(self.steps[index]) * self.step_length)
+
+
+@dataclass(frozen=True, slots=True)
+class _Level:
+    """The counts over all sites for one value of the grouping column."""
+
+    index: int
+    name: str
+    rows: int
+    patients: int
+    events: int
+    hides_rows: bool  # whether the results withhold `rows`
+    hides_events: bool
+
+
 def curves(
-    rows: Rows, analysis: Analysis, least: int, notes: list[str], *, is_grouped: bool
+    rows: Rows, analysis: Analysis, min_records: int, notes: list[Message], *, is_grouped: bool
 ) -> Computation[Curves]:
-    """One curve for each value of `statistics.curves_by`, or one of all rows."""
-    by, times = analysis.settings.curves_by, rows.variables[analysis.time].values
+    """Compute a curve for each value of the column `statistics.curves_by`, or one for all rows.
+
+    `is_grouped` says that some patients have several rows. Omissions are explained in `notes`."""
+    by = analysis.settings.curves_by
+    times = rows.variables[analysis.time].values
     has_event = rows.variables[analysis.outcome].values == 1
-    variable = rows.variables[by].as_category() if by else None
-    levels = variable.levels if variable else ("all",)
-    places = variable.places() if variable else np.zeros(len(rows), np.int64)
-    own = rows.counted(2 * places + has_event, 2 * len(levels) + 2)
-    counts, patients = (yield own.ravel()).reshape(2, -1, 2)  # [levels and missing, event]
-    hides_rows = withheld_lines(patients.sum(1, keepdims=True), least)
-    hides_events = withheld_lines(patients, least, hides_rows)
-    left_out = None if hides_rows[-1] else int(counts[-1].sum())
-    if small := [levels[at] for at in np.flatnonzero(is_small(patients[:-1].sum(1), least))]:
-        notes.append(f"Curves and test leave out {', '.join(small)}: under {least} records.")
-    drawn = np.flatnonzero(patients[:-1].sum(1) >= max(1, least))
-    if not counts[drawn, 1].any():
-        notes.append("There are no curves, because none of their rows has the event.")
+    names: tuple[str, ...] = ("all",)
+    level_of_row = np.zeros(len(rows), np.int64)
+    if by:
+        grouping = rows.variables[by].as_category()
+        names = grouping.levels
+        level_of_row = grouping.level_indices()
+
+    # Choose the levels that get a curve.
+    *levels, missing = yield from _count_levels(rows, names, level_of_row, has_event, min_records)
+    left_out = None if missing.hides_rows else missing.rows
+    too_small = [level.name for level in levels if 0 < level.patients < min_records]
+    if too_small:
+        text = f"Curves and test leave out {', '.join(too_small)}: under {min_records} records."
+        notes.append(Message(text))
+    levels = [level for level in levels if level.patients >= max(1, min_records)]
+    if not any(level.events for level in levels):
+        notes.append(Message("There are no curves, because none of their rows has the event."))
         return Curves(analysis.time, analysis.time_step, by, left_out, [])
 
-    event_times = times[has_event & np.isin(places, drawn)]
-    step, grid, marks = yield from _grid(event_times, analysis.time_step, len(drawn))
-    parts = [(_in_steps(times[places == at], step), has_event[places == at]) for at in drawn]
-    own = np.stack([_life_table(steps, steps[ended], grid) for steps, ended in parts], 1)
-    at_risk, events = (yield own.ravel()).reshape(own.shape)
-    found, moments = [], grid.astype(np.float64) * step
-    for at, risk, ended in zip(drawn, at_risk, events, strict=True):
-        # With several rows a patient, as many rows as so many patients have on average.
-        fewest = -(-least * int(counts[at].sum()) // int(patients[at].sum()))
-        shares = _shares(risk, ended)
-        points = _points(moments, risk, ended, marks, fewest, hides=bool(hides_rows[at]))
-        records = None if hides_rows[at] else int(counts[at].sum())
-        happened = None if hides_events[at] else int(counts[at, 1])
-        is_withheld = bool(is_small(ended.sum(), fewest))
-        median, low, high = (None if is_withheld else _halved(moments, one) for one in shares)
-        if low is not None and not _is_among_many(risk, ended, shares[1:], fewest):
-            low = high = None
-            notes.append(f"The median of {levels[at]} has no interval: too few records bound it.")
-        between = [] if hides_rows[at] else _between(grid, step, risk, ended, marks, fewest)
-        medians = is_withheld, low, high
-        found.append(Curve(levels[at], records, happened, median, points, *medians, between))
-    tests: tuple[LogRank | None, ...] = ()
-    if len(drawn) > 1 and is_grouped:
-        notes.append("There is no log-rank test, because rows of one id are dependent.")
-    elif len(drawn) > 1:
-        within = yield from totals_of_floats(*_excess(*own))
-        tests = _log_rank(*_excess(at_risk, events)), _log_rank(*within)
-    return Curves(analysis.time, rounded(step), by, left_out, found, *tests)
+    # Sum the life tables, [curves, times].
+    is_in_curve = np.isin(level_of_row, [level.index for level in levels])
+    grid = yield from _agree_on_grid(
+        times[has_event & is_in_curve], analysis.time_step, len(levels)
+    )
+    own_tables = []
+    for level in levels:
+        is_in_level = level_of_row == level.index
+        own_tables.append(_count_on_grid(times[is_in_level], has_event[is_in_level], grid))
+    own_at_risk = np.stack([table.at_risk for table in own_tables])
+    own_events = np.stack([table.events for table in own_tables])
+    at_risk, events = yield from totals_of_counts(own_at_risk, own_events)
+
+    shown = []
+    for index, level in enumerate(levels):
+        table = LifeTable(at_risk[index], events[index])
+        shown.append(_shown_curve(level, table, grid, min_records, notes))
+
+    pooled_test = None
+    stratified_test = None  # compares rows only with others of their site
+    if len(levels) > 1 and is_grouped:
+        notes.append(Message("There is no log-rank test, because rows of one id are dependent."))
+    elif len(levels) > 1:
+        pooled_test = log_rank_test(*excess_events(at_risk, events))
+        excess, covariance = yield from totals_of_floats(*excess_events(own_at_risk, own_events))
+        stratified_test = log_rank_test(excess, covariance)
+    return Curves(
+        analysis.time, rounded(grid.step_length), by, left_out, shown, pooled_test, stratified_test
+    )
 
 
-def _in_steps(times: Floats, step: float) -> Floats:
-    with np.errstate(over="ignore"):
-        return np.ceil(times / step * (1 - ROUNDING))
+# Counting over the sites.
 
 
-def _grid(times: Floats, step: float, count: int) -> Computation[tuple[float, Integers, Integers]]:
-    """From the times of the events in `count` curves: the step's length, the steps that have an
-    event or a round time, and the places of the round times among them."""
-    sizes = 2 ** np.arange((MOST_CELLS // count).bit_length())
+def _count_levels(
+    rows: Rows, names: tuple[str, ...], level_of_row: Integers, has_event: Mask, min_records: int
+) -> Computation[list[_Level]]:
+    """Count each level over all sites. A last entry has the rows whose level is missing."""
+    names = (*names, "missing")
+    # Each level has two cells: censored, and with the event.
+    total = yield from total_of_counts(
+        rows.count_by_cell(2 * level_of_row + has_event, 2 * len(names))
+    )
+    row_counts, patients = total.reshape(2, len(names), 2)
+    hides_rows = withheld_lines(patients.sum(1, keepdims=True), min_records)
+    hides_events = withheld_lines(patients, min_records, hides_rows)
+    levels = []
+    for index, name in enumerate(names):
+        censored, events = row_counts[index].tolist()
+        level = _Level(
+            index,
+            name,
+            rows=censored + events,
+            patients=int(patients[index].sum()),
+            events=events,
+            hides_rows=bool(hides_rows[index]),
+            hides_events=bool(hides_events[index]),
+        )
+        levels.append(level)
+    return levels
+
+
+def _agree_on_grid(event_times: Floats, step_length: float, curve_count: int) -> Computation[_Grid]:
+    """Find the steps in which any site has an event, and add the ticks."""
+    # A histogram of the events needs a common size. Count the events beyond each power of two,
+    # and lengthen the step until the largest allowed size holds them all.
+    sizes = 2 ** np.arange((MAX_CELLS // curve_count).bit_length())
     while True:
-        steps = np.sort(_in_steps(times, step))
-        beyond = yield len(steps) - np.searchsorted(steps, sizes)
-        if not beyond[-1]:
+        own_steps = np.sort(_in_steps(event_times, step_length))
+        events_beyond = yield len(own_steps) - np.searchsorted(own_steps, sizes)
+        if events_beyond[-1] == 0:
             break
-        step *= 10
-    size = sizes[beyond == 0][0]
-    used = np.flatnonzero((yield np.bincount(steps.astype(np.int64), minlength=size)))
-    gaps = (digit * 10**power for power in itertools.count() for digit in (1, 2, 5))
-    gap = next(gap for gap in gaps if used[-1] < gap * MOST_POINTS)
-    marks = np.arange(0, used[-1] + 1, gap)
-    grid = np.union1d(used, marks)
-    return step, grid, np.searchsorted(grid, marks)
+        step_length *= 10
+    size = sizes[events_beyond == 0][0]
+
+    histogram = yield np.bincount(own_steps.astype(np.int64), minlength=size)
+    event_steps = np.flatnonzero(histogram)
+    last_step = int(event_steps[-1])
+    tick_steps = np.arange(0, last_step + 1, _tick_spacing(last_step))
+    steps = np.union1d(event_steps, tick_steps)
+    return _Grid(step_length, steps, ticks=np.searchsorted(steps, tick_steps))
 
 
-def _life_table(steps: Floats, of_events: Floats, grid: Integers) -> Integers:
-    """[2, grid]: the rows at risk, and the events."""
-    at_risk = len(steps) - np.searchsorted(np.sort(steps), grid)
-    return np.stack([at_risk, np.bincount(np.searchsorted(grid, of_events), minlength=len(grid))])
+def _tick_spacing(last_step: int) -> int:
+    """Return the smallest of 1, 2, 5, 10, 20, 50, … steps that needs at most MAX_TICKS ticks."""
+    power_of_ten = 1
+    while True:
+        for spacing in (power_of_ten, 2 * power_of_ten, 5 * power_of_ten):
+            if last_step < spacing * MAX_TICKS:
+                return spacing
+        power_of_ten *= 10
 
 
-def _shares(at_risk: Integers, events: Integers) -> Floats:
-    """[3, times]: the curve, and the ends of Greenwood's interval of its log(−log)."""
-    survival = np.cumprod(1 - events / np.maximum(at_risk, 1))
-    variance = np.cumsum(events / np.maximum(at_risk * (at_risk - events), 1))
-    errors, inside = np.zeros_like(survival), (survival > 0) & (survival < 1)
-    errors[inside] = np.sqrt(variance[inside]) / -np.log(survival[inside])
-    shares: Floats = survival ** np.exp(NORMAL_95 * np.outer([0, 1, -1], errors))
-    return shares
+def _in_steps(times: Floats, step_length: float) -> Floats:
+    """Round times up to whole numbers of steps."""
+    with np.errstate(over="ignore"):
+        return np.ceil(times / step_length * (1 - ROUNDING))
 
 
-def _halved(times: Floats, shares: Floats) -> float | None:
-    """The median. For the ends of a curve's interval, these are the ends of the median's
-    (Brookmeyer and Crowley, 1982)."""
-    halved = times[shares <= 0.5 + ROUNDING]
-    return rounded(halved[0]) if len(halved) else None
+def _count_on_grid(times: Floats, has_event: Mask, grid: _Grid) -> LifeTable:
+    """Build the life table of this site's rows of one curve."""
+    steps = _in_steps(times, grid.step_length)
+    ended_before = np.searchsorted(np.sort(steps), grid.steps)
+    event_indices = np.searchsorted(grid.steps, steps[has_event])
+    return LifeTable(
+        at_risk=len(steps) - ended_before,
+        events=np.bincount(event_indices, minlength=len(grid.steps)),
+    )
 
 
-def _is_among_many(at_risk: Integers, events: Integers, shares: Floats, least: int) -> bool:
-    """Whether the times at which these curves halve are none of the first or last patients'."""
-    places = [at for one in shares for at in np.flatnonzero(one <= 0.5 + ROUNDING)[:1]]
-    return all(min(events[: at + 1].sum(), at_risk[at]) >= least for at in places)
+# Choosing what the results show.
 
 
-def _points(
-    times: Floats, at_risk: Integers, events: Integers, marks: Integers, least: int, *, hides: bool
+def _shown_curve(
+    level: _Level, table: LifeTable, grid: _Grid, min_records: int, notes: list[Message]
+) -> Curve:
+    """Turn the life table of all sites into the curve that the results may show."""
+    # The limit counts patients, and the table counts rows. Convert by the average rows a patient.
+    min_rows = math.ceil(min_records * level.rows / level.patients)
+
+    is_median_withheld = 0 < int(table.events.sum()) < min_rows
+    median, low, high = (
+        None if index is None or is_median_withheld else grid.time(index)
+        for index in table.median_indices()
+    )
+    if low is not None and not _may_show_median_interval(table, min_rows):
+        low = None
+        high = None
+        text = f"The median of {level.name} has no interval: too few records bound it."
+        notes.append(Message(text))
+    return Curve(
+        value=level.name,
+        records=None if level.hides_rows else level.rows,
+        events=None if level.hides_events else level.events,
+        median=median,
+        points=_points_at_ticks(table, grid, min_rows, hides_rows=level.hides_rows),
+        is_median_withheld=is_median_withheld,
+        median_low=low,
+        median_high=high,
+        between=[] if level.hides_rows else _points_between_ticks(table, grid, min_rows),
+    )
+
+
+def _may_show_median_interval(table: LifeTable, min_rows: int) -> bool:
+    """Whether neither end of the interval is the time of one of the first or last few patients."""
+    _, low, high = table.median_indices()
+    events_so_far = np.cumsum(table.events)
+    for index in (low, high):
+        if index is not None and min(events_so_far[index], table.at_risk[index]) < min_rows:
+            return False
+    return True
+
+
+def _points_at_ticks(
+    table: LifeTable, grid: _Grid, min_rows: int, *, hides_rows: bool
 ) -> list[Point]:
-    """The curve at the `marks`. If it `hides` its number of rows, it has no numbers at risk, and
-    few digits."""
-    shares = _shares(at_risk, events)
-    shows_share = _far_apart(np.cumsum(events)[marks], int(events.sum()), least)
-    shows_risk = _far_apart(at_risk[0] - at_risk[marks], int(at_risk[0]), least)
+    """Return the survival and the number at risk at each tick, where they may be shown.
+
+    A curve that `hides_rows` gets no numbers at risk and few digits: both would reveal its size."""
+    estimates = table.survival_with_interval()
+    digits = 2 if hides_rows else 8
+    row_count = int(table.at_risk[0])
+    events_so_far = np.cumsum(table.events)[grid.ticks]
+    ended_so_far = row_count - table.at_risk[grid.ticks]
+    shows_survival = _safe_to_show(events_so_far, int(table.events.sum()), min_rows)
+    shows_at_risk = _safe_to_show(ended_so_far, row_count, min_rows)
+
     points = []
-    for at, has_share, has_risk in zip(marks, shows_share, shows_risk, strict=True):
-        figures = []
-        if has_share and at_risk[at] >= max(1, least):
-            figures = [rounded(share, 2 if hides else 8) for share in shares[:, at]]
-        risk = int(at_risk[at]) if has_risk and not hides else None
-        points.append(Point(rounded(times[at]), risk, *figures))
+    for tick, index in enumerate(grid.ticks):
+        at_risk = int(table.at_risk[index])
+        shown_at_risk = at_risk if shows_at_risk[tick] and not hides_rows else None
+        if shows_survival[tick] and at_risk >= max(1, min_rows):
+            survival, low, high = (rounded(value, digits) for value in estimates[:, index])
+            points.append(Point(grid.time(index), shown_at_risk, survival, low, high))
+        else:
+            points.append(Point(grid.time(index), shown_at_risk))
     return points
 
 
-def _between(
-    grid: Integers, step: float, at_risk: Integers, events: Integers, marks: Integers, least: int
-) -> list[Point]:
-    """The curve at finer round times, each `least` events or more from all other points."""
-    shares, so_far, least = _shares(at_risk, events), np.cumsum(events), max(1, least)
-    shown = [0, so_far[-1], *so_far[marks][_far_apart(so_far[marks], int(so_far[-1]), least)]]
-    gap = max(1, int(grid[marks[:2]][-1]) // FINER)
+def _points_between_ticks(table: LifeTable, grid: _Grid, min_rows: int) -> list[Point]:
+    """Return further points for drawing, each at least `min_rows` events from every shown point."""
+    min_rows = max(1, min_rows)
+    estimates = table.survival_with_interval()
+    events_so_far = np.cumsum(table.events)
+    event_count = int(events_so_far[-1])
+    at_ticks = events_so_far[grid.ticks]
+    shown_counts = [0, event_count, *at_ticks[_safe_to_show(at_ticks, event_count, min_rows)]]
+
+    last_step = int(grid.steps[-1])
+    spacing = max(1, _tick_spacing(last_step) // POINTS_PER_TICK)
     points = []
-    for moment in range(gap, grid[-1], gap):
-        at = np.searchsorted(grid, moment, "right") - 1
-        if abs(np.array(shown) - so_far[at]).min() >= least and at_risk[at + 1] >= least:
-            shown.append(so_far[at])
-            points.append(Point(rounded(moment * step), None, *map(rounded, shares[:, at])))
+    for step in range(spacing, last_step, spacing):
+        index = np.searchsorted(grid.steps, step, "right") - 1  # the last grid time up to `step`
+        distance = min(abs(count - events_so_far[index]) for count in shown_counts)
+        if distance >= min_rows and table.at_risk[index + 1] >= min_rows:
+            shown_counts.append(events_so_far[index])
+            survival, low, high = map(rounded, estimates[:, index])
+            points.append(Point(rounded(step * grid.step_length), None, survival, low, high))
     return points
 
 
-def _far_apart(counts: Integers, end: int, least: int) -> list[bool]:
-    """Which of the counts, which rise from 0 to `end`, to show so that no difference is small."""
-    last, shown = 0, []
-    for count in counts:
-        shown.append(count == last or not is_small(np.diff([last, count, end]), least).any())
-        last = count if shown[-1] else last
-    return shown
+def _safe_to_show(running_counts: Integers, final_count: int, min_rows: int) -> list[bool]:
+    """Choose which running counts to show, so that no difference between shown counts is small.
 
-
-def _excess(at_risk: Integers, events: Integers) -> tuple[Floats, Floats]:
-    """From [curves, times]: each curve's events less the expected ones, and their covariance."""
-    everybody, ended = at_risk.sum(0), events.sum(0)
-    shares = at_risk / np.maximum(everybody, 1)
-    weighted = shares * ended * (everybody - ended) / np.maximum(everybody - 1, 1)
-    between = weighted @ shares.T
-    np.fill_diagonal(between, 0)
-    return (events - shares * ended).sum(1), np.diag(between.sum(1)) - between
-
-
-def _log_rank(excess: Floats, covariance: Floats) -> LogRank | None:
-    solved = solve(covariance[1:, 1:], excess[1:])
-    if not (freedom := int(solved.kept.sum())):
-        return None
-    return LogRank(rounded(solved.square), freedom, rounded(special.chdtrc(freedom, solved.square)))
+    The counts rise from 0 to `final_count`, and a reader is taken to know both ends."""
+    last_shown = 0
+    decisions = []
+    for count in running_counts.tolist():
+        differences = np.array([count - last_shown, final_count - count])
+        is_safe = count == last_shown or not is_small(differences, min_rows).any()
+        decisions.append(is_safe)
+        if is_safe:
+            last_shown = count
+    return decisions

@@ -1,4 +1,8 @@
-"""Newton's method on the sum of the sites' log likelihoods, with one total a step.
+"""Maximises the sum of the sites' log likelihoods by Newton's method.
+
+In each step, every site computes the gradient and the information (the negative Hessian) of its own
+rows. These are summed over the sites in one total (see `computation`), and each site solves the
+same equations for the next step.
 
 The sites share the coefficients, and each may have an intercept of its own. As a column of the
 design, that intercept would put the site's sums into every total. So each site eliminates it from
@@ -15,102 +19,127 @@ from typing import Protocol
 
 import numpy as np
 
+from gossipd.messages import Message, Remedy
 from learner.statistics.computation import Computation
-from learner.statistics.elimination import DEPENDENT, Solved, solve
+from learner.statistics.elimination import MIN_PIVOT_SHARE, Solution, solve
 from learner.statistics.fixed_point import Floats, totals_of_floats
 from learner.statistics.rows import Mask
 
-MOST_STEPS = 200
-# Squared lengths of a step, in standard errors. Below FLAT, a variance that still grows by GROWTH
-# belongs to an infinite estimate: then each whole step multiplies it by e.
-SETTLED, FLAT, GROWTH = 1e-13, 1e-7, 0.5
-NOISE = 1e-10  # of a log likelihood, as a share of it
+MAX_STEPS = 200
+# Limits for the Newton decrement: the squared length of the next step, in standard errors.
+CONVERGED_DECREMENT = 1e-13
+FLAT_DECREMENT = 1e-7
+# If the likelihood is flat and a step still raises a coefficient's variance by this share, its
+# estimate is infinite. Each full step then multiplies the variance by e.
+DIVERGING_GROWTH = 0.5
+RELATIVE_NOISE = 1e-10  # the rounding error of a log likelihood
 
 
 class NotEstimable(Exception):
-    """Why there is no regression. It follows from totals, so all sites raise it together."""
+    """The regression cannot be fitted. This follows from totals, so all sites raise it together."""
 
 
 @dataclass(frozen=True, slots=True)
 class Derivatives:
-    """Of one site's log likelihood, after its intercept is eliminated. The intercept alone would
-    move by `own_step`, and has the information `own_weight`. `means` are the columns' weighted
-    means. All three are zero without such an intercept."""
+    """One site's log likelihood and its derivatives, after its own intercept is eliminated."""
 
-    value: float
-    gradient: Floats
-    information: Floats
-    means: Floats
-    own_step: float = 0.0
-    own_weight: float = 0.0
+    log_likelihood: float
+    gradient: Floats  # [coefficients]
+    information: Floats  # [coefficients, coefficients]
+    # These three are zero if the site has no intercept of its own.
+    means: Floats  # the weighted means of the design's columns, [coefficients]
+    intercept_step: float = 0.0  # the intercept's Newton step if the coefficients stayed fixed
+    intercept_information: float = 0.0
 
 
 class Likelihood(Protocol):
-    """Of one site's rows."""
+    """A regression model on one site's rows."""
 
     def derivatives(self, point: Floats) -> Derivatives:
-        """They need not be finite."""
+        """Compute the log likelihood and its derivatives at a point. They need not be finite."""
 
     def scores(self, point: Floats) -> Floats:
-        """[rows, point]: each row's part in the `gradient`, and last in the `own_step`."""
+        """Compute each row's share of `gradient` and `intercept_step`: [rows, coefficients + 1]."""
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """All sites' log likelihood at a `point`, and the squared `length` of the next step."""
+    """One iteration of Newton's method."""
 
     point: Floats
-    own: Derivatives
-    value: float
-    solved: Solved
-    length: float
+    own: Derivatives  # of this site
+    log_likelihood: float  # of all sites
+    solution: Solution  # of Newton's equations: x is the step, and the inverse is the covariance
+    decrement: float
 
     @property
     def step(self) -> Floats:
-        """To the next point."""
-        return np.append(self.solved.x, self.own.own_step - self.own.means @ self.solved.x)
+        """The full Newton step from `point`, including this site's intercept."""
+        intercept_step = self.own.intercept_step - self.own.means @ self.solution.x
+        return np.append(self.solution.x, intercept_step)
 
 
-Evaluate = Callable[[Floats], Computation[State | None]]
+Evaluate = Callable[[Floats], Computation[State | None]]  # gives the state at a point
 
 
-def totalled(point: Floats, own: Derivatives, floor: Floats) -> Computation[State | None]:
-    """None if a site's terms are not finite. A column whose pivot is below `floor` stays fixed."""
-    upper = np.triu_indices(len(own.gradient))
-    scalars = own.value, own.own_step * own.own_step * own.own_weight
-    totals = yield from totals_of_floats(scalars, own.gradient, own.information[upper])
-    if any(np.isnan(one).any() for one in totals):
-        return None
-    (value, own_lengths), gradient, triangle = totals
-    information = np.zeros_like(own.information)
-    information[upper] = information.T[upper] = triangle
-    solved = solve(information, gradient, np.maximum(floor, DEPENDENT * np.diag(information)))
-    return State(point, own, float(value), solved, solved.square + float(own_lengths))
+def pooled_state(point: Floats, own: Derivatives, min_pivots: Floats) -> Computation[State | None]:
+    """Sum the sites' derivatives and solve for the next step; return None if any is not finite.
 
-
-def maximum(evaluate: Evaluate, state: State, longest: float) -> Computation[tuple[State, Mask]]:
-    """The state at the maximum, and which coefficients are infinite; the others are then at their
-    limits. A step is at most `longest`, or doubles the largest coefficient. Raises NotEstimable."""
-    share, grows = 1.0, np.zeros_like(state.solved.kept)
-    for _ in range(MOST_STEPS):
-        limit = max(longest, np.abs(state.point[:-1]).max())
-        if (size := share * np.abs(state.solved.x).max()) > limit:
-            share *= limit / size
-        found = yield from evaluate(state.point + share * state.step)
-        noise = NOISE * (1 + abs(state.value))
-        if found is None or found.value < state.value - noise:
-            share /= 2
-            continue
-        if (state.solved.kept & ~found.solved.kept).any():  # a variance is beyond float64
-            if grows.any() and state.length < np.sqrt(FLAT):
-                return state, grows
-            share /= 2
-            continue
-        grows = np.diag(found.solved.inverse) > (1 + share * GROWTH) * np.diag(state.solved.inverse)
-        if found.length < (max(FLAT, noise) if grows.any() else SETTLED):
-            return found, grows
-        state, share = found, 1.0
-    raise NotEstimable(
-        f"it has not converged in {MOST_STEPS} steps; check whether one of statistics.terms"
-        " determines the outcome"
+    A coefficient whose pivot is below its entry in `min_pivots` stays fixed."""
+    upper = np.triu_indices(len(own.gradient))  # the information is symmetric, so send half
+    own_decrement = own.intercept_step * own.intercept_step * own.intercept_information
+    totals = yield from totals_of_floats(
+        [own.log_likelihood, own_decrement], own.gradient, own.information[upper]
     )
+    if any(np.isnan(total).any() for total in totals):
+        return None
+    (log_likelihood, intercepts_decrement), gradient, triangle = totals
+    information = np.zeros_like(own.information)
+    information[upper] = triangle
+    information.T[upper] = triangle
+
+    min_pivots = np.maximum(min_pivots, MIN_PIVOT_SHARE * np.diag(information))
+    solution = solve(information, gradient, min_pivots)
+    decrement = solution.quadratic_form + float(intercepts_decrement)
+    return State(point, own, float(log_likelihood), solution, decrement)
+
+
+def maximize(evaluate: Evaluate, state: State, max_step: float) -> Computation[tuple[State, Mask]]:
+    """Iterate from `state` to the maximum, halving each step that fails. Raises NotEstimable.
+
+    Returns the last state, and which coefficients are infinite; the others have then reached their
+    limits. A step changes no coefficient by more than `max_step` or the largest coefficient,
+    whichever is greater."""
+    fraction = 1.0  # of the full Newton step
+    is_diverging = np.zeros_like(state.solution.kept)
+    for _ in range(MAX_STEPS):
+        limit = max(max_step, np.abs(state.point[:-1]).max())
+        largest_change = fraction * np.abs(state.solution.x).max()
+        if largest_change > limit:
+            fraction *= limit / largest_change
+        candidate = yield from evaluate(state.point + fraction * state.step)
+
+        noise = RELATIVE_NOISE * (1 + abs(state.log_likelihood))
+        if candidate is None or candidate.log_likelihood < state.log_likelihood - noise:
+            fraction /= 2
+            continue
+        has_lost_column = (state.solution.kept & ~candidate.solution.kept).any()
+        if has_lost_column:  # its variance has grown beyond the precision of float64
+            if is_diverging.any() and state.decrement < np.sqrt(FLAT_DECREMENT):
+                return state, is_diverging
+            fraction /= 2
+            continue
+
+        old_variances = np.diag(state.solution.inverse)
+        new_variances = np.diag(candidate.solution.inverse)
+        is_diverging = new_variances > (1 + fraction * DIVERGING_GROWTH) * old_variances
+        tolerance = max(FLAT_DECREMENT, noise) if is_diverging.any() else CONVERGED_DECREMENT
+        if candidate.decrement < tolerance:
+            return candidate, is_diverging
+        state = candidate
+        fraction = 1.0
+    remedy = Remedy(
+        "check whether one of statistics.terms determines the outcome",
+        page="check whether one of the columns determines the outcome",
+    )
+    raise NotEstimable(Message(f"it has not converged in {MAX_STEPS} steps", remedy))

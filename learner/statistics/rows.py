@@ -1,5 +1,11 @@
-"""A site's rows as the statistics use them: in the job's names, values and units, in float64, and
-neither clipped nor filled. Held-out rows are among them."""
+"""Reads a site's table into the arrays on which the statistics work.
+
+The site's columns are first matched to the job's names, values and units. Unlike the inputs for
+training, the values are float64, and are neither clipped nor filled in. Held-out rows are included.
+
+A categorical column has *levels*, its possible values, and stores each row's index into them. A
+patient can have several rows. Limits on small counts apply to patients, so both are counted.
+"""
 
 from __future__ import annotations
 
@@ -28,118 +34,150 @@ OTHER = "(other)"
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """A column's `values` [n], NaN where missing. With `levels`, they are places in these."""
+    """One column of a site's table."""
 
-    column: Column
-    values: Floats
-    levels: tuple[str, ...] = ()
+    column: Column  # the job's description of it
+    values: Floats  # [rows]: numbers, or indices into `levels`; NaN where missing
+    levels: tuple[str, ...] = ()  # empty for a numeric column
 
     @property
     def unit(self) -> str:
-        """That of its numbers."""
+        """The unit of a numeric column."""
         return "days from 2000" if self.column.kind == "date" else self.column.unit
 
-    def places(self) -> Integers:
-        """The places in `levels`; a missing value has the one after the last."""
+    def known_values(self) -> Floats:
+        """Return the values that are not missing."""
+        return self.values[~np.isnan(self.values)]
+
+    def level_indices(self) -> Integers:
+        """Return each row's index into `levels`, or `len(levels)` where the value is missing."""
         return np.nan_to_num(self.values, nan=len(self.levels)).astype(np.int64)
 
     def as_category(self) -> Variable:
-        """Numbers by the few that the job lists as usual."""
+        """Convert a numeric column into a categorical one.
+
+        The job may list a few usual numbers for it, such as the stages 1 to 4. These become levels,
+        and all other numbers share the level OTHER."""
         if self.levels:
             return self
-        usual = self.column.levels
-        places = np.where(np.isnan(self.values), np.nan, len(usual))
-        for place, number in enumerate(usual):
-            places[self.values == number] = place
-        return replace(self, values=places, levels=(*(number_text(float(n)) for n in usual), OTHER))
+        usual_numbers = self.column.levels
+        indices = np.where(np.isnan(self.values), np.nan, len(usual_numbers))
+        for index, number in enumerate(usual_numbers):
+            indices[self.values == number] = index
+        names = [number_text(float(number)) for number in usual_numbers]
+        return replace(self, values=indices, levels=(*names, OTHER))
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """The rows that have an outcome; of two outcomes, the event is the second. Rows of one patient
-    have the same number in `ids`, which is None if no patient has two."""
+    """A site's rows that have an outcome. In a binary outcome, level 1 is the event."""
 
-    variables: Mapping[str, Variable]
-    ids: Integers | None = None
-    without_outcome: int = 0
+    variables: Mapping[str, Variable]  # by the column's name
+    ids: Integers | None = None  # each row's patient number; None if no patient has two rows
+    without_outcome: int = 0  # how many rows of the table were dropped
 
     def __len__(self) -> int:
-        return len(next(iter(self.variables.values())).values)
+        any_variable = next(iter(self.variables.values()))
+        return len(any_variable.values)
 
     def only(self, chosen: Mask) -> Rows:
-        """Some of the rows."""
+        """Return the rows for which `chosen` is true."""
         if chosen.all():
             return self
-        variables = {n: replace(v, values=v.values[chosen]) for n, v in self.variables.items()}
+        variables = {
+            name: replace(variable, values=variable.values[chosen])
+            for name, variable in self.variables.items()
+        }
         ids = None if self.ids is None else self.ids[chosen]
         return replace(self, variables=variables, ids=ids)
 
     @property
     def patients(self) -> int:
-        """How many different ones there are."""
+        """The number of distinct patients."""
         return len(self) if self.ids is None else len(np.unique(self.ids))
 
-    def counted(self, cells: Integers, size: int) -> Integers:
-        """[2, size]: the rows and the patients in each cell, given each row's cell."""
-        rows = np.bincount(cells, minlength=size)
+    def count_by_cell(self, cell_of_row: Integers, cell_count: int) -> Integers:
+        """Count the rows, and the distinct patients, in each cell of a table: [2, cell_count]."""
+        rows = np.bincount(cell_of_row, minlength=cell_count)
         if self.ids is None:
             return np.stack([rows, rows])
-        once = np.unique(self.ids * size + cells) % size
-        return np.stack([rows, np.bincount(once, minlength=size)])
+        distinct_pairs = np.unique(self.ids * cell_count + cell_of_row)  # of patient and cell
+        patients = np.bincount(distinct_pairs % cell_count, minlength=cell_count)
+        return np.stack([rows, patients])
 
 
 def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
-    """The columns of a table that the job's statistics need. Raises LearnerError (data)."""
-    analysis, asked, preparation = Analysis.of(job), job.statistics, job.data.preparation
+    """Read the columns that the job's statistics need. Raises LearnerError (data).
+
+    `own` has the owner's settings for matching this table to the job."""
+    analysis = Analysis.of(job)
+    settings = job.statistics
+    preparation = job.data.preparation
     table = opened(path, own, preparation=preparation)
-    found = fit(table, analysis.columns, own, is_strict=preparation >= WHOLE)
-    if found.problems:
-        raise does_not_fit(path, found.problems, own)
-    names = {analysis.time, asked.curves_by} - {""}
-    names.update(analysis.inputs if asked.table_one else ())
-    names.update(analysis.terms if asked.regression != "none" else ())
-    variables = {name: _variable(found, name) for name in sorted(names)}
-    variables[analysis.outcome] = _outcome(found, analysis.outcome, job.data.event)
-    lacks = np.isnan(variables[analysis.outcome].values)
+    matched = fit(table, analysis.columns, own, is_strict=preparation >= WHOLE)
+    if matched.problems:
+        raise does_not_fit(path, matched.problems, own)
+
+    names = {analysis.time, settings.curves_by} - {""}
+    if settings.table_one:
+        names.update(analysis.inputs)
+    if settings.regression != "none":
+        names.update(analysis.terms)
+    variables = {name: _read_variable(matched, name) for name in sorted(names)}
+    variables[analysis.outcome] = _read_outcome(matched, analysis.outcome, job.data.event)
+
+    lacks_outcome = np.isnan(variables[analysis.outcome].values)
     if analysis.time:
-        lacks |= np.isnan(variables[analysis.time].values)
-    return Rows(variables, _ids(found), int(lacks.sum())).only(~lacks)
+        lacks_outcome |= np.isnan(variables[analysis.time].values)
+    rows = Rows(variables, _patient_numbers(matched), int(lacks_outcome.sum()))
+    return rows.only(~lacks_outcome)
 
 
-def _variable(found: Fit, name: str) -> Variable:
-    """A category's levels are the job's values, and then this site's others."""
-    column, values = found.columns[name], found.values[name]
+def _read_variable(matched: Fit, name: str) -> Variable:
+    """Convert one column. A category's levels are the job's values, then this site's others."""
+    column = matched.columns[name]
+    values = matched.values[name]
     if column.kind == "yes/no":
-        return Variable(column, np.maximum(values, 0), column.classes)
-    if name not in found.unlisted:
+        return Variable(column, np.maximum(values, 0), column.classes)  # "no" becomes level 0
+    if name not in matched.unlisted:
         return Variable(column, values, column.values)
-    is_other = (values < 0) | (values >= len(column.values))
-    cells, levels = found.unlisted[name].only(is_other), list(column.values)
-    places: dict[str, int] = {}
+
+    # Give each value that the job does not list a level of its own.
+    is_unlisted = (values < 0) | (values >= len(column.values))
+    cells = matched.unlisted[name].only(is_unlisted)
+    levels = list(column.values)
+    index_of: dict[str, int] = {}  # by normalised spelling
     for text in sorted(cells.counts):
-        if places.setdefault(folded(text, exact=column.exact), len(levels)) == len(levels):
+        spelling = folded(text, exact=column.exact)
+        if spelling not in index_of:
+            index_of[spelling] = len(levels)
             levels.append(text)
-    values[is_other] = cells.converted(lambda text: places.get(folded(text, exact=column.exact)))
+    values[is_unlisted] = cells.converted(
+        lambda text: index_of.get(folded(text, exact=column.exact))
+    )
     return Variable(column, values, tuple(levels))
 
 
-def _outcome(found: Fit, name: str, event: str) -> Variable:
-    column = found.columns[name]
+def _read_outcome(matched: Fit, name: str, event: str) -> Variable:
+    """Convert the outcome's column. If it has two levels, make the event the second."""
+    column = matched.columns[name]
     if column.events:
-        return Variable(column, events.happened(column, found.values[name]), ("censored", "event"))
-    outcome = _variable(found, name)
+        has_event = events.happened(column, matched.values[name])
+        return Variable(column, has_event, ("censored", "event"))
+    outcome = _read_variable(matched, name)
     if len(outcome.levels) == 2 and event_of(outcome.levels, event) == 0:
         return Variable(column, 1 - outcome.values, outcome.levels[::-1])
     return outcome
 
 
-def _ids(found: Fit) -> Integers | None:
-    if found.group is None:
+def _patient_numbers(matched: Fit) -> Integers | None:
+    """Number the patients by the table's id column; return None if no id occurs twice."""
+    if matched.group is None:
         return None
-    _, digests, has_id = found.group
-    different, places = np.unique(digests[has_id], return_inverse=True)
-    if len(different) == len(places):
+    _, digests, has_id = matched.group
+    distinct, numbers = np.unique(digests[has_id], return_inverse=True)
+    if len(distinct) == len(numbers):
         return None
-    ids = len(different) + np.arange(len(has_id))  # a row without an id is a patient of its own
-    ids[has_id] = places
+    ids = len(distinct) + np.arange(len(has_id))  # a row without an id is a patient of its own
+    ids[has_id] = numbers
     return ids

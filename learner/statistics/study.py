@@ -1,4 +1,14 @@
-"""A study's whole answer in the learner: the statistics, then the evaluation, total by total."""
+"""Computes a study's answer in the learner process, one step for each command of the daemon.
+
+The answer is the job's statistics and the evaluation of its model. Both are generators that yield
+this site's terms, and need their total over all sites to go on (see `computation`). The learner has
+the data and the daemon has the network, so they take turns:
+
+- `ReadRows` loads the site's table;
+- `Compute` starts the generator. The reply's payload is its first terms, as little-endian int64;
+- each further command brings the total of the last terms, and is answered with the next terms;
+- when the generator ends, the reply has the answer as JSON.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +19,13 @@ from typing import Any
 
 import numpy as np
 
+from gossipd import messages
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
+from learner.metadata.answer import PAGE_WORDING
 from learner.metadata.in_short import standing
 from learner.metadata.study_evaluation import StudyEvaluation
 from learner.protocol.channel import Received
@@ -25,47 +37,56 @@ Evaluate = Callable[[Group], Computation[StudyEvaluation]]
 
 
 class StudyCommands:
-    """One site's part in the computation."""
+    """Handles the daemon's commands for one site's part in a study."""
 
     def __init__(self, table: ReadRows | None = None, evaluate: Evaluate | None = None) -> None:
-        """Both are given for a job with a model. Its `table` is read when training has ended."""
-        self._table, self._evaluate = table, evaluate
-        self._running: Computation[dict[str, Any]] | None = None
+        """For a job with a model, `table` says what to read after training, and `evaluate` judges
+        the model. A job without a model gives neither, and sends `ReadRows` instead."""
+        self._table = table
+        self._evaluate = evaluate
+        self._computation: Computation[dict[str, Any]] | None = None
         self._rows: Rows | None = None
 
     def answer(self, command: Message, payload: Received) -> tuple[RowsRead | Computed, memoryview]:
-        """Raises LearnerError."""
+        """Carry out one command, and return the reply with its payload. Raises LearnerError."""
         if isinstance(command, ReadRows):
-            self._table, self._rows = command, _rows_of(command)
+            self._table = command
+            self._rows = _rows_of(command)
             return RowsRead(), memoryview(b"")
         try:
             if isinstance(command, Compute):
                 group = Group(command.sites, command.own, command.least_records)
-                self._running = self._answer(group)
-                terms = next(self._running)
+                self._computation = self._compute_answer(group)
+                terms = next(self._computation)
             else:
-                assert self._running is not None
+                assert self._computation is not None
                 assert not isinstance(payload, tuple)
-                terms = self._running.send(np.frombuffer(payload, "<i8").copy())
+                terms = self._computation.send(np.frombuffer(payload, "<i8").copy())
         except StopIteration as end:
             self._rows = None
             return Computed(json.dumps(end.value, allow_nan=False)), memoryview(b"")
         return Computed(), memoryview(terms.astype("<i8", casting="safe").tobytes())
 
-    def _answer(self, group: Group) -> Computation[dict[str, Any]]:
-        answer: dict[str, Any] = {}
+    def _compute_answer(self, group: Group) -> Computation[dict[str, Any]]:
+        """Compute the statistics and then the evaluation, as one JSON object."""
         if self._table is None:
             raise LearnerError("job", "Compute came before Configure")
-        if (job := _job_of(self._table)).has_statistics:
+        job = _job_of(self._table)
+        answer: dict[str, Any] = {}
+        if job.has_statistics:
             from learner.statistics.analysis import statistics  # loads scipy
 
             rows = _rows_of(self._table) if self._rows is None else self._rows
-            answer = asdict((yield from statistics(job, rows, group)))
+            result = yield from statistics(job, rows, group)
+            answer = asdict(result)
+            if not result.page_wording:
+                del answer[PAGE_WORDING]
         if self._evaluate is not None and job.study.evaluation != "none":
-            found = yield from self._evaluate(group)
-            answer = {"records": found.records, **answer, "evaluation": found.to_json()}
-            if found.main in found.figures:
-                answer["standing"] = standing(found)
+            evaluation = yield from self._evaluate(group)
+            answer.setdefault("records", evaluation.records)
+            answer["evaluation"] = evaluation.to_json()
+            if evaluation.main in evaluation.figures:
+                answer["standing"] = standing(evaluation)  # whether it beats a constant prediction
         return answer
 
 
@@ -74,9 +95,13 @@ def _job_of(table: ReadRows) -> Job:
 
 
 def _rows_of(table: ReadRows) -> Rows:
+    """Read the site's table. Raises LearnerError if its data source is no table."""
     job = _job_of(table)
     kind, _, path = (table.source or job.data.source).partition(":")
     if kind != "csv":
-        message = "statistics need a table; name yours: gossipd start --data FILE"
+        remedy = messages.Remedy(
+            "name yours: gossipd start --data FILE", page="choose a file", field="upload"
+        )
+        message = messages.Message("statistics need a table", remedy)
         raise LearnerError("data", message, reasons.NO_DATA)
     return read_rows(job, path, OwnTable(**table.own))

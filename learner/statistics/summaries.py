@@ -1,4 +1,9 @@
-"""Means, deviations and quartiles of numbers that lie at several sites."""
+"""Computes means, standard deviations and quartiles of numbers that are spread over several sites.
+
+The numbers stay at their sites, which exchange only sums and counts (see `computation`). A *sample*
+is one numeric column, or the part of it in one group of rows. All samples are handled at once, so
+that they share the exchanges.
+"""
 
 from __future__ import annotations
 
@@ -8,69 +13,103 @@ from decimal import Decimal
 
 import numpy as np
 
-from learner.statistics.computation import Computation
+from learner.statistics.computation import Computation, total_of_counts
 from learner.statistics.fixed_point import Floats, total_of_floats
 from learner.statistics.rows import Variable
 
 QUARTILES = np.array([0.25, 0.5, 0.75])
-REACH = 3  # deviations from the mean, within which the numbers beside a quartile lie (Cantelli)
-# Each total narrows the search to one of PARTS. More parts need fewer totals, and reveal more.
-PARTS, SEARCHES = 16, 7
+# The numbers next to a quartile are within so many deviations of the mean (Cantelli's inequality).
+MAX_DEVIATIONS = 3
+# Each pass of the search splits a range into PARTS. More parts need fewer passes, and reveal more.
+PARTS = 16
+PASSES = 7
 
 
 @dataclass(frozen=True, slots=True)
 class Moments:
-    """Of all sites' numbers. The `deviation` is NaN if they are too large for a total."""
+    """A sample's size, mean and standard deviation over all sites."""
 
     count: int
     mean: float
-    deviation: float
+    deviation: float  # NaN if the numbers are too large for a total
 
 
 def moments(samples: Sequence[Variable]) -> Computation[list[Moments]]:
-    """Of each sample. The squares are taken around the mean, so that no digits cancel."""
+    """Compute the moments of each sample over all sites.
+
+    The squares are summed around the mean, in a second exchange, so that no digits cancel."""
     if not samples:
         return []
-    units = np.array([one.column.log_around or one.column.spread or 1.0 for one in samples])
+    # Totals are in fixed point, so divide by the rough scale that the job gives for each column.
+    scales = np.array(
+        [sample.column.log_around or sample.column.spread or 1.0 for sample in samples]
+    )
     with np.errstate(all="ignore"):
-        known = [_known(one) / unit for one, unit in zip(samples, units, strict=True)]
-        own = [(len(values), values.sum()) for values in known]
-    counts, sums = (yield from total_of_floats(own)).T
+        scaled = [
+            sample.known_values() / scale for sample, scale in zip(samples, scales, strict=True)
+        ]
+        own_sums = [(len(values), values.sum()) for values in scaled]
+    totals = yield from total_of_floats(own_sums)
+    counts, sums = totals.T
     means = sums / np.maximum(counts, 1)
+
     with np.errstate(all="ignore"):
-        squares = [np.square(one - mean).sum() for one, mean in zip(known, means, strict=True)]
-    deviations = np.sqrt((yield from total_of_floats(squares)) / np.maximum(counts - 1, 1))
-    found = zip(counts, means * units, deviations * units, strict=True)
-    return [Moments(int(count), float(mean), float(spread)) for count, mean, spread in found]
+        own_squares = [
+            np.square(values - mean).sum() for values, mean in zip(scaled, means, strict=True)
+        ]
+    squares = yield from total_of_floats(own_squares)
+    deviations = np.sqrt(squares / np.maximum(counts - 1, 1))
+    return [
+        Moments(int(count), float(mean), float(deviation))
+        for count, mean, deviation in zip(counts, means * scales, deviations * scales, strict=True)
+    ]
 
 
-def quartiles(samples: Sequence[Variable], known: Sequence[Moments]) -> Computation[Floats]:
-    """[samples, 3], as numpy and R interpolate them, to a millionth of the deviation.
+def quartiles(samples: Sequence[Variable], all_moments: Sequence[Moments]) -> Computation[Floats]:
+    """Compute the three quartiles of each sample over all sites: [samples, 3].
 
-    The numbers are rounded to a decimal grid. For each of the two numbers beside a quartile, the
-    sites count their numbers below some bounds, and go on between two of these."""
+    As in numpy and R, a quartile is interpolated between the two numbers whose ranks are next to
+    it. Each of these is found by a search like bisection: the sites count their numbers below some
+    bounds, and go on between the two bounds that enclose the rank. The result is exact to a
+    millionth of the deviation."""
     if not samples:
         return np.zeros((0, len(QUARTILES)))
-    steps = np.array([_grid_step(one) for one in known])
-    means, reach = np.array([(one.mean, REACH * one.deviation) for one in known]).T / steps
-    own = [np.sort(np.rint(_known(one) / step)) for one, step in zip(samples, steps, strict=True)]
-    places = np.outer([one.count - 1 for one in known], QUARTILES)
-    ranks = np.stack([np.floor(places), np.ceil(places)], -1)  # [samples, 3, 2]
-    low = np.floor(means - reach - 1)[:, None, None] + np.zeros_like(ranks)
-    width = np.ceil(2 * reach + 4)[:, None, None]
+    # The search works on integers: each number is rounded to a multiple of its sample's resolution.
+    resolutions = np.array([_resolution(sample) for sample in all_moments])
+    means = np.array([sample.mean for sample in all_moments]) / resolutions
+    radii = np.array([MAX_DEVIATIONS * sample.deviation for sample in all_moments]) / resolutions
+    own_sorted = [
+        np.sort(np.rint(sample.known_values() / resolution))
+        for sample, resolution in zip(samples, resolutions, strict=True)
+    ]
+
+    positions = np.outer([sample.count - 1 for sample in all_moments], QUARTILES)  # [samples, 3]
+    ranks = np.stack([np.floor(positions), np.ceil(positions)], -1)  # [samples, 3, 2]
+    # The number with each rank lies in [low, low + width). The margins allow for rounding.
+    low = np.floor(means - radii - 1)[:, None, None] + np.zeros_like(ranks)
+    width = np.ceil(2 * radii + 4)[:, None, None]
     while (width > 1).any():
         width = np.ceil(width / PARTS)
         bounds = low[..., None] + width[..., None] * np.arange(1, PARTS)
-        below = yield np.ravel([np.searchsorted(*pair) for pair in zip(own, bounds, strict=True)])
-        low += width * (below.reshape(bounds.shape) <= ranks[..., None]).sum(-1)
-    found: Floats = (low[..., 0] + places % 1 * (low[..., 1] - low[..., 0])) * steps[:, None]
-    return found
+        own_below = [
+            np.searchsorted(values, sample_bounds)
+            for values, sample_bounds in zip(own_sorted, bounds, strict=True)
+        ]
+        below = yield from total_of_counts(np.stack(own_below))  # [samples, 3, 2, PARTS − 1]
+        bounds_passed = (below <= ranks[..., None]).sum(-1)
+        low += width * bounds_passed
+
+    lower = low[..., 0]
+    upper = low[..., 1]
+    fractions = positions % 1
+    interpolated: Floats = (lower + fractions * (upper - lower)) * resolutions[:, None]
+    return interpolated
 
 
-def _known(sample: Variable) -> Floats:
-    return sample.values[~np.isnan(sample.values)]
-
-
-def _grid_step(known: Moments) -> float:
-    finest = max(2 * REACH * known.deviation / PARTS**SEARCHES, abs(known.mean) * 1e-14)
-    return float(f"1e{Decimal(finest).adjusted() + 1}")  # log10 may differ between machines
+def _resolution(sample: Moments) -> float:
+    """Return the smallest power of ten that PASSES passes, and float64, can resolve."""
+    searchable = 2 * MAX_DEVIATIONS * sample.deviation / PARTS**PASSES
+    representable = abs(sample.mean) * 1e-14
+    # Unlike log10, Decimal gives the same exponent on all machines.
+    exponent = Decimal(max(searchable, representable)).adjusted() + 1
+    return float(f"1e{exponent}")

@@ -1,195 +1,251 @@
-"""Table 1: each column over all sites, in all rows and by outcome, with a test of the difference.
+"""Computes "Table 1" of a clinical paper: a description of each column over all sites.
 
-The counts come first. The sites then total only those numbers whose summary may be shown.
+The table has a *group* for all rows, and then one for each value of the outcome. A categorical
+column gets the counts of its levels in each group, and a numeric one its mean, deviation and
+quartiles. A test says whether the outcome groups differ.
+
+Every site runs this on its own rows, and each `yield from` sums something over all sites (see
+`computation`). A figure is withheld (None) if it is about fewer than `min_records` patients, or if
+such a figure would follow from it. So the counts come first, and the sites then sum only those
+numbers whose summary may be shown.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
-from scipy import special
 
+from gossipd.messages import Message
 from learner.metadata.statistics import Count, Described, Summary, TableOne
-from learner.statistics.computation import Computation, Integers
+from learner.statistics.computation import Computation, Integers, total_of_counts
 from learner.statistics.figures import is_small, rounded, withheld_lines
 from learner.statistics.fixed_point import Floats
+from learner.statistics.group_tests import compare_counts, compare_means
 from learner.statistics.rows import OTHER, Rows, Variable
 from learner.statistics.summaries import Moments, moments, quartiles
 
-LEAST_EXPECTED = 5  # rows in a cell, for the chi-squared test (Cochran, 1954)
-NO_TEST = ("", None)
+ALL_ROWS = 0  # the index of the first group
 
-Test = tuple[str, float | None]  # its name and p
-Summaries = dict[int, tuple[Moments, Floats]]  # with the quartiles, by group; 0 is all rows
+Summaries = dict[int, tuple[Moments, Floats]]  # a column's moments and quartiles, by group
+
+
+@dataclass(frozen=True, slots=True)
+class _Counts:
+    """A column's counts over all sites, both [levels + 1, groups]. The last line is "missing"."""
+
+    rows: Integers
+    patients: Integers
 
 
 def table_one(
-    rows: Rows, outcome: str, least: int, notes: list[str], *, is_grouped: bool
+    rows: Rows, outcome: str, min_records: int, notes: list[Message], *, is_grouped: bool
 ) -> Computation[TableOne]:
-    """Of all the rows' columns. Rows that are grouped by patient get no tests."""
-    groups, records, parts = yield from _groups(rows, outcome, least, notes)
-    names = [name for name, one in rows.variables.items() if name != outcome or not one.levels]
-    tables = yield from _counts(parts, names)
-    numeric = {name: t for name, t in tables.items() if _is_number(rows.variables[name], t, least)}
-    summaries = yield from _summaries(parts, numeric, least, notes)
+    """Describe all columns of `rows`. Omissions are explained in `notes`.
+
+    `is_grouped` says that some patients have several rows, which rules out the tests."""
+    group_names, group_sizes, groups = yield from _split_by_outcome(
+        rows, outcome, min_records, notes
+    )
+    names = list(rows.variables)
+    if rows.variables[outcome].levels:
+        names.remove(outcome)  # the groups describe it already
+    counts = yield from _count_levels(groups, names)
+    numeric = {
+        name: counts[name]
+        for name in names
+        if _is_numeric(rows.variables[name], counts[name], min_records)
+    }
+    summaries = yield from _summarize(groups, numeric, min_records, notes)
+
     columns = []
-    for name, table in tables.items():
+    for name in names:
         variable = rows.variables[name]
         if name in numeric:
-            one = _of_numbers(name, variable.unit, table, summaries[name], least)
+            column = _describe_numbers(
+                name, variable.unit, counts[name], summaries[name], min_records
+            )
         else:
-            one = _of_values(name, _by_level(variable), table, least)
-        has_test = not is_grouped and not variable.column.predict
-        columns.append(one if has_test else replace(one, test="", p=None))
+            column = _describe_levels(name, _for_counting(variable), counts[name], min_records)
+        if is_grouped or variable.column.predict:
+            column = replace(column, test="", p=None)
+        columns.append(column)
     if is_grouped and len(groups) > 1:
-        notes.append("Table 1 counts rows. It has no tests, because rows of one id are dependent.")
-    return TableOne(outcome, groups, records, columns)
+        text = "Table 1 counts rows. It has no tests, because rows of one id are dependent."
+        notes.append(Message(text))
+    return TableOne(outcome, group_names, group_sizes, columns)
 
 
-def _groups(
-    rows: Rows, outcome: str, least: int, notes: list[str]
+# Summing over the sites.
+
+
+def _split_by_outcome(
+    rows: Rows, outcome: str, min_records: int, notes: list[Message]
 ) -> Computation[tuple[list[str], list[int], list[Rows]]]:
-    """The names, total rows and own rows of the table's groups."""
-    by = _by_level(rows.variables[outcome])
-    counts, patients = (yield rows.counted(by.places(), len(by.levels)).ravel()).reshape(2, -1)
-    present = np.flatnonzero(counts).tolist()
-    if is_small(patients, least).any():
-        notes.append(f"Table 1 is not divided: a value of {outcome} has under {least} records.")
-        present = []
-    present = present if len(present) > 1 else []
-    return (
-        ["all", *(by.levels[at] for at in present)],
-        [int(counts.sum()), *counts[present].tolist()],
-        [rows, *(rows.only(by.values == at) for at in present)],
-    )
+    """Return the groups' names, their sizes over all sites, and this site's rows in each."""
+    variable = _for_counting(rows.variables[outcome])
+    own_counts = rows.count_by_cell(variable.level_indices(), len(variable.levels))
+    row_counts, patients = yield from total_of_counts(own_counts)
+    names = ["all"]
+    sizes = [int(row_counts.sum())]
+    groups = [rows]
+    if is_small(patients, min_records).any():
+        text = f"Table 1 is not divided: a value of {outcome} has under {min_records} records."
+        notes.append(Message(text))
+    elif np.count_nonzero(row_counts) > 1:
+        for level in np.flatnonzero(row_counts):
+            names.append(variable.levels[level])
+            sizes.append(int(row_counts[level]))
+            groups.append(rows.only(variable.values == level))
+    return names, sizes, groups
 
 
-def _by_level(variable: Variable) -> Variable:
-    """The mean of two different numbers tells their counts, so they are a category. All other
-    numbers are one level."""
+def _for_counting(variable: Variable) -> Variable:
+    """Give a column the levels by which it is counted.
+
+    If the job lists only one or two usual numbers for a numeric column, such as 0 and 1, these
+    become levels. All other numbers share the last level, OTHER."""
     if len(variable.column.levels) > 2:
         variable = replace(variable, column=replace(variable.column, levels=()))
     return variable.as_category()
 
 
-def _is_number(variable: Variable, table: Integers, least: int) -> bool:
-    are_two = len(variable.column.levels) in (1, 2) and table[1, -2, 0] < max(1, least)
-    return not variable.levels and not are_two
+def _is_numeric(variable: Variable, counts: _Counts, min_records: int) -> bool:
+    """Whether to describe a column by its mean and quartiles, rather than by counts."""
+    if variable.levels:
+        return False
+    if len(variable.column.levels) not in (1, 2):
+        return True
+    # The mean of two distinct numbers reveals their counts, unless enough patients have others.
+    patients_with_other = counts.patients[-2, ALL_ROWS]
+    return bool(patients_with_other >= max(1, min_records))
 
 
-def _counts(parts: Sequence[Rows], names: Sequence[str]) -> Computation[dict[str, Integers]]:
-    """For each column [rows and patients, levels and missing, groups]."""
-
-    def counted(part: Rows, name: str) -> Integers:
-        variable = _by_level(part.variables[name])
-        return part.counted(variable.places(), len(variable.levels) + 1)
-
+def _count_levels(groups: Sequence[Rows], names: Sequence[str]) -> Computation[dict[str, _Counts]]:
+    """Count the levels and the missing values of each column in each group, over all sites."""
     if not names:
         return {}
-    own = [np.stack([counted(part, name) for part in parts], -1) for name in names]
-    total = (yield np.concatenate(own, 1).ravel()).reshape(2, -1, len(parts))
-    ends = np.cumsum([table.shape[1] for table in own])
-    return dict(zip(names, np.split(total, ends[:-1], 1), strict=True))
+    own_tables = []  # each is [rows and patients, levels + 1, groups]
+    for name in names:
+        by_group = []
+        for group in groups:
+            variable = _for_counting(group.variables[name])
+            by_group.append(group.count_by_cell(variable.level_indices(), len(variable.levels) + 1))
+        own_tables.append(np.stack(by_group, axis=-1))
+    total = yield from total_of_counts(np.concatenate(own_tables, axis=1))
+    ends = np.cumsum([table.shape[1] for table in own_tables])
+    tables = np.split(total, ends[:-1], axis=1)
+    return {name: _Counts(*table) for name, table in zip(names, tables, strict=True)}
 
 
-def _summaries(
-    parts: Sequence[Rows], tables: dict[str, Integers], least: int, notes: list[str]
+def _summarize(
+    groups: Sequence[Rows], numeric: dict[str, _Counts], min_records: int, notes: list[Message]
 ) -> Computation[dict[str, Summaries]]:
-    samples = {}
-    for name, table in tables.items():
-        patients = table[1, :-1].sum(0)
-        if is_small(patients, max(2, least)).any():  # the other groups' means would tell its mean
-            patients = patients[:1]
-        for at in np.flatnonzero(patients >= max(2, least)).tolist():
-            samples[name, at] = parts[at].variables[name]
-    known = dict(zip(samples, (yield from moments([*samples.values()])), strict=True))
-    too_large = sorted({name for (name, _), one in known.items() if math.isnan(one.deviation)})
-    notes += [f"{name} has numbers too large to total; check them." for name in too_large]
-    known = {key: one for key, one in known.items() if key[0] not in too_large}
-    middles = yield from quartiles([samples[key] for key in known], [*known.values()])
-    found: dict[str, Summaries] = {name: {} for name in tables}
-    for (name, at), middle in zip(known, middles, strict=True):
-        found[name][at] = known[name, at], middle
-    return found
+    """Compute the moments and quartiles of the numeric columns, in the groups that may show
+    them."""
+    needed = max(2, min_records)
+    samples = {}  # by column and group
+    for name, counts in numeric.items():
+        patients = counts.patients[:-1].sum(0)  # with a value, [groups]
+        # The mean of a small group would follow from the means of the others, so all are skipped.
+        has_small_group = is_small(patients, needed).any()
+        for index, group in enumerate(groups):
+            if patients[index] >= needed and (index == ALL_ROWS or not has_small_group):
+                samples[name, index] = group.variables[name]
+    all_moments = yield from moments(list(samples.values()))
+    moments_of = dict(zip(samples, all_moments, strict=True))
+
+    too_large = {name for name, index in samples if math.isnan(moments_of[name, index].deviation)}
+    for name in sorted(too_large):
+        notes.append(Message(f"{name} has numbers too large to total", "check them."))
+    keys = [(name, index) for name, index in samples if name not in too_large]
+    all_quartiles = yield from quartiles(
+        [samples[key] for key in keys], [moments_of[key] for key in keys]
+    )
+    summaries: dict[str, Summaries] = {name: {} for name in numeric}
+    for (name, index), sample_quartiles in zip(keys, all_quartiles, strict=True):
+        summaries[name][index] = (moments_of[name, index], sample_quartiles)
+    return summaries
 
 
-def _shown(table: Integers, least: int) -> list[list[int | None]]:
-    """The rows [lines, groups] without those that are withheld."""
-    counts, patients = table
-    in_all = withheld_lines(patients[:, :1], least)
-    in_groups = withheld_lines(patients[:, 1:], least, in_all)
-    return [
-        [None if in_all[at] else first, *(None if in_groups[at] else count for count in rest)]
-        for at, (first, *rest) in enumerate(counts.tolist())
+# Choosing what the results show.
+
+
+def _shown_counts(counts: _Counts, min_records: int) -> list[list[int | None]]:
+    """Return the row counts [lines, groups], with None for those that are withheld."""
+    hides_overall = withheld_lines(counts.patients[:, :1], min_records)
+    hides_by_outcome = withheld_lines(counts.patients[:, 1:], min_records, hides_overall)
+    lines = []
+    for index, (overall, *by_outcome) in enumerate(counts.rows.tolist()):
+        if hides_overall[index]:
+            overall = None
+        if hides_by_outcome[index]:
+            by_outcome = [None] * len(by_outcome)
+        lines.append([overall, *by_outcome])
+    return lines
+
+
+def _describe_levels(name: str, variable: Variable, counts: _Counts, min_records: int) -> Described:
+    """Build the table's entry for a categorical column."""
+    *lines, missing = _shown_counts(counts, min_records)
+    shown = []
+    for value, line in zip(variable.levels, lines, strict=True):
+        if value != OTHER or line[ALL_ROWS] != 0:
+            shown.append(Count(value, line))
+    test, p = compare_counts(counts.rows[:-1, 1:])  # without "missing" and the group of all rows
+    if any(None in line for line in lines):
+        p = None  # a reader could try all withheld counts, and find those that give this p
+    return Described(name, "", missing, shown, test=test, p=p)
+
+
+def _describe_numbers(
+    name: str, unit: str, counts: _Counts, summaries: Summaries, min_records: int
+) -> Described:
+    """Build the table's entry for a numeric column."""
+    known_and_missing = _Counts(
+        rows=np.stack([counts.rows[:-1].sum(0), counts.rows[-1]]),
+        patients=np.stack([counts.patients[:-1].sum(0), counts.patients[-1]]),
+    )
+    _, missing = _shown_counts(known_and_missing, min_records)
+    # All digits of a mean would reveal its divisor, and so a withheld number of missing values.
+    is_coarse = None in missing
+
+    revealing_groups = [
+        index
+        for index, (sample, _) in summaries.items()
+        if _reveals_small_count(sample, min_records)
     ]
+    if ALL_ROWS in revealing_groups:
+        summaries = {}
+    elif revealing_groups:
+        summaries = {ALL_ROWS: summaries[ALL_ROWS]}
 
-
-def _of_values(name: str, variable: Variable, table: Integers, least: int) -> Described:
-    *lines, missing = _shown(table, least)
-    counts = [
-        Count(value, line)
-        for value, line in zip(variable.levels, lines, strict=True)
-        if value != OTHER or line[0] != 0
-    ]
-    test, p = _test_of_counts(table[0, :-1, 1:])
-    if any(None in line for line in lines):  # trying all counts would find those that give this p
-        p = None
-    return Described(name, "", missing, counts, test=test, p=p)
-
-
-def _of_numbers(name: str, unit: str, table: Integers, found: Summaries, least: int) -> Described:
-    _, missing = _shown(np.stack([table[:, :-1].sum(1), table[:, -1]], 1), least)
-    is_coarse = None in missing  # all digits of a mean would tell by what it was divided
-    if telling := [at for at, (one, _) in found.items() if _tells_small_count(one, least)]:
-        found = {} if 0 in telling else {0: found[0]}
-    summaries: list[Summary | None] = [None] * len(missing)
-    for at, (one, middle) in found.items():
-        mean, deviation = one.mean, one.deviation
+    shown: list[Summary | None] = [None] * len(missing)
+    outcome_groups = []
+    for index, (sample, sample_quartiles) in summaries.items():
+        mean = sample.mean
+        deviation = sample.deviation
         if is_coarse and deviation:
-            decimals = 1 - math.floor(math.log10(deviation))
-            mean, deviation = round(mean, decimals), round(deviation, decimals)
-        summaries[at] = Summary(*(rounded(figure, 14) for figure in (mean, deviation, *middle)))
-    test, p = _test_of_means([one for at, (one, _) in found.items() if at])
-    p = rounded(p, 1) if p and is_coarse else p
-    return Described(name, unit, missing, summaries=summaries, test=test, p=p)
+            decimals = 1 - math.floor(math.log10(deviation))  # two digits of the deviation
+            mean = round(mean, decimals)
+            deviation = round(deviation, decimals)
+        figures = [rounded(figure, 14) for figure in (mean, deviation, *sample_quartiles)]
+        shown[index] = Summary(*figures)
+        if index != ALL_ROWS:
+            outcome_groups.append(sample)
+    test, p = compare_means(outcome_groups)
+    if p and is_coarse:
+        p = rounded(p, 1)
+    return Described(name, unit, missing, summaries=shown, test=test, p=p)
 
 
-def _tells_small_count(one: Moments, least: int) -> bool:
-    """Whether these are the moments of two neighbouring whole numbers, of which one is rare."""
-    share = abs(one.mean - round(one.mean))
-    are_two = math.isclose(one.deviation**2 * (1 - 1 / one.count), share * (1 - share))
-    return are_two and 0 < round(share * one.count) < least
+def _reveals_small_count(sample: Moments, min_records: int) -> bool:
+    """Whether the moments show that a sample has just two neighbouring integers, one of them rare.
 
-
-def _test_of_means(groups: Sequence[Moments]) -> Test:
-    """Welch's analysis of variance (1951), which is his t test for two groups."""
-    counts, means = np.array([one.count for one in groups]), np.array([one.mean for one in groups])
-    squares, size = np.square([one.deviation for one in groups]) / counts, len(groups)
-    if size == 2 and squares.any():
-        freedom = squares.sum() ** 2 / (squares**2 / (counts - 1)).sum()
-        ratio = (means[0] - means[1]) ** 2 / squares.sum()
-        return "Welch's t test", rounded(special.fdtrc(1, freedom, ratio))
-    if size < 2 or not squares.all():
-        return NO_TEST
-    shares = 1 / squares / (1 / squares).sum()
-    between = ((means - (shares * means).sum()) ** 2 / squares).sum() / (size - 1)
-    doubt = ((1 - shares) ** 2 / (counts - 1)).sum() / (size**2 - 1)
-    ratio = between / (1 + 2 * (size - 2) * doubt)
-    return "Welch's ANOVA", rounded(special.fdtrc(size - 1, 1 / (3 * doubt), ratio))
-
-
-def _test_of_counts(counts: Integers) -> Test:
-    counts = counts[counts.any(1)][:, counts.any(0)]
-    if min(counts.shape) < 2:
-        return NO_TEST
-    expected = np.outer(counts.sum(1), counts.sum(0) / counts.sum())
-    if counts.shape == (2, 2) and expected.min() < LEAST_EXPECTED:
-        from scipy.stats import fisher_exact  # a slow import
-
-        return "Fisher's exact test", rounded(fisher_exact(counts).pvalue)
-    freedom = (counts.shape[0] - 1) * (counts.shape[1] - 1)
-    square = ((counts - expected) ** 2 / expected).sum()
-    return "chi-squared test", rounded(special.chdtrc(freedom, square))
+    If a share s has the rarer one, the mean is s from an integer, and the variance is s (1 − s)."""
+    share = abs(sample.mean - round(sample.mean))
+    variance = sample.deviation**2 * (1 - 1 / sample.count)
+    is_binary = math.isclose(variance, share * (1 - share))
+    return is_binary and 0 < round(share * sample.count) < min_records

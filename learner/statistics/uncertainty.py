@@ -1,8 +1,15 @@
-"""The variances of a fitted regression, and the effects of the sites.
+"""Estimates the covariance of a fitted regression, and the effects of the sites.
 
-A site's intercept is its level at its own means, less those means times the coefficients. To
-compare two sites, one must know the other's means. Only the reference site tells them; each other
-site then computes its own effect, and tells only that and its variance.
+The sites share the coefficients β, and each may have its own intercept (see `newton`). A site's
+*level* is its linear predictor at the weighted means m of its own columns, so its intercept is
+level − m·β. The difference between the intercepts of two sites, a *site effect*, therefore has the
+variance
+
+    Var(level₁) + Var(level₂) + dᵀ Cov(β) d − 2 dᵀ Cov(β, level₁ − level₂),  with d = m₁ − m₂.
+
+This needs the other site's means. Only one site, the reference, reveals them. Each other site then
+computes its own effect, and reveals only that and its variance. To reveal values, a site puts them
+into a sum over all sites (see `computation`) to which the others add zeros.
 """
 
 from __future__ import annotations
@@ -19,48 +26,81 @@ from learner.statistics.newton import Likelihood, State
 
 @dataclass(frozen=True, slots=True)
 class Covariance:
-    """Of the `shared` coefficients, of this site's level at its `own` means, and `between` both."""
+    """The covariance of the shared coefficients β and this site's level."""
 
-    shared: Floats
-    own: float
-    between: Floats
+    coefficients: Floats  # Cov(β), [coefficients, coefficients]
+    level: float  # Var(level); 0 if the site has no intercept of its own
+    cross: Floats  # Cov(β, level), [coefficients]
 
 
 def by_model(state: State, dispersion: float) -> Covariance:
-    """The inverse of the information."""
-    own = dispersion / state.own.own_weight if state.own.own_weight else 0.0
-    return Covariance(dispersion * state.solved.inverse, own, np.zeros_like(state.solved.x))
+    """Return the model-based covariance: the inverse of the information, times `dispersion`."""
+    information = state.own.intercept_information
+    return Covariance(
+        coefficients=dispersion * state.solution.inverse,
+        level=dispersion / information if information else 0.0,
+        cross=np.zeros_like(state.solution.x),
+    )
 
 
 def sandwich(
     model: Likelihood, state: State, ids: Integers | None, factor: float
 ) -> Computation[Covariance]:
-    """Huber and White's, times `factor`. Rows with the same id are one cluster."""
+    """Return Huber and White's robust covariance, times `factor`.
+
+    Rows with the same patient number in `ids` form one cluster; without `ids`, each row is one."""
     scores = model.scores(state.point)
     if ids is not None:
-        scores = np.column_stack([np.bincount(ids, column) for column in scores.T])
-    influence, own = scores[:, :-1] @ state.solved.inverse, scores[:, -1]
-    shared = yield from total_of_floats(influence.T @ influence)
-    return Covariance(factor * shared, factor * float(own @ own), factor * own @ influence)
+        scores = np.column_stack([np.bincount(ids, weights=column) for column in scores.T])
+    # How far each cluster moves the estimates.
+    influence = scores[:, :-1] @ state.solution.inverse  # [clusters, coefficients]
+    level_influence = scores[:, -1]  # [clusters]
+    covariance = yield from total_of_floats(influence.T @ influence)
+    return Covariance(
+        coefficients=factor * covariance,
+        level=factor * float(level_influence @ level_influence),
+        cross=factor * level_influence @ influence,
+    )
 
 
 def site_effects(
-    state: State, covariance: Covariance, zero: Floats, group: Group, shown: Sequence[int]
+    state: State, covariance: Covariance, zero_row: Floats, group: Group, shown: Sequence[int]
 ) -> Computation[Floats]:
-    """[shown sites, 3]: the estimate, its variance, and its change in the last step. The first site
-    has its intercept where the terms are `zero`; the others have their difference from it."""
-    point, step = state.point + state.step, state.step
-    own = [np.array([point[-1], step[-1], covariance.own]), state.own.means, covariance.between]
+    """Return, for each `shown` site, its estimate, variance and last Newton step: [shown, 3].
+
+    The first shown site is the reference. Its estimate is its prediction for `zero_row`, the
+    design's row for a record whose columns are all 0. The others have their difference from it."""
+    step = state.step
+    point = state.point + step
+    own_intercept = point[-1]
+    own_step = step[-1]
+
+    # The reference site reveals its values.
     is_reference = group.own == shown[0]
-    (level, moved, variance), means, between = yield from totals_of_floats(
-        *(part * is_reference for part in own)
+    weight = 1.0 if is_reference else 0.0
+    scalars, reference_means, reference_cross = yield from totals_of_floats(
+        weight * np.array([own_intercept, own_step, covariance.level]),
+        weight * state.own.means,
+        weight * covariance.cross,
     )
+    reference_intercept, reference_step, reference_variance = scalars
+
     if is_reference:
-        level, moved, apart = level + zero @ point[:-1], moved + zero @ step[:-1], means - zero
+        estimate = reference_intercept + zero_row @ point[:-1]
+        last_step = reference_step + zero_row @ step[:-1]
+        distance = reference_means - zero_row
+        variance = reference_variance
+        cross = reference_cross
     else:
-        level, moved, apart = point[-1] - level, step[-1] - moved, state.own.means - means
-        variance, between = variance + covariance.own, covariance.between - between
-    variance += apart @ covariance.shared @ apart - 2 * apart @ between
-    lines = np.zeros((len(shown), 3))
-    lines[np.equal(shown, group.own)] = level, variance, moved
-    return (yield from total_of_floats(lines))
+        estimate = own_intercept - reference_intercept
+        last_step = own_step - reference_step
+        distance = state.own.means - reference_means
+        variance = reference_variance + covariance.level
+        cross = covariance.cross - reference_cross
+    variance += distance @ covariance.coefficients @ distance - 2 * distance @ cross
+
+    # Each shown site reveals its own line.
+    effects = np.zeros((len(shown), 3))
+    if group.own in shown:
+        effects[shown.index(group.own)] = (estimate, variance, last_step)
+    return (yield from total_of_floats(effects))

@@ -1,12 +1,12 @@
 """Owners are told of stored private runs that an earlier release has augmented."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
 from cli.control.privacy import privacy
 from cli.report import privacy as report
+from cli.report.facts import Facts
 from daemon.job.training import failed_epsilon
 from learner.job.settings import Privacy, Training
 from learner.privacy import budget
@@ -39,7 +39,7 @@ async def test_privacy_doctor_and_report_name_the_run(
 
         async def reported(name):
             record, shown = await one.call("job.record", run=name), await one.call("job.show")
-            return str(report.privacy(SimpleNamespace(job=shown, record=record, spent=1.0)))
+            return str(report.privacy(Facts(name, "", shown, {}, [], record, spent=1.0)))
 
         texts = [
             privacy(await one.call("privacy.show") | {"spent": 1.0, "spent_by_job": 0.0}),

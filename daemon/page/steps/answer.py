@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
 from daemon.page.steps.state import View
-from daemon.page.steps.wording import for_page
 from daemon.study.extension import study_run
-from learner.metadata.in_short import cautions, on_within
+from learner.metadata.in_short import cautions, of_study, on_within, regression_failure
 from learner.metadata.study_evaluation import ALONE, NEW_SITE
 
 MEANINGS = {
@@ -26,25 +25,32 @@ ALL_DONE = "All sites have the answer. You can stop gossipd and switch this comp
 
 
 def beside_answer(job: LocalJob) -> View:
-    """Its `warnings`, the `meanings` of its figures, and whether this peer is still `needed`."""
+    """Word a study's answer for the page.
+
+    Returns its `sentences` (none without an answer over all sites), its `warnings`, the `meanings`
+    of its figures, and whether this peer is still `needed`."""
     study = study_run(job)
     answer = study.answer if study else {}
-    warnings, evaluation = cautions(answer), answer.get("evaluation") or {}
-    if evaluation and (fit := answer.get("regression_fit")) and fit["failure"]:
-        warnings.append(f"There is no regression: {fit['failure']}.")
+    evaluation = answer.get("evaluation") or {}
+    warnings = cautions(answer)
+    failure = regression_failure(answer)
+    if evaluation and failure:  # without an evaluation, the sentences have it
+        warnings.append(failure)
+
     main = (evaluation or job.local.progress.last or {}).get("main", "")
-    meanings = [
-        MEANINGS.get(main),
-        on_within(evaluation),
-        GAIN * (ALONE in evaluation.get("joint_minus", ())),
-        ELSEWHERE * (NEW_SITE in evaluation.get("within_sites", ())),
-    ]
+    meanings = [MEANINGS.get(main), on_within(evaluation)]
+    if ALONE in evaluation.get("joint_minus", ()):
+        meanings.append(GAIN)
+    if NEW_SITE in evaluation.get("within_sites", ()):
+        meanings.append(ELSEWHERE)
+
     needed = "Leave this computer on until the other sites tell you that they have their answer."
     if study and answer:
-        others = ", ".join(s for s in study.stage().waits_for if s != study.group.own)
+        others = ", ".join(site for site in study.stage().waits_for if site != study.group.own)
         needed = f"Leave this computer on: {others} may still need it." if others else ALL_DONE
     return {
-        "warnings": [*map(for_page, warnings)],
-        "meanings": [*filter(None, meanings)],
+        "sentences": of_study(answer, on_page=True).sentences,
+        "warnings": [str(warning.for_page()) for warning in warnings],
+        "meanings": [meaning for meaning in meanings if meaning],
         "needed": needed,
     }

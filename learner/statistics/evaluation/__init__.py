@@ -1,8 +1,13 @@
-"""The evaluation of a study's model on the records of all sites (`study.evaluation`).
+"""Evaluates a study's model on the records of all sites (the setting `study.evaluation`).
 
-`answers` lets each model predict records that it has not seen, with a `plan` for their `training`.
-`figures` turns the predictions into metrics, which are `ratios` of totals; `bins` ranks the records
-of different sites.
+Records and predictions stay at their sites, which exchange only sums
+(`learner.statistics.computation`). The modules, in the order of their use:
+- `plan` chooses between cross-validation and held-out records, by what the sites can afford;
+- `training` trains the models for that;
+- `answers` lets each model predict records that it has not seen;
+- `ratios` writes each metric as a ratio of sums over records;
+- `pooled` has the metrics and plots that compare records of different sites, which `bins` ranks;
+- `figures` sums all of this over the sites, and `intervals` adds confidence intervals.
 """
 
 from __future__ import annotations
@@ -21,7 +26,8 @@ from learner.training.evaluation import scoring_of
 def evaluate(
     job: Job, data: Dataset, model: nn.Module, group: Group
 ) -> Computation[StudyEvaluation]:
-    """`data` are this site's, and `model` is the final joint one. What cannot be computed is named
-    in the result's notes."""
+    """Evaluate the final joint `model`, together with the other sites of the `group`.
+
+    `data` are this site's. What cannot be computed is named in the result's notes."""
     answers = yield from answers_of(job, data, model, group)
     return (yield from figures_of(answers, scoring_of(job, data), job, group))

@@ -1,10 +1,21 @@
-"""Let each model of a study's evaluation predict those records of this site that it has not seen.
+"""Collects the predictions ("answers") of several models for records that they have not seen.
+
+A study's evaluation compares these models on each site's records:
+- JOINT is trained by all sites together;
+- CONSTANT ignores the inputs, and gives all records of a site the same prediction;
+- ALONE is trained on this site's records only;
+- NEW_SITE is trained by all sites except this one.
+
+With cross-validation, the models are trained anew for each fold. Otherwise they predict the site's
+held-out records. Each `yield` sums a vector over all sites (`learner.statistics.computation`). In
+shapes, n is the number of records and k that of a model's outputs.
 
 Rules kept here:
-- a group stays in one fold;
-- folds are not stratified. A site's intercept would else know the outcomes of the fold that it
+- records that belong together, such as those of one patient, are a group, and stay in one fold.
+  (The class `Group` is something else: the sites that compute together);
+- folds are not stratified. Otherwise a site's intercept would know the outcomes of the fold that it
   predicts, and with many small sites coin tosses would look predictable;
-- alone, a site takes the penalty that is best on other records than those that it predicts.
+- for ALONE, a site tries several L2 penalties, and chooses on other records than those it predicts.
 """
 
 from __future__ import annotations
@@ -33,7 +44,7 @@ from learner.metadata.study_evaluation import (
 from learner.model.checkpoint import sha256
 from learner.statistics.computation import Computation, Group, all_agree
 from learner.statistics.evaluation.plan import FOLDS, Plan, no_cross_validation, plan_for
-from learner.statistics.evaluation.training import trained_alone, trained_together
+from learner.statistics.evaluation.training import Models, trained_alone, trained_together
 from learner.statistics.fixed_point import total_of_floats
 from learner.training.evaluation import predictions
 from learner.training.objective import Objective
@@ -45,146 +56,152 @@ Predict = Callable[[Inputs], Tensor]
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The `outputs` float32 [n, k] of each model for this site's records with the targets `y`; NaN
-    if a model has failed. `groups` and `folds` are numbered from 0, int64 [n]."""
+    """The predictions of all models for this site's records."""
 
-    method: str
-    outputs: dict[str, Tensor]
-    y: Tensor
-    groups: Tensor
-    folds: Tensor
-    instability: float = 0.0
-    """The share of the variance that is due to the choice of training records: of the joint model's
-    outputs or of its losses, whichever is larger."""
+    method: str  # CROSS_VALIDATION or HELD_OUT
+    outputs: dict[str, Tensor]  # by model, float32 [n, k]; NaN if its training has failed
+    y: Tensor  # the targets
+    groups: Tensor  # each record's group, numbered from 0, int64 [n]
+    folds: Tensor  # each record's fold, int64 [n]
+    instability: float = 0.0  # see `instability_of`
     notes: tuple[str, ...] = ()
+    # The trained models of each fold, so that the figures can be checked on other records.
     models: dict[str, list[Predict]] = field(default_factory=dict)
-    """Those of each fold, so that the figures can be checked on other records."""
 
 
 def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Computation[Answers]:
-    """By cross-validation if the job asks for it and it is possible, else of the final `model`."""
-    weights = sum(weight.numel() for weight in model.parameters())
-    plan = yield from plan_for(job, data, weights, group)
+    """Predict by cross-validation if that is wanted and possible, or else with the final
+    `model`."""
+    weight_count = sum(weight.numel() for weight in model.parameters())
+    plan = yield from plan_for(job, data, weight_count, group)
     if plan.together is not None:
-        found = yield from cross_validated(plan.together, data, plan, group)
-        if isinstance(found, Answers):
-            return found
-        plan = replace(plan, notes=(no_cross_validation(found),))
-    mark = int(sha256(model)[:12], 16)
-    (marks,) = (yield np.array([mark])).tolist()
-    if not (yield from all_agree(marks == mark * len(group.sites))):
+        answers_or_reason = yield from cross_validated(plan.together, data, plan, group)
+        if isinstance(answers_or_reason, Answers):
+            return answers_or_reason
+        plan = replace(plan, notes=(no_cross_validation(answers_or_reason),))
+    is_same_model = yield from _is_same_at_all_sites(model, group)
+    if not is_same_model:
         plan = replace(plan, notes=(*plan.notes, OWN_MODELS))
-    return _held_out(job, data, model, plan)
+    return _predict_held_out(job, data, model, plan)
+
+
+def _is_same_at_all_sites(model: nn.Module, group: Group) -> Computation[bool]:
+    """Whether all sites have the same weights: then each site's hash is the mean of all hashes."""
+    own_hash = int(sha256(model)[:12], 16)
+    total = yield np.array([own_hash])
+    return (yield from all_agree(int(total[0]) == own_hash * len(group.sites)))
+
+
+# Cross-validation.
 
 
 def cross_validated(
     job: Job, data: Dataset, plan: Plan, group: Group
 ) -> Computation[Answers | str]:
-    """The answers, or why there are none. `job` is the plan's `together`."""
-    data = _all_records(data)
-    x, y, task = _in_memory(data.x_train), data.y_train, job.data.task
-    groups = _numbered(data.train_groups, len(y))
+    """Train models for each fold and return their answers, or the reason why that has failed.
+
+    `job` is `plan.together`."""
+    data = _with_held_out_in_training(data)
+    x = _in_memory(data.x_train)
+    y = data.y_train
+    task = job.data.task
+    groups = _group_numbers(data.train_groups, len(y))
+    # Each site rotates its folds, so that small sites do not all leave the same folds empty.
     folds = (folds_of(groups, job.seed) + group.own) % FOLDS
-    parts = [(folds != fold).nonzero().flatten() for fold in range(FOLDS)]
-    if not (yield from all_agree(all(map(len, parts)))):
+    training_sets = [(folds != fold).nonzero().flatten() for fold in range(FOLDS)]
+    can_train = yield from all_agree(all(len(indices) > 0 for indices in training_sets))
+    if not can_train:
         return "all records of a site are one group"
-    joint = yield from trained_together(job, data, parts, group, leaves_out=plan.leaves_out)
+    joint = yield from trained_together(job, data, training_sets, group, leaves_out=plan.leaves_out)
     if joint is None:
         return "a model of it has diverged; lower optimizer.lr"
 
-    def of_all(models: list[Predict]) -> Tensor:
-        every = torch.stack([predict(x) for predict in models])
-        # Cox's loss leaves a constant open, which must not differ between folds.
-        return every - every.mean(1, keepdim=True) if task.has_events else every
+    models = {JOINT: _fold_predictors(joint)}
+    joint_outputs = _outputs_by_fold(models[JOINT], x, task)
+    instability = yield from instability_of(joint_outputs, y, folds, task)
+    constants = torch.stack([task.constant(y[indices], data.classes) for indices in training_sets])
+    outputs = {
+        JOINT: _pick_by_record(joint_outputs, folds),
+        CONSTANT: constants[folds],
+        ALONE: torch.full_like(constants[folds], torch.nan),
+    }
 
-    unseen = folds, torch.arange(len(y))
-    models: dict[str, list[Predict]] = {JOINT: [partial(joint.outputs, f) for f in range(FOLDS)]}
-    every = of_all(models[JOINT])
-    instability = yield from instability_of(every, y, folds, task)
-    constant = torch.stack([task.constant(y[part], data.classes) for part in parts])[folds]
-    outputs = {JOINT: every[unseen], CONSTANT: constant, ALONE: constant * torch.nan}
-    tried: list[list[Predict]] = [
-        [partial(alone.outputs, fold) for fold in range(FOLDS)]
-        for way in plan.alone
-        if (alone := trained_alone(way, data, parts))
+    candidates = [
+        _fold_predictors(trained) for trained in _train_candidates(plan, data, training_sets)
     ]
-    if tried:
-        said = torch.stack([of_all(one)[unseen] for one in tried])
-        best = [_best(said[:, part], y[part], task) for part in parts]
-        models[ALONE] = [tried[way][fold] for fold, way in enumerate(best)]
-        outputs[ALONE] = said[torch.tensor(best)[folds], unseen[1]]
-    if plan.leaves_out:
+    if candidates:
+        # [candidates, n, k]. Each fold takes the candidate that is best on the other folds.
+        out_of_fold = torch.stack(
+            [
+                _pick_by_record(_outputs_by_fold(candidate, x, task), folds)
+                for candidate in candidates
+            ]
+        )
+        best = [
+            _lowest_loss(out_of_fold[:, indices], y[indices], task) for indices in training_sets
+        ]
+        models[ALONE] = [candidates[best[fold]][fold] for fold in range(FOLDS)]
+        outputs[ALONE] = _pick_by_record(out_of_fold, torch.tensor(best)[folds])
+    if plan.leaves_out:  # the models without each site come after those of the folds
         outputs[NEW_SITE] = joint.outputs(FOLDS + group.own, x, is_new_site=True)
     return Answers(CROSS_VALIDATION, outputs, y, groups, folds, instability, plan.notes, models)
 
 
-def _held_out(job: Job, data: Dataset, model: nn.Module, plan: Plan) -> Answers:
-    y, notes = data.y_test, plan.notes
-    outputs = {
-        JOINT: predictions(model, data.x_test, y, objective=Objective.of(job)).outputs,
-        CONSTANT: job.data.task.constant(data.y_train, data.classes).expand(len(y), -1),
-    }
-    if plan.alone:
-        outputs[ALONE] = _alone_on_held_out(job, data, plan)
-    else:
-        notes += (NOT_ALONE,)
-    counts = torch.ones(len(y), dtype=torch.bool)
-    if job.training.patience:
-        counts = ~data.choosing
-        notes += ("The held-out records that decided when training ends are left out.",)
-    groups = _numbered(_numbered(data.test_groups, len(y))[counts], 0)
-    outputs = {name: one[counts] for name, one in outputs.items()}
-    return Answers(HELD_OUT, outputs, y[counts], groups, torch.zeros_like(groups), notes=notes)
+def _fold_predictors(models: Models) -> list[Predict]:
+    return [partial(models.outputs, fold) for fold in range(FOLDS)]
 
 
-def _alone_on_held_out(job: Job, data: Dataset, plan: Plan) -> Tensor:
-    x, everyone = _in_memory(data.x_train), torch.arange(len(data.y_train))
-    validates = folds_of(_numbered(data.train_groups, len(x)), job.seed) == 0
-    parts = [everyone, everyone if validates.all() else everyone[~validates]]
-    data = replace(data, x_train=x)
-    tried = [alone for way in plan.alone if (alone := trained_alone(way, data, parts))]
-    if not tried:
-        return torch.full((len(data.y_test), data.classes), torch.nan)
-    said = torch.stack([alone.outputs(1, x[validates]) for alone in tried])
-    return tried[_best(said, data.y_train[validates], job.data.task)].outputs(0, data.x_test)
+def _outputs_by_fold(predictors: list[Predict], x: Tensor, task: Task) -> Tensor:
+    """Let the model of each fold predict all records: [FOLDS, n, k]."""
+    outputs = torch.stack([predict(x) for predict in predictors])
+    if task.has_events:  # Cox's loss leaves a constant open, which must not differ between folds
+        return outputs - outputs.mean(1, keepdim=True)
+    return outputs
 
 
-def folds_of(groups: Tensor, seed: int) -> Tensor:
-    """The fold of each record, int64 [n], for groups that are numbered from 0."""
-    generator = seeds.generator(seed, seeds.SHARED, "folds")
-    return torch.randperm(int(groups.max()) + 1, generator=generator)[groups] % FOLDS
+def _pick_by_record(outputs: Tensor, model_of_record: Tensor) -> Tensor:
+    """Take each record's output from the model chosen for it: [models, n, k] → [n, k]."""
+    return outputs[model_of_record, torch.arange(len(model_of_record))]
 
 
-def _best(outputs: Tensor, y: Tensor, task: Task) -> int:
-    """Which of the outputs [models, n, k] has the lowest loss."""
-    return int(torch.stack([task.loss(one, y) for one in outputs]).argmin())
+def instability_of(outputs: Tensor, y: Tensor, folds: Tensor, task: Task) -> Computation[float]:
+    """Estimate which share of the predictions' variance comes from the choice of training records.
 
-
-def instability_of(every: Tensor, y: Tensor, folds: Tensor, task: Task) -> Computation[float]:
-    """From the outputs of all folds' models, [FOLDS, n, k]. The four that have trained on a record
-    each lack one other fold, so they scatter by what one fold adds. A model has four of those.
+    This share, from 0 to 1, widens the confidence intervals. `outputs` [FOLDS, n, k] are those of
+    each fold's model for all records. The models that have trained on a record each lack one other
+    fold. So their outputs for it scatter by the noise that one fold adds, and a model has the noise
+    of FOLDS − 1 folds.
 
     With a strong signal, that noise is a small part of the outputs, but not of the errors. So it is
-    also measured in the losses (the loss stability of Bayle et al., NeurIPS 2020)."""
-    every = every - every.mean(2, keepdim=True) if task.has_classes else every
-    turned = every[(folds + torch.arange(FOLDS)[:, None]) % FOLDS, torch.arange(len(folds))]
-    unseen, seen = turned[0], turned[1:]
+    also measured in the losses (the loss stability of Bayle et al., NeurIPS 2020), and the larger
+    share counts."""
+    if task.has_classes:  # adding a constant to all logits changes nothing
+        outputs = outputs - outputs.mean(2, keepdim=True)
+    unseen = _pick_by_record(outputs, folds)
+    seen = torch.stack(
+        [_pick_by_record(outputs, (folds + offset) % FOLDS) for offset in range(1, FOLDS)]
+    )
+    # Scaled so that its mean square is FOLDS − 1 times the unbiased variance of `seen`.
     noise = (seen - seen.mean(0)) * (FOLDS - 1) / (FOLDS - 2) ** 0.5
-    pairs = [(noise, unseen)]
+
+    own_squares = [_sums_of_squares(noise, unseen)]
     if task.has_own_losses:
         losses = task.losses(unseen, y)
-        changes = torch.stack([task.losses(unseen + one, y) - losses for one in noise])
-        pairs.append((changes - changes.mean(), losses))
-    squares = [
-        [float(part.square().mean(0).sum()), float((whole - whole.mean(0)).square().sum())]
-        for part, whole in pairs
-    ]
-    totals = yield from total_of_floats(squares)
-    return max(float(part / whole) if part < whole else 1.0 for part, whole in totals)
+        changes = torch.stack([task.losses(unseen + draw, y) - losses for draw in noise])
+        own_squares.append(_sums_of_squares(changes - changes.mean(), losses))
+    totals = yield from total_of_floats(own_squares)
+    shares = [float(of_noise / of_all) if of_noise < of_all else 1.0 for of_noise, of_all in totals]
+    return max(shares)
 
 
-def _all_records(data: Dataset) -> Dataset:
-    """With the held-out records among the training records."""
+def _sums_of_squares(noise: Tensor, values: Tensor) -> tuple[float, float]:
+    """Sum over the records the squares of `noise` [draws, n, …] and of centred `values` [n, …]."""
+    centred = values - values.mean(0)
+    return float(noise.square().mean(0).sum()), float(centred.square().sum())
+
+
+def _with_held_out_in_training(data: Dataset) -> Dataset:
+    """Append the held-out records to the training records."""
     groups = None
     if data.train_groups is not None and data.test_groups is not None:
         groups = torch.cat([data.train_groups, data.test_groups])
@@ -193,9 +210,80 @@ def _all_records(data: Dataset) -> Dataset:
     return replace(data, x_train=x, y_train=y, train_groups=groups)
 
 
+# Held-out records.
+
+
+def _predict_held_out(job: Job, data: Dataset, model: nn.Module, plan: Plan) -> Answers:
+    """Return the answers of the final joint model and its rivals for the held-out records."""
+    y = data.y_test
+    notes = plan.notes
+    outputs = {
+        JOINT: predictions(model, data.x_test, y, objective=Objective.of(job)).outputs,
+        CONSTANT: job.data.task.constant(data.y_train, data.classes).expand(len(y), -1),
+    }
+    if plan.alone:
+        outputs[ALONE] = _predict_held_out_alone(job, data, plan)
+    else:
+        notes += (NOT_ALONE,)
+
+    is_used = torch.ones(len(y), dtype=torch.bool)
+    if job.training.patience:  # early stopping
+        is_used = ~data.choosing
+        notes += ("The held-out records that decided when training ends are left out.",)
+    used_groups = _group_numbers(data.test_groups, len(y))[is_used]
+    groups = _group_numbers(used_groups, len(used_groups))  # again without gaps
+    outputs = {name: values[is_used] for name, values in outputs.items()}
+    return Answers(HELD_OUT, outputs, y[is_used], groups, torch.zeros_like(groups), notes=notes)
+
+
+def _predict_held_out_alone(job: Job, data: Dataset, plan: Plan) -> Tensor:
+    """Train on this site's records only, and predict its held-out records: [n, k].
+
+    For each penalty, model 0 trains on all training records. Model 1 leaves out a validation fold,
+    on which the penalty is chosen."""
+    x = _in_memory(data.x_train)
+    all_indices = torch.arange(len(data.y_train))
+    is_validation = folds_of(_group_numbers(data.train_groups, len(x)), job.seed) == 0
+    without_validation = all_indices if is_validation.all() else all_indices[~is_validation]
+    candidates = _train_candidates(
+        plan, replace(data, x_train=x), [all_indices, without_validation]
+    )
+    if not candidates:
+        return torch.full((len(data.y_test), data.classes), torch.nan)
+    outputs = torch.stack([candidate.outputs(1, x[is_validation]) for candidate in candidates])
+    best = _lowest_loss(outputs, data.y_train[is_validation], job.data.task)
+    return candidates[best].outputs(0, data.x_test)
+
+
+# For both methods.
+
+
+def _train_candidates(plan: Plan, data: Dataset, training_sets: list[Tensor]) -> list[Models]:
+    """Train alone with each of the plan's penalties, and drop those that diverge."""
+    candidates = [trained_alone(job, data, training_sets) for job in plan.alone]
+    return [candidate for candidate in candidates if candidate is not None]
+
+
+def _lowest_loss(outputs: Tensor, y: Tensor, task: Task) -> int:
+    """Return the index of the model with the lowest loss, given outputs [models, n, k]."""
+    return int(torch.stack([task.loss(of_model, y) for of_model in outputs]).argmin())
+
+
+def folds_of(groups: Tensor, seed: int) -> Tensor:
+    """Deal the groups, numbered from 0, into folds at random; return each record's fold."""
+    generator = seeds.generator(seed, seeds.SHARED, "folds")
+    fold_of_group = torch.randperm(int(groups.max()) + 1, generator=generator) % FOLDS
+    return fold_of_group[groups]
+
+
+def _group_numbers(groups: Tensor | None, records: int) -> Tensor:
+    """Number the groups from 0 without gaps. If there are none, each record is its own group."""
+    if groups is None:
+        return torch.arange(records)
+    numbers: Tensor = torch.unique(groups, return_inverse=True)[1]
+    return numbers
+
+
 def _in_memory(x: Inputs) -> Tensor:
+    """Return the inputs as a tensor, reading them from disk if necessary."""
     return x if isinstance(x, Tensor) else x.read(torch.arange(x.shape[0]), 0)
-
-
-def _numbered(groups: Tensor | None, records: int) -> Tensor:
-    return torch.arange(records) if groups is None else torch.unique(groups, return_inverse=True)[1]

@@ -1,8 +1,13 @@
-"""Which models the sites train for an evaluation, and in how many rounds.
+"""Plans which extra models the sites train to evaluate a study, and in how many rounds.
 
-Costs are counted, not timed, so that a replay decides the same. What is too costly is given up in
-this order: rounds (the steps stay), the models that leave out a site, cross-validation, and the
-models of each site alone.
+A full evaluation trains the job's model again: jointly for each fold of a cross-validation, jointly
+without each site in turn, and at each site alone. The plan describes each training as a changed
+copy of the job. A site can veto what it cannot afford: each `yield` sums a vector over all sites
+(`learner.statistics.computation`), so all sites learn of every veto.
+
+Costs are counted, not timed, so that a site that starts again after a crash decides the same. What
+is too costly is given up in this order: rounds (the steps stay), the models that leave out a site,
+cross-validation, and the models of each site alone.
 
 The folds take all of the job's steps, and its rounds if they can. A network can begin to overfit
 late, also with a penalty. After fewer steps or rounds, its loss can be far better than at the end.
@@ -12,6 +17,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import numpy as np
 
@@ -23,90 +29,145 @@ from learner.statistics.computation import Computation, Group
 from learner.sums.repeats import why_repeated
 
 FOLDS = 5
-AVERAGING = ("dpsgd", "qg-dsgdm")  # their rounds are steps and a mean, and may be longer
+# The algorithms whose round is local steps and then a mean, so that fewer, longer rounds will do.
+AVERAGING = ("dpsgd", "qg-dsgdm")
 # Each round is a total, which costs round trips and is stored.
-MOST_ROUNDS, LEAST_ROUNDS = 100, 10
-MOST_VALUES = 64_000_000  # in all rounds: 256 MB
-MOST_INPUTS = 1 << 27  # numbers of a site, which are copied: 512 MB
-# Weights times the records of all batches: about two CPU minutes. A step also has fixed costs.
-MOST_WORK, STEP_RECORDS, STEP_WEIGHTS = 3e11, 32, 4000
-# The penalties that a site tries alone, as multiples of the job's, or else of the drafted one.
-AROUND_PENALTY, WITHOUT_PENALTY = (0.25, 1.0, 4.0), (0.0, 0.25, 1.0)
-LEAST_STEPS_ALONE = 300
+MAX_ROUNDS = 100
+MIN_ROUNDS = 10
+MAX_VALUES = 64_000_000  # weights that are summed in all rounds: 256 MB
+MAX_INPUTS = 1 << 27  # input numbers of a site, which are copied: 512 MB
+MAX_WORK = 3e11  # in the unit of `_work`: about two CPU minutes
+# The fixed costs of a step, as if its batch and the model were so much larger.
+STEP_RECORDS = 32
+STEP_WEIGHTS = 4000
+# The L2 penalties that a site tries alone: multiples of the job's or, without one, of the default.
+FACTORS_WITH_PENALTY = (0.25, 1.0, 4.0)
+FACTORS_WITHOUT_PENALTY = (0.0, 0.25, 1.0)
+MIN_STEPS_ALONE = 300
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`together` is the job by which the folds are trained; None for held-out records. `alone` are
-    those that this site tries by itself."""
+    """The trainings of one evaluation."""
 
-    together: Job | None = None
-    leaves_out: bool = False
-    alone: tuple[Job, ...] = ()
-    notes: tuple[str, ...] = ()
+    together: Job | None = None  # how the folds are trained; None to use held-out records instead
+    leaves_out: bool = False  # whether a model is also trained without each site
+    alone: tuple[Job, ...] = ()  # the variants that this site tries by itself
+    notes: tuple[str, ...] = ()  # tell the owners what was given up
+
+
+class _Vetoes(NamedTuple):
+    """What speaks against parts of the evaluation. The order is that of the exchanged vector."""
+
+    unsuitable_model: bool
+    alone_too_costly: bool
+    folds_too_costly: bool
+    leaving_out_too_costly: bool
+    leaving_out_reveals_update: bool
 
 
 def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation[Plan]:
-    """For a model with so many `weights`. Only `alone` differs between sites."""
-    own, sites = len(data.y_train), len(group.sites)
-    (trained,) = (yield np.array([own])).tolist()
-    length = _length(job, job.training.rows or trained, sites)
-    steps = job.training.rounds * length.steps
-    alone = _jobs_alone(job, own)
-    work = _work(_with_rounds(job, 1, Length(steps, length.batch)), weights)
-    work_alone = sum(_work(one, weights) for one in alone)
-    is_large = (own + len(data.y_test)) * math.prod(data.input_shape) > MOST_INPUTS
+    """Agree on the plan for a model with so many `weights`. Only `alone` differs between sites."""
+    sites = len(group.sites)
+    total = yield np.array([len(data.y_train)])
+    all_records = int(total[0])
+    length = _steps_and_batch(job, job.training.rows or all_records, sites)
+    alone = _jobs_alone(job, len(data.y_train))
+    own_vetoes = _own_vetoes(job, data, alone, length, weights=weights, sites=sites)
+    veto_counts = yield np.array(own_vetoes, np.int64)
+    vetoes = _Vetoes(*(bool(count) for count in veto_counts))
 
-    def rounds_for(models: int) -> int:
-        rounds = min(job.training.rounds, MOST_ROUNDS, MOST_VALUES // (models * weights))
-        return rounds if rounds >= min(job.training.rounds, LEAST_ROUNDS) else 0
-
-    def is_costly(models: int) -> bool:
-        return is_large or not rounds_for(models) or models * work + FOLDS * work_alone > MOST_WORK
-
-    drawn = steps * length.batch // max(1, rounds_for(FOLDS + sites))
-    objections = [
-        len(data.input_shape) != 1 or job.model.tunes_base or job.model.freezes,
-        is_large or 2 * work_alone > MOST_WORK,
-        is_costly(FOLDS),
-        is_costly(FOLDS + sites),
-        job.privacy.secure_aggregation and bool(why_repeated(job, records=own, drawn=drawn)),
-    ]
-    no_rows, no_alone, no_folds, no_more, repeats = yield np.array(objections, np.int64)
-    plan = Plan(alone=() if no_rows or no_alone else alone)
+    if vetoes.unsuitable_model or vetoes.alone_too_costly:
+        alone = ()
     if job.study.evaluation != CROSS_VALIDATION:
-        return plan
-    why = "it is for tables and frozen bases" if no_rows else _why_not_imitated(job)
-    if why := why or ("this model and these records make it too costly" if no_folds else ""):
-        return replace(plan, notes=(no_cross_validation(why),))
-    why = why_none_left_out(job, sites)
-    if repeats and not why:
-        why = "a round covers most records of a site, so sums without it would reveal its update"
-    if no_more and not why:
-        why = f"{sites} more models would be too costly"
-    notes = [f"No site was left out in turn: {why}."] if why else []
-    rounds = rounds_for(FOLDS if why else FOLDS + sites)
+        return Plan(alone=alone)
+    reason = _why_no_cross_validation(job, vetoes)
+    if reason:
+        return Plan(alone=alone, notes=(no_cross_validation(reason),))
+
+    notes = []
+    reason = _why_no_site_left_out(job, sites, vetoes)
+    leaves_out = not reason
+    if reason:
+        notes.append(f"No site was left out in turn: {reason}.")
+
+    # Spread the job's steps over the rounds that the sites can afford.
+    rounds = _affordable_rounds(job, FOLDS + sites if leaves_out else FOLDS, weights)
+    steps = job.training.rounds * length.steps
     longer = Length(math.ceil(steps / rounds), length.batch)
-    if (rounds, longer) != (job.training.rounds, length):
+    if rounds != job.training.rounds or longer != length:
         notes.append(
             f"To cost less, these models had {rounds} rounds of {longer.steps:,} steps instead of"
             f" the job's {job.training.rounds:,} of {length.steps:,}. So the final model can be"
             " better or worse than the intervals say, above all in its loss."
         )
     together = _with_rounds(job, rounds, longer)
-    if job.training.rows:  # the penalty stays the job's, also if its guess of the rows is wrong
-        together = _with_penalty(together, job.optimizer.penalty * trained / job.training.rows)
-    return replace(plan, together=together, leaves_out=not why, notes=tuple(notes))
+    if job.training.rows:
+        # The job divides its penalty by its guess of the records, and the copy by their true
+        # number. Keep the effect the same.
+        together = _with_penalty(together, job.optimizer.penalty * all_records / job.training.rows)
+    return Plan(together, leaves_out, alone, tuple(notes))
+
+
+def _own_vetoes(
+    job: Job, data: Dataset, alone: tuple[Job, ...], length: Length, *, weights: int, sites: int
+) -> _Vetoes:
+    """Decide which parts of the evaluation this site cannot do."""
+    records = len(data.y_train)
+    steps = job.training.rounds * length.steps
+    work_per_model = _work(_with_rounds(job, 1, Length(steps, length.batch)), weights)
+    work_alone = sum(_work(variant, weights) for variant in alone)
+    exceeds_memory = (records + len(data.y_test)) * math.prod(data.input_shape) > MAX_INPUTS
+
+    def is_too_costly(models: int) -> bool:
+        work = models * work_per_model + FOLDS * work_alone
+        return exceeds_memory or not _affordable_rounds(job, models, weights) or work > MAX_WORK
+
+    reveals_update = False
+    if job.privacy.secure_aggregation:
+        rounds = max(1, _affordable_rounds(job, FOLDS + sites, weights))
+        records_per_round = steps * length.batch // rounds
+        reveals_update = bool(why_repeated(job, records=records, drawn=records_per_round))
+    has_flat_inputs = len(data.input_shape) == 1
+    return _Vetoes(
+        unsuitable_model=not has_flat_inputs or job.model.tunes_base or job.model.freezes,
+        # For held-out records, each variant is trained twice: to choose, and to predict.
+        alone_too_costly=exceeds_memory or 2 * work_alone > MAX_WORK,
+        folds_too_costly=is_too_costly(FOLDS),
+        leaving_out_too_costly=is_too_costly(FOLDS + sites),
+        leaving_out_reveals_update=reveals_update,
+    )
+
+
+def _affordable_rounds(job: Job, models: int, weights: int) -> int:
+    """Return in how many rounds so many `models` can be summed; 0 if that is too few to train."""
+    rounds = min(job.training.rounds, MAX_ROUNDS, MAX_VALUES // (models * weights))
+    return rounds if rounds >= min(job.training.rounds, MIN_ROUNDS) else 0
+
+
+def _why_no_site_left_out(job: Job, sites: int, vetoes: _Vetoes) -> str:
+    """Return why no models are trained without each site, or ''."""
+    forbidden = why_none_left_out(job, sites)
+    if forbidden:
+        return forbidden
+    if vetoes.leaving_out_reveals_update:
+        return "a round covers most records of a site, so sums without it would reveal its update"
+    if vetoes.leaving_out_too_costly:
+        return f"{sites} more models would be too costly"
+    return ""
 
 
 def no_cross_validation(why: str) -> str:
-    """The note for a result on held-out records."""
+    """Return the note for a result on held-out records."""
     return f"Held-out records take the place of cross-validation: {why}."
 
 
-def _why_not_imitated(job: Job) -> str:
+def _why_no_cross_validation(job: Job, vetoes: _Vetoes) -> str:
+    """Return why the job cannot be cross-validated, or ''."""
+    if vetoes.unsuitable_model:
+        return "it is for tables and frozen bases"
     training = job.training
-    settings = {
+    unsupported = {
         "algorithm.name": job.algorithm.name not in AVERAGING,
         "algorithm.weighting": job.algorithm.weighting == "quality",
         "robust rule": job.robust.active,
@@ -116,33 +177,43 @@ def _why_not_imitated(job: Job) -> str:
         "training.patience": training.patience,
         "training.on_converged": training.converged_change and training.on_converged == "stop",
     }
-    names = ", ".join(filter(settings.get, settings))
-    return names and f"it cannot follow this job's {names}"
+    names = [name for name, is_used in unsupported.items() if is_used]
+    if names:
+        return f"it cannot follow this job's {', '.join(names)}"
+    if vetoes.folds_too_costly:
+        return "this model and these records make it too costly"
+    return ""
 
 
-def _length(job: Job, records: int, sites: int) -> Length:
+def _steps_and_batch(job: Job, records: int, sites: int) -> Length:
+    """Return the steps and the batch size of a round, if so many `sites` share the `records`."""
     length = round_length(job.training, records, sites)
     steps = job.training.local_epochs * math.ceil(records / sites / length.batch)
     return Length(steps or length.steps, length.batch)
 
 
 def _may_shorten(job: Job) -> bool:
-    """Whether a site alone may stop after the job's passes, and choose its fit by the penalty."""
+    """Whether a site alone may stop after `training.passes` over its own records.
+
+    That needs a penalty to control the fit, and a learning rate that is not tied to step
+    numbers."""
     optimizer = job.optimizer
     counts_steps = optimizer.warmup_steps or optimizer.schedule == "step"
     return bool(job.training.passes and optimizer.penalty and not counts_steps)
 
 
 def _jobs_alone(job: Job, records: int) -> tuple[Job, ...]:
-    """The job as a site would run it by itself, with three penalties."""
-    training, optimizer, length = job.training, job.optimizer, _length(job, records, 1)
+    """Return three variants of the job, with different penalties, for a site to run by itself."""
+    training = job.training
+    optimizer = job.optimizer
+    length = _steps_and_batch(job, records, 1)
     steps = training.rounds * length.steps
     if _may_shorten(job):
-        steps = min(steps, max(LEAST_STEPS_ALONE, training.passes * records // length.batch))
+        steps = min(steps, max(MIN_STEPS_ALONE, training.passes * records // length.batch))
     if optimizer.schedule == "constant":  # no other site averages the last steps' noise away
         job = replace(job, optimizer=replace(optimizer, schedule="cosine"))
     job = _with_rounds(job, math.ceil(steps / length.steps), length)
-    factors = AROUND_PENALTY if optimizer.penalty else WITHOUT_PENALTY
+    factors = FACTORS_WITH_PENALTY if optimizer.penalty else FACTORS_WITHOUT_PENALTY
     penalty = optimizer.penalty or job.data.task.drafted_penalty
     return tuple(_with_penalty(job, factor * penalty) for factor in factors)
 
@@ -152,12 +223,13 @@ def _with_penalty(job: Job, penalty: float) -> Job:
 
 
 def _with_rounds(job: Job, rounds: int, length: Length) -> Job:
+    """Copy a job with fixed rounds, steps and batch size, and default settings for the exchange."""
     training = replace(
         job.training,
         rounds=rounds,
         local_steps=length.steps,
         batch_size=length.batch,
-        passes=min(1, job.training.passes),  # it also makes the batches of an epoch equal
+        passes=min(1, job.training.passes),  # if set, the batches of an epoch have equal sizes
         rows=0,
         local_epochs=0,
         round_s=0.0,
@@ -167,5 +239,6 @@ def _with_rounds(job: Job, rounds: int, length: Length) -> Job:
 
 
 def _work(job: Job, weights: int) -> int:
+    """Estimate the cost of a training as steps × records in a batch × weights."""
     steps = job.training.rounds * job.training.local_steps
     return steps * (job.training.batch_size + STEP_RECORDS) * (weights + STEP_WEIGHTS)

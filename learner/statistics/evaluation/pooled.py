@@ -1,4 +1,11 @@
-"""What needs the joint model's predictions at all sites together: ranks, means and calibration."""
+"""Evaluates the joint model as if the records of all sites were pooled in one table.
+
+This gives the metrics that compare records across sites (AUROC, average precision, R²), those of
+yes/no decisions, the ROC curve and the calibration plot. The records stay at their sites: each
+`yield from` only sums something over all sites (`learner.statistics.computation`), such as a
+histogram of the scores (`bins`). Metrics are returned as this site's terms of `ratios`, which the
+caller sums.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +21,19 @@ from gossipd.tasks.survival import log_expected
 from learner.job.settings import Job
 from learner.metadata.study_evaluation import Calibrated
 from learner.statistics.computation import Computation
-from learner.statistics.evaluation.bins import POINTS, Bins, from_top, quantiles, ranked
-from learner.statistics.evaluation.ratios import Array, Ratio, explained, of_decisions, of_ranks
+from learner.statistics.evaluation.bins import (
+    CALIBRATION_POINTS,
+    Bins,
+    calibration_bins,
+    ranking_bins,
+)
+from learner.statistics.evaluation.ratios import (
+    Array,
+    Ratio,
+    decision_metrics,
+    r_squared,
+    ranking_metrics,
+)
 from learner.statistics.fixed_point import total_of_floats
 
 ROC_POINTS = 100
@@ -23,7 +41,7 @@ ROC_POINTS = 100
 
 @dataclass(frozen=True, slots=True)
 class Pooled:
-    """The metrics that are not those within sites, and the points of the plots."""
+    """The pooled metrics by name, and the points of the plots."""
 
     ratios: dict[str, Ratio] = field(default_factory=dict)
     calibration: tuple[Calibrated, ...] = ()
@@ -32,66 +50,118 @@ class Pooled:
 
 
 def pooled(
-    outputs: Tensor, y: Tensor, scoring: Scoring, job: Job, least: int
+    outputs: Tensor, y: Tensor, scoring: Scoring, job: Job, min_records: int
 ) -> Computation[Pooled]:
-    """No point of a plot rests on fewer than `least` records."""
+    """Evaluate the joint model's `outputs` [records, k] for this site's targets `y`.
+
+    No point of a plot rests on fewer than `min_records` records."""
     task = scoring.task
-    said, truth = task.for_metrics(outputs, y, scoring)
+    predicted, truth = task.for_metrics(outputs, y, scoring)
     if task.gives_probabilities:
-        return (yield from _of_risks(Risks.of(said, truth), least, has_classes=task.has_classes))
+        risks = Risks.of(predicted, truth)
+        return (
+            yield from _evaluate_probabilities(risks, min_records, has_classes=task.has_classes)
+        )
     if task.has_events:
-        score, expected = said[:, 0], log_expected(said[:, 0], y).exp().numpy()
-        bins = yield from quantiles((score - score.mean()).numpy())
-        return Pooled({}, (yield from _calibration(bins, expected, y[:, 1].numpy(), least)))
+        return (yield from _evaluate_survival(predicted[:, 0], y, min_records))
     if task.main_figure(outputs.shape[1]) != "r2":
         return Pooled()
-    sums = yield from total_of_floats([len(y), *truth.double().sum(0).tolist()])
-    ratios = {"r2": explained(said, truth, sums[1:] / sums[0])}
-    if outputs.shape[1] > 1:  # they have no common unit
+
+    # The model predicts numbers.
+    totals = yield from total_of_floats([len(y), *truth.double().sum(0).tolist()])
+    overall_means = totals[1:] / totals[0]
+    ratios = {"r2": r_squared(predicted, truth, overall_means)}
+    if outputs.shape[1] > 1:  # several targets have no common unit for a plot
         return Pooled(ratios)
+    # The plot shows the numbers as the table has them. The errors are in that unit already.
     columns = [column for column in job.data.columns.values() if column.get("predict")]
-    answers = task.answers(outputs, columns)[:, 0].numpy()
-    observed = answers + (truth - said)[:, 0].numpy()
-    bins = yield from quantiles(said[:, 0].numpy())
-    return Pooled(ratios, (yield from _calibration(bins, answers, observed, least)))
+    predicted_values = task.answers(outputs, columns)[:, 0].numpy()
+    observed_values = predicted_values + (truth - predicted)[:, 0].numpy()
+    bins = yield from calibration_bins(predicted[:, 0].numpy())
+    calibration = yield from _calibration(bins, predicted_values, observed_values, min_records)
+    return Pooled(ratios, calibration)
 
 
-def _of_risks(risks: Risks, least: int, *, has_classes: bool) -> Computation[Pooled]:
-    bins = yield from ranked(risks.scores, risks.truth)
-    ratios = of_ranks(bins, risks.truth) | of_decisions(risks, has_classes=has_classes)
-    counts = risks.said if risks.are_classes else np.ones_like(risks.said)
-    said, truth = risks.probabilities[counts], risks.truth[counts]
-    tenth = np.linspace(0, 1, BINS + 1)[1:-1].searchsorted(said)
-    sums = yield from total_of_floats([len(said), *np.bincount(tenth, said - truth, BINS)])
-    error = math.fsum(abs(sums[1:])) / float(sums[0])
-    is_one = len(bins) == 1
-    by_risk = bins[0] if is_one else (yield from quantiles(said))
-    of_record = 1 if risks.are_classes else len(bins)
-    points = yield from _calibration(by_risk, said, truth, least * of_record)
-    return Pooled(ratios, points, error, _roc(bins[0], least) if is_one else ())
+def _evaluate_survival(log_risks: Tensor, y: Tensor, min_records: int) -> Computation[Pooled]:
+    """Compare expected and observed events, by rising risk. `y` is [records, time and event]."""
+    expected = log_expected(log_risks, y).exp().numpy()
+    observed = y[:, 1].numpy()
+    bins = yield from calibration_bins((log_risks - log_risks.mean()).numpy())
+    calibration = yield from _calibration(bins, expected, observed, min_records)
+    return Pooled(calibration=calibration)
+
+
+def _evaluate_probabilities(
+    risks: Risks, min_records: int, *, has_classes: bool
+) -> Computation[Pooled]:
+    """Evaluate a classifier.
+
+    The arrays of `risks` are [questions, records], with one yes/no question for each class or
+    label. Two classes are a single question."""
+    histograms = yield from ranking_bins(risks.scores, risks.truth)
+    ratios = ranking_metrics(histograms, risks.truth)
+    ratios |= decision_metrics(risks, has_classes=has_classes)
+
+    if risks.are_classes:  # among many classes, only the predicted one is checked for calibration
+        is_checked = risks.said
+        min_predictions = min_records
+    else:
+        is_checked = np.ones_like(risks.said)
+        min_predictions = min_records * len(histograms)
+    probabilities = risks.probabilities[is_checked]
+    truth = risks.truth[is_checked]
+    error = yield from _calibration_error(probabilities, truth)
+
+    if len(histograms) == 1:
+        bins = histograms[0]
+        roc = _roc_curve(bins, min_records)
+    else:
+        bins = yield from calibration_bins(probabilities)
+        roc = ()
+    calibration = yield from _calibration(bins, probabilities, truth, min_predictions)
+    return Pooled(ratios, calibration, error, roc)
+
+
+def _calibration_error(probabilities: Array, truth: Array) -> Computation[float]:
+    """Compute the expected calibration error over all sites, in bins of equal width."""
+    inner_edges = np.linspace(0, 1, BINS + 1)[1:-1]
+    own_gaps = np.bincount(
+        inner_edges.searchsorted(probabilities), weights=probabilities - truth, minlength=BINS
+    )
+    count, *gaps = yield from total_of_floats([len(probabilities), *own_gaps])
+    return math.fsum(abs(gap) for gap in gaps) / float(count)
 
 
 def _calibration(
-    bins: Bins, predicted: Array, observed: Array, least: int
+    bins: Bins, predicted: Array, observed: Array, min_predictions: int
 ) -> Computation[tuple[Calibrated, ...]]:
-    parts = bins.joined(POINTS, least)
-    own = [
-        np.bincount(parts[bins.of_record], v, parts[-1] + 1) for v in (predicted, observed, None)
+    """Compute the points of a calibration plot: the means of similar predictions and their
+    outcomes."""
+    point_of_bin = bins.merge_into_points(CALIBRATION_POINTS, min_predictions)
+    point_of_record = point_of_bin[bins.of_record]
+    point_count = point_of_bin[-1] + 1
+    own_sums = [
+        np.bincount(point_of_record, weights=predicted, minlength=point_count),
+        np.bincount(point_of_record, weights=observed, minlength=point_count),
+        np.bincount(point_of_record, minlength=point_count),
     ]
-    totals = yield from total_of_floats(own)
-    return tuple(
-        Calibrated(said / count, seen / count, round(count))
-        for said, seen, count in totals.T.tolist()
-        if math.isfinite(said + seen)
-    )
+    totals = yield from total_of_floats(own_sums)
+    points = []
+    for predicted_sum, observed_sum, count in totals.T.tolist():
+        if math.isfinite(predicted_sum + observed_sum):
+            points.append(Calibrated(predicted_sum / count, observed_sum / count, round(count)))
+    return tuple(points)
 
 
-def _roc(bins: Bins, least: int) -> tuple[tuple[float, float], ...]:
+def _roc_curve(bins: Bins, min_records: int) -> tuple[tuple[float, float], ...]:
+    """Return the points (false positive rate, true positive rate), from the highest threshold."""
     if not bins.events.any() or not bins.others.any():
         return ()
-    parts = bins.joined(ROC_POINTS, least)
-    false, found = (
-        (from_top(np.bincount(parts, counts))[::-1] / counts.sum()).tolist()
-        for counts in (bins.others, bins.events)
-    )
-    return ((0.0, 0.0), *zip(false, found, strict=True))
+    point_of_bin = bins.merge_into_points(ROC_POINTS, min_records)
+
+    def shares_above(counts: Array) -> list[float]:
+        highest_first = np.bincount(point_of_bin, weights=counts)[::-1]
+        shares: list[float] = (highest_first.cumsum() / counts.sum()).tolist()
+        return shares
+
+    return ((0.0, 0.0), *zip(shares_above(bins.others), shares_above(bins.events), strict=True))

@@ -1,11 +1,14 @@
-"""Train the job's model on several parts of the records at once, alone or with the other sites.
+"""Trains the extra models of a study's evaluation: at one site alone, or with all sites together.
+
+Cross-validation needs several copies of the job's model, each trained on other records. They are
+trained at once with the batched trainers that also simulate many peers on one machine: a trainer
+holds one or more models as the rows of a matrix. In a joint round, every site takes its local
+steps, and each model then becomes the weighted mean over the sites. That mean is one total: a
+`yield` sums a vector over all sites (`learner.statistics.computation`).
 
 Rules kept here:
-- the models are the rows of the laboratory's trainers, and run the job's own algorithm. A round's
-  exchange is one total: the weighted mean, as in a complete graph;
-- no two sums differ by the terms of one site: a model that leaves out a site has its own start,
-  and every model its own batches. Their order follows from a site's records, so a replay repeats
-  it, and others cannot;
+- no two totals may differ by just the terms of one site, which would reveal them. So a model that
+  leaves out a site has its own initial weights, and every model has its own batches;
 - if a model diverges at one site, all sites stop in the same round.
 """
 
@@ -26,40 +29,45 @@ from learner.data.dataset import Dataset
 from learner.data.disk.readers import Inputs
 from learner.errors import LearnerError
 from learner.job.settings import Job
-from learner.statistics.computation import Computation, Group
+from learner.statistics.computation import Computation, Group, totals_of_counts
 from learner.training.assembly import many_peers, model_for
 from learner.training.evaluation import predictions
 from learner.training.objective import Objective
 
 logger = logging.getLogger("learner")
 
-# A weighted mean of values below LARGEST has 32 bits in this unit, so two fit an int64.
-UNIT, LARGEST = 2.0**-20, 2000.0
-# Times 1 / sqrt(inputs), about half of PyTorch's initial weights. Without it, layers that begin
-# at 0 would have the same start with every seed.
+# Weights travel as multiples of UNIT. Below MAX_VALUE they need 32 bits, so two fit one int64.
+UNIT = 2.0**-20
+MAX_VALUE = 2000.0
+# The noise added to initial weights is this / sqrt(inputs), about half of PyTorch's own scale.
+# Without it, layers that begin at 0 would have the same start with every seed.
 START_NOISE = 0.25
 
 
 class Models:
-    """A model for each of the `parts` (indices int64) of the training records."""
+    """Copies of the job's model, one for each of the `parts`: int64 indices of training records."""
 
     def __init__(self, job: Job, data: Dataset, parts: Sequence[Tensor]) -> None:
-        self._job, self._data = job, data
+        self._job = job
+        self._data = data
         self.trainers = many_peers(job, data, parts)
-        self._running = [algorithms.build(trainer, job) for trainer in self.trainers]
-        self._rows = [(one, row) for one in self.trainers for row in range(len(one))]
+        self._algorithms = [algorithms.build(trainer, job) for trainer in self.trainers]
+        # For each model, its trainer and its row there.
+        self._rows = [(trainer, row) for trainer in self.trainers for row in range(len(trainer))]
 
     def split(self, rows: Tensor) -> Sequence[Tensor]:
-        """Values [models, …] by trainer."""
+        """Split values [models, …] into one tensor for each trainer."""
         return torch.split(rows, [len(trainer) for trainer in self.trainers])
 
-    def local(self, number: int) -> Tensor | None:
-        """The messages [models, m] after the steps of a round; None if a model has diverged."""
+    def local_steps(self, round_number: int) -> Tensor | None:
+        """Take a round's local steps, and return what the models would send: [models, values].
+
+        Returns None if a model has diverged."""
         messages = []
         try:
-            for trainer, algorithm in zip(self.trainers, self._running, strict=True):
-                trainer.begin(number)
-                messages.append(algorithm.message(number))
+            for trainer, algorithm in zip(self.trainers, self._algorithms, strict=True):
+                trainer.begin(round_number)
+                messages.append(algorithm.message(round_number))
                 trainer.take_progress()
                 trainer.check()
         except LearnerError as error:
@@ -71,11 +79,13 @@ class Models:
 
     def receive(self, mixed: Tensor) -> None:
         """End the round with the mixed messages."""
-        for algorithm, rows in zip(self._running, self.split(mixed), strict=True):
+        for algorithm, rows in zip(self._algorithms, self.split(mixed), strict=True):
             algorithm.receive(rows)
 
     def outputs(self, model: int, x: Inputs, *, is_new_site: bool = False) -> Tensor:
-        """One model's outputs, float32 [n, k]."""
+        """Predict with the model of this index: float32 [records, outputs].
+
+        With `is_new_site`, the model does not use this site's own intercept."""
         trainer, row = self._rows[model]
         module = trainer.compute.module(trainer.x[row][None])
         at_site(module, "" if is_new_site else self._data.site)
@@ -83,10 +93,11 @@ class Models:
 
 
 def trained_alone(job: Job, data: Dataset, parts: Sequence[Tensor]) -> Models | None:
-    """None if a model has diverged."""
+    """Train a model on each of the `parts` without other sites; return None if one diverges."""
     models = Models(job, data, parts)
-    for number in range(1, job.training.rounds + 1):
-        if (messages := models.local(number)) is None:
+    for round_number in range(1, job.training.rounds + 1):
+        messages = models.local_steps(round_number)
+        if messages is None:
             return None
         models.receive(messages)
     return models
@@ -95,28 +106,39 @@ def trained_alone(job: Job, data: Dataset, parts: Sequence[Tensor]) -> Models | 
 def trained_together(
     job: Job, data: Dataset, folds: Sequence[Tensor], group: Group, *, leaves_out: bool
 ) -> Computation[Models | None]:
-    """A model for the training records of each of the `folds`, and then, if it `leaves_out`, one
-    without each site. None if a model has diverged."""
-    everyone, sites = torch.arange(len(data.y_train)), len(group.sites)
-    left_out = group.sites if leaves_out else ()
-    parts = [*folds, *[everyone] * len(left_out)]
-    own = np.array([len(part) for part in parts])
-    if leaves_out:  # this site computes that model too, but adds nothing to it
-        own[len(folds) + group.own] = 0
-    weights = own if job.algorithm.weighting == "samples" else np.sign(own)
-    records, all_weights = (yield np.concatenate([own, weights])).reshape(2, -1)
+    """Train models jointly with the other sites; return None if one diverges.
+
+    The first models train on the records whose indices are in `folds`. With `leaves_out`, one model
+    for each site follows, which trains on all records of all other sites."""
+    parts = list(folds)
+    left_out_sites = [""] * len(folds)  # by model
+    if leaves_out:
+        for site in group.sites:
+            parts.append(torch.arange(len(data.y_train)))
+            left_out_sites.append(site)
+
+    # Find this site's share in the mean of each model.
+    own_records = np.array([len(part) for part in parts])
+    if leaves_out:  # this site follows the model that leaves it out, but adds nothing to it
+        own_records[len(folds) + group.own] = 0
+    own_votes = own_records if job.algorithm.weighting == "samples" else np.sign(own_records)
+    all_records, all_votes = yield from totals_of_counts(own_records, own_votes)
+    shares = torch.from_numpy(own_votes / all_votes)
+
     models = Models(replace(job, seed=_secret_seed(job, data, group)), data, parts)
-    purposes = [f"start of {group.sites} without {one}" for one in ("",) * len(folds) + left_out]
-    starts = torch.stack([_start(job, data, models, purpose) for purpose in purposes])
-    counts = models.split(torch.tensor(records))
+    purposes = [f"start of {group.sites} without {site}" for site in left_out_sites]
+    starts = torch.stack([_initial_weights(job, data, models, purpose) for purpose in purposes])
+    counts = models.split(torch.tensor(all_records))
     for trainer, start, count in zip(models.trainers, models.split(starts), counts, strict=True):
         trainer.put(start)
-        trainer.samples = tuple(count.tolist())  # each model's penalty follows its own records
-        trainer.use_sites(min(trainer.samples), sites)
-    shares = torch.from_numpy(weights / all_weights)
-    for number in range(1, job.training.rounds + 1):
-        messages = models.local(number)
-        mixed = yield from mean_of(starts * torch.nan if messages is None else messages, shares)
+        trainer.samples = tuple(count.tolist())  # a model's L2 penalty is divided by its records
+        trainer.use_sites(min(trainer.samples), len(group.sites))
+
+    for round_number in range(1, job.training.rounds + 1):
+        messages = models.local_steps(round_number)
+        if messages is None:
+            messages = torch.full_like(starts, torch.nan)  # makes all sites stop
+        mixed = yield from mean_of(messages, shares)
         if mixed is None:
             return None
         models.receive(mixed)
@@ -124,34 +146,46 @@ def trained_together(
 
 
 def mean_of(rows: Tensor, shares: Tensor) -> Computation[Tensor | None]:
-    """The mean of the sites' `rows` float32 [n, d]. A row's `shares` [n] sum to 1 over the sites.
-    None if a site has a value that is not below LARGEST."""
+    """Average float32 `rows` [models, values] over the sites.
+
+    A row's `shares` [models] sum to 1 over the sites. Returns None if any site has a value that is
+    NaN or not below MAX_VALUE."""
     size = rows.numel()
-    is_valid = bool((rows.abs() < LARGEST).all())
-    units = np.zeros(size + size % 2, np.int64)
+    is_valid = bool((rows.abs() < MAX_VALUE).all())
+    fixed_point = np.zeros(size + size % 2, np.int64)  # padded to an even length
     if is_valid:
-        units[:size] = (rows.double() * (shares[:, None] / UNIT)).round().flatten().numpy()
-    high, low = units.reshape(2, -1)
+        weighted = rows.double() * (shares[:, None] / UNIT)
+        fixed_point[:size] = weighted.round().flatten().numpy()
+
+    # To halve the traffic, the first half travels in the high 32 bits, and the second in the low.
+    high, low = fixed_point.reshape(2, -1)
     total = yield np.append((high << 32) + low, not is_valid)
-    if total[-1]:
+    packed = total[:-1]
+    invalid_sites = total[-1]
+    if invalid_sites:
         return None
-    high = (total[:-1] + (1 << 31)) >> 32
-    mean = np.concatenate([high, total[:-1] - (high << 32)])[:size] * UNIT
+    high = (packed + (1 << 31)) >> 32  # rounds to the nearest, because `low` can be negative
+    low = packed - (high << 32)
+    mean = np.concatenate([high, low])[:size] * UNIT
     return torch.from_numpy(mean).float().view_as(rows)
 
 
 def _secret_seed(job: Job, data: Dataset, group: Group) -> int:
+    """Derive the seed of the batches from this site's records.
+
+    The site gets the same batches again after a crash, and other sites cannot predict them."""
     assert isinstance(data.x_train, Tensor)
     digest = hashlib.sha256(data.x_train.contiguous().numpy().data).hexdigest()
     return seeds.integer(job.seed, group.own, f"batches of {group.sites} {digest}")
 
 
-def _start(job: Job, data: Dataset, models: Models, purpose: str) -> Tensor:
-    """Initial weights float32 [d], the same at every site."""
+def _initial_weights(job: Job, data: Dataset, models: Models, purpose: str) -> Tensor:
+    """Draw flat initial weights that depend on `purpose`, and are the same at every site."""
     module = model_for(replace(job, seed=seeds.integer(job.seed, seeds.SHARED, purpose)), data)
     generator = seeds.generator(job.seed, seeds.SHARED, purpose)
     for name, weight in module.named_parameters():
-        if weight.requires_grad and weight.ndim > 1 and not name.endswith(TENSOR):
+        is_site_intercept = name.endswith(TENSOR)
+        if weight.requires_grad and weight.ndim > 1 and not is_site_intercept:
             noise = torch.randn(weight.shape, generator=generator)
             weight.detach().add_(noise, alpha=START_NOISE * weight[0].numel() ** -0.5)
     return models.trainers[0].layout.flatten(module)

@@ -6,11 +6,12 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from cli.report.statistics import table_one
+from cli.report.table_one import table_one
 from learner.statistics import kaplan_meier
 from learner.statistics.computation import run_together
 from learner.statistics.figures import withheld_lines
 from learner.statistics.fixed_point import total_of_floats
+from learner.statistics.life_table import LifeTable
 from tests.learner.statistics.site_tables import answer, cohort
 
 
@@ -138,4 +139,4 @@ def test_a_curve_shows_no_step_of_a_few_patients(tmp_path):
 @pytest.mark.parametrize(("patients", "is_shown"), [(10, False), (100, True)])
 def test_a_medians_interval_is_not_the_first_patients_time(patients, is_shown):
     table = np.arange(patients, 0, -1), np.ones(patients, np.int64)
-    assert kaplan_meier._is_among_many(*table, kaplan_meier._shares(*table)[1:], 10) == is_shown
+    assert kaplan_meier._may_show_median_interval(LifeTable(*table), 10) == is_shown

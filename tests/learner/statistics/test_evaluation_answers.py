@@ -14,7 +14,7 @@ from learner.metadata.study_evaluation import revealed
 from learner.statistics.computation import Group, run_together
 from learner.statistics.evaluation import evaluate
 from learner.statistics.evaluation.answers import answers_of, instability_of
-from learner.statistics.evaluation.plan import MOST_VALUES, plan_for
+from learner.statistics.evaluation.plan import MAX_VALUES, plan_for
 from learner.statistics.evaluation.training import UNIT, mean_of, trained_together
 from learner.training.assembly import model_for, one_peer_on
 
@@ -115,7 +115,7 @@ def together(job, sites):
 def test_training_through_totals_gives_the_models_of_real_training(monkeypatch):
     job, sites = job_with(training={"rounds": 4}), sites_of()  # a batch has all records
     start = one_peer_on(job, sites[0], 0).x[0]
-    monkeypatch.setattr("learner.statistics.evaluation.training._start", lambda *_: start)
+    monkeypatch.setattr("learner.statistics.evaluation.training._initial_weights", lambda *_: start)
     models, x = together(job, sites), sites[0].x_test
     for row, some in ((0, sites), (2, sites[::2])):
         real = trained(job, some)[0](x).softmax(1)
@@ -156,7 +156,7 @@ def test_secure_aggregation_allows_no_sum_that_would_reveal_an_update():
 def test_costs_are_bounded_and_the_notes_say_how():
     job = job_with(training={"rounds": 100, "local_steps": 10})
     wide = planned(job, weights=100_000)
-    assert wide.together.training.rounds * 8 * 100_000 <= MOST_VALUES
+    assert wide.together.training.rounds * 8 * 100_000 <= MAX_VALUES
     assert "80 rounds of 13 steps" in wide.notes[0]
     assert "worse than the intervals say" in wide.notes[0]
     many = planned(job, weights=100_000, sites=64)

@@ -2,7 +2,8 @@ from dataclasses import asdict
 
 import pytest
 
-from learner.metadata.in_short import cautions, of_one_site, of_study, on_within
+from learner.metadata.answer import PAGE_WORDING
+from learner.metadata.in_short import cautions, of_one_site, of_study, on_within, study_message
 from learner.metadata.study_evaluation import (
     ALONE,
     CONSTANT,
@@ -51,7 +52,7 @@ def test_a_figure_that_gains_from_base_rates_does_not_stand_alone(main, differs)
 def test_a_worse_loss_at_a_new_site_is_a_warning_also_with_the_same_auroc(high, warns):
     gains = {NEW_SITE: {"auroc": Figure(0.0, -0.1, 0.1), "loss": Figure(-0.3, -0.4, high)}}
     found = StudyEvaluation("cross-validation", 48, 48, "auroc", joint_minus=gains).to_json()
-    assert ("calibration" in "".join(cautions({"evaluation": found}))) == warns
+    assert ("calibration" in "".join(map(str, cautions({"evaluation": found})))) == warns
 
 
 def test_a_withheld_evaluation_has_no_figure():
@@ -64,6 +65,27 @@ def test_the_intercept_is_no_finding(tmp_path):
     for term in found["regression"]:
         term["p"] = 0.01 if term["term"] in ("intercept", "age") else 0.5
     assert of_study(found | ABOUT).sentences[1].endswith("(p < 0.05) for age.")
+
+
+def test_a_failure_has_a_remedy_for_the_terminal_and_one_for_the_page(tmp_path):
+    stored = asdict(answer(tmp_path, cohort((8, 90)), "linear")) | ABOUT
+    message = study_message(stored)
+    assert str(message).endswith("fewer at A; name fewer statistics.terms.")
+    assert str(message.for_page()).endswith("fewer at A; plan a study with fewer columns.")
+
+    del stored[PAGE_WORDING]  # as 0.3.0 stored it
+    assert str(study_message(stored).for_page()) == str(message)
+
+
+def test_a_note_on_the_page_keeps_a_name_that_looks_like_a_flag(tmp_path):
+    data = cohort()
+    data["--time"] = (data["patient"] == 0).astype(int)
+    stored = asdict(answer(tmp_path, data, "linear", columns={"--time": {"kind": "yes/no"}}))
+    (note,) = cautions(stored)
+    assert str(note) == stored["notes"][0]
+    assert str(note).endswith("(gossipd manual matching).")
+    assert str(note.for_page()).startswith("Under 10 records have --time=yes.")
+    assert str(note.for_page()).endswith("declare them missing.")
 
 
 def test_the_figure_of_one_site_says_whose_it_is():

@@ -1,0 +1,56 @@
+"""Formats the counts, estimates and p values in the tables of a study's statistics.
+
+A study withholds figures that rest on too few patients. They arrive as None, and are shown as a
+star.
+"""
+
+from __future__ import annotations
+
+import math
+
+WITHHELD = "*"
+MIN_P = 0.001  # smaller p values are shown only as below this
+
+
+def withheld_note(min_records: int) -> str:
+    """Return the sentence that explains the star."""
+    return f"A {WITHHELD} withholds a figure of under {min_records} records, or one that tells it."
+
+
+def format_count(count: int | None, total: int = 0) -> str:
+    """Format a count, with its percentage if there is a `total`: '1,200 (48.0)'."""
+    if count is None:
+        return WITHHELD
+    if total:
+        return f"{count:,} ({100 * count / total:.1f})"
+    return f"{count:,}"
+
+
+def format_p(p: float | None) -> str:
+    """Format a p value with two significant digits."""
+    if p is None:
+        return WITHHELD
+    return f"< {MIN_P}" if p < MIN_P else f"{p:#.2g}"
+
+
+def format_interval(value: float, low: float, high: float, digits: int = 2) -> str:
+    """Format 'value (low to high)', showing `digits` digits of each number and of the width."""
+    width = high - low
+
+    def formatted(number: float) -> str:
+        precision = min(width, abs(number)) if number else width
+        return format_number(number, precision, digits)
+
+    return f"{formatted(value)} ({formatted(low)} to {formatted(high)})"
+
+
+def format_number(value: float, precision: float, digits: int = 2) -> str:
+    """Format a value with as many decimals as `digits` significant digits of `precision` need.
+
+    For example, a mean of 61.237 with the deviation 4.2 as its precision is '61.2'."""
+    if value and not 1e-6 < abs(value) < 1e12:
+        return f"{value:.3g}"
+    if not precision:
+        return f"{value:.10g}"
+    decimals = max(0, digits - 1 - math.floor(math.log10(precision)))
+    return f"{value:.{decimals}f}"

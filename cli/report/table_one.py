@@ -1,0 +1,125 @@
+"""Lays out "Table 1" of a study, which describes the patients, for the terminal and the report.
+
+The input is the JSON form of `learner.metadata.statistics.TableOne`. The table has a column for
+each *group*: all records, and then each value of the outcome. Every column of the data becomes a
+heading row with indented rows below it:
+
+    characteristic    all          ill: no     ill: yes    p      test
+    ward, n (%)                                            0.20   chi-squared test
+      east            100 (40.0)   60 (43.5)   40 (35.7)
+
+A count is None if the study withholds it, because it is small or a small one would follow from it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from cli.report.document import INDENT, Block, Table
+from cli.report.number_formats import (
+    WITHHELD,
+    format_count,
+    format_interval,
+    format_number,
+    format_p,
+    withheld_note,
+)
+
+Json = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class _Line:
+    """One value of a categorical column. Both lists have an entry for each group."""
+
+    label: str
+    counts: list[int | None]
+    totals: list[int]  # of which the counts are given as percentages; 0 for no percentage
+
+
+def table_one(answer: Json) -> list[Block]:
+    """Build Table 1 from a result of job.results, if that has one."""
+    table = answer.get("table_one")
+    if not table:
+        return []
+    columns = table["columns"]
+    head = ["characteristic", "all"]
+    head += [f"{table['outcome']}: {value}" for value in table["groups"][1:]]
+    if any(column["test"] for column in columns):
+        head += ["p", "test"]
+
+    rows = [["records", *map(format_count, table["records"])]]
+    subjects = {}
+    for column in columns:
+        name = f"{column['column']} ({column['unit']})" if column["unit"] else column["column"]
+        if column["summaries"]:
+            heading, *details = _numeric_rows(name, column)
+        else:
+            heading, *details = _categorical_rows(name, column, table["records"])
+        if column["test"]:
+            heading += [format_p(column["p"]), column["test"]]
+        subjects[len(rows)] = name
+        rows += [heading, *details]
+    for row in rows:  # pad the rows without a test
+        row.extend([""] * (len(head) - len(row)))
+
+    note = "Percentages and tests are of the records that have a value."
+    if any(column["counts"] and None in column["missing"] for column in columns):
+        note += " Where the number of missing values is withheld, percentages are of all records."
+    if any(WITHHELD in row for row in rows):
+        note += f" {withheld_note(answer['least_records'])}"
+    return [Table(head, rows, note, subjects=subjects)]
+
+
+def _numeric_rows(name: str, column: Json) -> list[list[str]]:
+    """Return the rows of a numeric column: means, medians, and any missing values."""
+    means = [f"{name}, mean (SD)"]
+    medians = [f"{INDENT}median (quartiles)"]
+    for summary in column["summaries"]:
+        if summary is None:
+            means.append(WITHHELD)
+            medians.append(WITHHELD)
+            continue
+        deviation = summary["deviation"]
+        mean = format_number(summary["mean"], precision=deviation)
+        means.append(f"{mean} ({format_number(deviation, precision=deviation)})")
+        medians.append(
+            format_interval(summary["median"], summary["lower_quartile"], summary["upper_quartile"])
+        )
+    rows = [means, medians]
+    if column["missing"][0] != 0:
+        rows.append([f"{INDENT}missing", *map(format_count, column["missing"])])
+    return rows
+
+
+def _categorical_rows(name: str, column: Json, group_sizes: list[int]) -> list[list[str]]:
+    """Return the rows of a categorical column: a heading, and the counts of each value."""
+    missing = column["missing"]
+    with_value = [size - (count or 0) for size, count in zip(group_sizes, missing, strict=True)]
+    lines = [_Line(entry["value"], entry["rows"], with_value) for entry in column["counts"]]
+    if missing[0] != 0:
+        lines.append(_Line("missing", missing, totals=[0] * len(group_sizes)))
+    lines = _combine_withheld(lines, group_sizes, group_sizes if None in missing else with_value)
+
+    rows = [[f"{name}, n (%)"] + [""] * len(group_sizes)]
+    for line in lines:
+        rows.append([INDENT + line.label, *map(format_count, line.counts, line.totals)])
+    return rows
+
+
+def _combine_withheld(lines: list[_Line], group_sizes: list[int], totals: list[int]) -> list[_Line]:
+    """Add one line such as "north or south", with the sum of the lines that have withheld counts.
+
+    That reveals nothing new: it is each group's size minus the lines that are shown. Lines that
+    show no count at all are then dropped."""
+    withheld = [line for line in lines if None in line.counts]
+    shown = [line for line in lines if None not in line.counts]
+    if len(withheld) < 2 or not any(any(line.counts) for line in shown):
+        return lines
+    remainders: list[int | None] = []
+    for group, size in enumerate(group_sizes):
+        remainders.append(size - sum(line.counts[group] or 0 for line in shown))
+    combined = _Line(" or ".join(line.label for line in withheld), remainders, totals)
+    kept = [line for line in lines if line.counts[0] is not None]
+    return [*kept, combined]
