@@ -57,6 +57,7 @@ from daemon.results.stored_runs import StoredRuns
 from daemon.storage.backup import DATABASE
 from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFailed
+from gossipd.messages import Message
 from learner.job.data_sources import DOWNLOAD
 from learner.metadata.checkpoint_facts import read_meaning
 from learner.schema import SchemaError
@@ -246,27 +247,30 @@ def _idle_node(
 async def _restore_progress(job: LocalJob) -> None:
     """Set how far a job's run has come, which otherwise its learner tells."""
     progress = job.local.progress
-    progress.state, progress.reason = "stopped", NO_DAEMON
+    progress.state = "stopped"
+    progress.reason = Message(NO_DAEMON)
     if job.posted is None:
         return
     if not job.posted.job.trains:
         progress.state = "finished" if job.extension.is_complete else "stopped"
         return
-    progress.rounds = job.posted.job.training.rounds
+    progress.position.rounds = job.posted.job.training.rounds
     for saved in await StoredRuns(job).all():
         if saved.run == job.run and (facts := saved.facts) is not None:
-            progress.round = progress.checkpoint_round = facts.round
-            progress.earlier = facts.trained - facts.round
+            progress.position.round = progress.checkpoint.round = facts.round
+            progress.position.earlier = facts.trained - facts.round
     record = read_record(job.local.store, job.run)
     # A peer that has finished alone goes on when the others return.
     ends = [
         event
         for event in record["events"]
-        if event["kind"] in ENDS and event["data"].get("round", 0) == progress.round
+        if event["kind"] in ENDS and event["data"].get("round", 0) == progress.position.round
     ]
     if ends:
         progress.state = ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
-    elif not record["versions"] and progress.round >= progress.rounds:  # an earlier version's run
+    elif (
+        not record["versions"] and progress.position.round >= progress.position.rounds
+    ):  # an earlier version's run
         progress.state = "finished"
 
 

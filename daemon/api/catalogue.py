@@ -49,7 +49,7 @@ async def add(
         added = await node.catalogue.add(parsed, Terms(True, data, script, priority))
     except (NotAnAuthor, JobRejected) as error:
         raise refused(str(error)) from None
-    note_run(node.config.data_dir, added.name, added.run)
+    await note_run(node.config.data_dir, added.name, added.run)
     return _answer(added)
 
 
@@ -125,6 +125,6 @@ def _brief(job: LocalJob) -> dict[str, Any]:
         "author_revoked": has_revoked_author(job),
         "unapproved": job.board.unapproved,
         "state": local.progress.state,
-        "round": local.progress.round,
+        "round": local.progress.position.round,
         "rounds": posted.job.training.rounds,
     }

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import sys
 from contextlib import suppress
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -19,6 +17,8 @@ from daemon.identity.joining import needs_ticket, take_ticket
 from daemon.job.exchange.mixing_graph import Rows, rows_of
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.launch import module_command
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.byzantine.tolerance import advice, tolerated
 from learner.job.settings import Robust
 from overlay.addresses import split_address
@@ -37,7 +37,6 @@ JOIN_TIMEOUT_S = 10.0
 # Of all topologies with 10,000 peers, the slowest takes 5 s.
 REPORT_TIMEOUT_S = 60.0
 # By its path: in a new process, `daemon` may be the package of python-daemon.
-GRAPH_REPORT = Path(__file__).parents[1] / "advice" / "graph_report.py"
 GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")  # an installation for relaying lacks them
 
 
@@ -60,7 +59,7 @@ def _certificate(record: Record) -> dict[str, Any]:
     return {"role": certified.role, "expires_at": certified.expires_at}
 
 
-def _not_joined(message: str, *, outcome: str = "declined", why: str = "") -> RpcError:
+def _not_joined(message: Message | str, *, outcome: str = "declined", why: str = "") -> RpcError:
     return RpcError(Code.JOIN_FAILED, message, outcome=outcome, why=why)
 
 
@@ -69,8 +68,7 @@ async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> d
 
     Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails."""
     done = await trio.run_process(
-        # -P: do not import from the program's folder.
-        [sys.executable, "-P", str(GRAPH_REPORT)],
+        module_command("daemon.advice.graph_report"),
         stdin=json.dumps([[dict(rows) for rows in rounds], at, rule, me]).encode(),
         capture_stdout=True,
     )
@@ -150,7 +148,7 @@ def _accuracy(job: LocalJob, peer: str) -> float | None:
     """This peer's, or that of a neighbour that tells it."""
     local = job.local
     if peer == local.overlay.my_id:
-        return local.progress.figures.get("accuracy_after")
+        return local.progress.results.figures.get("accuracy_after")
     return local.view.shared(peer)["accuracy"]
 
 
@@ -169,7 +167,7 @@ async def topology(node: Node, job: LocalJob, /, graph: str = "", round: int = 0
         raise RpcError(Code.BAD_GRAPH, message)
     if not 0 <= round < 2**53:
         raise RpcError(Code.BAD_GRAPH, f"{round} is not a round: they start at 1")
-    number = round or job.local.progress.round + 1
+    number = round or job.local.progress.position.round + 1
     posted = job.posted
     rule = posted.job.gossip.mixing if posted is not None else "metropolis"
     period = hood.topology.period if which == "mixing" else 1
@@ -264,11 +262,20 @@ async def _join_by_ticket(node: Node, text: str) -> dict[str, Any]:
             return await _join_as_site(node, ticket)
         return await _join_at_any(node, ticket.addresses)
     if node.signer is None:
-        raise _not_joined("this daemon has plain links (--insecure); start another without")
+        raise _not_joined(
+            Message(
+                "this daemon has plain links (--insecure)",
+                Remedy("start another without", page=f"{ASK_OPERATOR} to change that"),
+                page="gossipd was started without encryption",
+            )
+        )
     if not is_back and not node.catalogue.may_change_network():
         raise _not_joined(
-            f"this daemon belongs to network {short(node.credentials.network)} already; start"
-            " another with another --data-dir"
+            Message(
+                f"this daemon belongs to network {short(node.credentials.network)} already",
+                Remedy("start another with another --data-dir", page=""),
+                page="this site is in a study already, and cannot join another",
+            )
         )
     try:
         tcp = Tcp(loopback_only=bool(node.config.lie.attack))

@@ -30,6 +30,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.neighbours import READY_STATES
 from daemon.job.state.roster import Site, Standing, missing
 from daemon.job.state.topics import READY, REASON
+from gossipd.messages import Message
 from learner.job import reasons
 from learner.job.settings import Job
 
@@ -56,7 +57,7 @@ FlagsByPeer = dict[str, list[str]]  # the flags of each member's notice, by peer
 
 
 class Readiness:
-    """Keeps `LocalPeer.ready`, `Progress.roster` and `Progress.has_begun` of one job."""
+    """Keeps `LocalPeer.ready`, `Progress.start` and `Progress.start.has_begun` of one job."""
 
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
@@ -76,7 +77,7 @@ class Readiness:
             posted = self._board.posted
             if posted is not None and (posted.job.study.sites or posted.job.peers_needed > 1):
                 self._update(posted)
-            waits = local.progress.roster and not local.progress.has_begun
+            waits = local.progress.start.roster and not local.progress.start.has_begun
             with trio.move_on_after(POLL_S if waits else math.inf):
                 await local.news()
 
@@ -110,10 +111,14 @@ class Readiness:
 
         ready = frozenset(peer for peer in flags if IS_READY in flags[peer])
         ready |= self._presumed_ready(job)
-        if (ready, roster, has_begun) != (local.ready, progress.roster, progress.has_begun):
+        if (ready, roster, has_begun) != (
+            local.ready,
+            progress.start.roster,
+            progress.start.has_begun,
+        ):
             local.ready = ready
-            progress.roster = roster
-            progress.has_begun = has_begun
+            progress.start.roster = roster
+            progress.start.has_begun = has_begun
             local.touch()
 
     # This peer.
@@ -195,7 +200,7 @@ class Readiness:
         else:
             standing, detail = self._standing_without_member(name)
         is_expected = name not in posted.job.study.without
-        return Site(name, standing, detail, peer, is_expected)
+        return Site(name, standing, Message.of(detail), peer, is_expected)
 
     def _standing_without_member(self, name: str) -> tuple[Standing, str]:
         """Return the standing of a site that has no member, and an explanation or ''."""
@@ -212,7 +217,7 @@ class Readiness:
 
     def _standing_of_member(
         self, peer: str, posted: PostedJob, flags: FlagsByPeer, reason: str
-    ) -> tuple[Standing, str]:
+    ) -> tuple[Standing, Message | str]:
         """Return the standing of the site whose member is `peer`, and an explanation or ''.
 
         `reason` is the code with which the member has said why it does not train, or ''."""
@@ -225,7 +230,10 @@ class Readiness:
         if peer in self._first_job.older and peer not in flags and not reason:
             return Standing.TOO_OLD, "its gossipd cannot read a job with a roster"
         if not record.learner and local is not self._first_job:  # joining is its first approval
-            return Standing.NOT_APPROVED, "it has not joined this job (gossipctl job join)"
+            return Standing.NOT_APPROVED, Message(
+                "it has not joined this job (gossipctl job join)",
+                page="it has not joined this study",
+            )
         if not record.learner:
             return Standing.WITHDRAWN, "its member does not take part in this job"
         if local.trust.blocks(peer):

@@ -81,7 +81,7 @@ class JobSpreader:
         """Return how long a whole model of `job` takes over the slowest link. None unless the
         current job has the same model and a speed was measured."""
         posted = self.board.posted
-        size_bytes = self._local.progress.model_bytes
+        size_bytes = self._local.progress.model.size_bytes
         sent = [link.speeds.sent for link in self._local.overlay.links.values()]
         speeds = [speed for speed in sent if speed]
         if posted is None or posted.job.model != job.model or not (speeds and size_bytes):
@@ -306,7 +306,7 @@ class JobSpreader:
             self._local.remember({"job_offer": _encode_offer(posted.offer)})
             self._send_on(posted, but=peer)
             return
-        data = {"from": short(peer), "run": posted.run, "refused": posted.refused}
+        data = {"from": short(peer), "run": posted.run, "refused": str(posted.refused)}
         self._local.report("job.received", data)
         self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
         self._on_posted()

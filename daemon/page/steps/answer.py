@@ -37,7 +37,7 @@ def beside_answer(job: LocalJob) -> View:
     if evaluation and failure:  # without an evaluation, the sentences have it
         warnings.append(failure)
 
-    main = (evaluation or job.local.progress.last or {}).get("main", "")
+    main = (evaluation or job.local.progress.results.last or {}).get("main", "")
     meanings = [MEANINGS.get(main), on_within(evaluation)]
     if ALONE in evaluation.get("joint_minus", ()):
         meanings.append(GAIN)

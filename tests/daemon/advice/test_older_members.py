@@ -13,7 +13,7 @@ from daemon.job.posting import member_versions
 from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.messages import JobOffer, Proof
-from daemon.version import VERSION
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Privacy
 from tests.daemon.test_session import linked, training
 
@@ -83,11 +83,11 @@ async def test_it_hides_no_other_trouble(peers, job, join_old):
         await a.until_state("waiting")
         await join_old(start, a, 17)
         progress = a.job.local.progress
-        progress.state, progress.reason = "training", ""
+        progress.state, progress.reason = "training", NO_MESSAGE
         assert "bob does not train" in headline(a.node, a.job).sentence
-        progress.reason = "the loss is not finite"
+        progress.reason = Message("the loss is not finite")
         assert headline(a.node, a.job).sentence == "The loss is not finite."
-        progress.checkpoint_error = "no space"
+        progress.checkpoint.error = Message("no space")
         assert "cannot be saved" in headline(a.node, a.job).sentence
 
 
@@ -150,7 +150,7 @@ async def test_a_distant_member_is_named_by_the_version_that_it_tells(peers, job
             patch.setattr(older_members, "PROTOCOL_VERSION", 19)
             patch.setattr(older_members, "unknown_to", lambda *_: ["a setting of version 19"])
             ((_, found),) = findings(a)
-            assert NEEDS.format(VERSION) in found
+            assert NEEDS.format("0.3.0") in found
 
 
 async def test_a_peer_that_cannot_read_the_job_does_not_say_that_there_is_none(peers):
