@@ -7,7 +7,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
 from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
-from learner.metadata.in_short import of_one_site, of_study
+from learner.metadata.in_short import of_one_site, of_study, study_message
 
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
@@ -40,7 +40,7 @@ def study_headline(job: LocalJob) -> Headline | None:
         usual = finished(job)
         return Headline(usual.tone, usual.message.with_remedies(ALL_FIGURES))
     remedies = [ALL_FIGURES, SAVE] if trains else [ALL_FIGURES]
-    return Headline(short.tone, Message(" ".join(short.sentences), *remedies))
+    return Headline(short.tone, study_message(study.answer).with_remedies(*remedies))
 
 
 def finished(job: LocalJob) -> Headline:

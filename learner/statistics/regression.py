@@ -224,7 +224,7 @@ def _warn_of_overdispersion(sample: Sample, model: Generalized, state: State) ->
         )
         remedy = Remedy(
             "set statistics.robust_errors = true.",
-            page="ask the study's author for robust standard errors.",
+            page="ask the study's founder for robust standard errors.",
         )
         sample.notes.append(Message(problem, remedy))
 

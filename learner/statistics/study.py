@@ -56,7 +56,7 @@ class StudyCommands:
         try:
             if isinstance(command, Compute):
                 group = Group(command.sites, command.own, command.least_records)
-                self._computation = self._compute_answer(group)
+                self._computation = self._answer(group)
                 terms = next(self._computation)
             else:
                 assert self._computation is not None
@@ -67,7 +67,7 @@ class StudyCommands:
             return Computed(json.dumps(end.value, allow_nan=False)), memoryview(b"")
         return Computed(), memoryview(terms.astype("<i8", casting="safe").tobytes())
 
-    def _compute_answer(self, group: Group) -> Computation[dict[str, Any]]:
+    def _answer(self, group: Group) -> Computation[dict[str, Any]]:
         """Compute the statistics and then the evaluation, as one JSON object."""
         if self._table is None:
             raise LearnerError("job", "Compute came before Configure")

@@ -16,6 +16,7 @@ from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
 from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer
 from gossipd.messages import Message
+from learner.metadata.answer import PAGE_WORDING
 from learner.metadata.in_short import InShort, of_one_site, of_study, question
 from learner.schema import as_table
 
@@ -58,7 +59,8 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
         "run": run,
     }
     short = await _in_short(job, study, run, answer)
-    return empty | answer | about | {"in_short": short}
+    figures = {key: value for key, value in answer.items() if key != PAGE_WORDING}
+    return empty | figures | about | {"in_short": short}
 
 
 async def _in_short(

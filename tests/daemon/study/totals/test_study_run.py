@@ -7,11 +7,13 @@ import pytest
 import trio
 
 from daemon.job.posting.board import JobBoard, kind_of
+from daemon.page.steps.answer import beside_answer
 from daemon.study.extension import study_run
 from daemon.study.totals.exchange import Totals
 from daemon.study.totals.study_run import StudyRun
 from gossipd.messages import Message
 from learner.job.settings import Gossip, Partition, Study
+from learner.metadata.answer import PAGE_WORDING
 from learner.statistics.study import StudyCommands
 from overlay.identity.ids import id_of_key
 
@@ -140,6 +142,19 @@ async def test_a_new_member_cannot_go_on_with_a_sites_totals(peers, job, monkeyp
         new = await start("Lake", peer_id=id_of_key(b"new"), node={"data_dir": str(tmp_path / "n")})
         assert "was replaced" in (await results([*others, new], "failed"))[0]["reason"]
         assert study_run(new.job).totals.count == 0
+
+
+@pytest.mark.long
+async def test_the_page_and_the_results_each_get_their_wording(peers, job):
+    async with peers() as start:
+        north, *_ = await started(start, job)
+        await results([north])
+        study_run(north.job).answer |= {"notes": ["Type."], PAGE_WORDING: {"Type.": "Click."}}
+        (result,) = await results([north])
+        assert result["notes"] == result["in_short"]["sentences"] == ["Type."]
+        assert PAGE_WORDING not in result
+        on_page = beside_answer(north.job)
+        assert on_page["warnings"] == on_page["sentences"] == ["Click."]
 
 
 @pytest.mark.long
