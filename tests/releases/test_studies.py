@@ -176,6 +176,9 @@ def released(request, tmp_path_factory):
         north = sites.start("North", commit)
         assert north.call("node.info")["version"] == request.param.version
         released.job = submit_on_the_page(north)
+        # The cross-validation takes a total for each round.
+        shorter = released.job["training"] | {"passes": 0, "rounds": 5}
+        north.call("job.submit", job=released.job | {"training": shorter})
         join_on_the_page(sites, "South", commit, {"weight": {"heading": "Gewicht", "factor": 1e-3}})
         join_on_the_page(sites, "Lake", commit, {})
         stop_within_the_totals(sites)
