@@ -30,6 +30,7 @@ from learner.job.choices import KINDS
 from learner.job.data_sources import OWN, path_of
 from learner.job.settings import Job
 from learner.metadata.answer import has_totals
+from learner.metadata.in_short import study_message
 from overlay.addresses import split_address
 
 MOST_COLUMNS = 200  # in a status, which is asked for often
@@ -107,7 +108,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "round": progress.position.round,
         "rounds": posted.job.training.rounds if posted and posted.job.trains else 0,
         "data": Path(path_of(job.config.data.source)).name,
-        "answer": beside_answer(job) if step == "answer" else None,
+        "answer": beside_answer(job) | {"alert": _alert(job, top)} if step == "answer" else None,
         "may": {
             "choose_data": takes_data(job) and not is_summing(job),
             "invite": bool(progress.start.roster and node.registrar and node.credentials.may_enrol),
@@ -176,6 +177,13 @@ def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     if step == "wait" and awaited and (is_idle or usual.message == awaited):
         return Headline("quiet", _awaited(node, job))
     return usual
+
+
+def _alert(job: LocalJob, top: Headline) -> str:
+    """Return the warning that stands above a study's answer, which must not hide it; or ''."""
+    study = study_run(job)
+    is_answer = study is not None and top.sentence == study_message(study.answer).text
+    return page_text(top.message) if top.tone == "attention" and not is_answer else ""
 
 
 def _awaited(node: Node, job: LocalJob) -> Message:

@@ -16,12 +16,11 @@ export function answerStep() {
   const actions = live(".row.later", (may) => laterActions(activity, may));
   const { has_model: hasModel, needs } = study.status.study;
   const update = () => {
-    const { sentence, advice, tone, study: asked, answer: beside } = study.status;
+    const { sentence, advice, study: asked, answer: beside } = study.status;
     const { question, figures } = study.answer;
     const sentences = beside.sentences.length ? beside.sentences : study.answer.sentences;
     top.show(asked.title, question || "The study's answer");
-    // A warning about this site or its model must not be hidden by the answer.
-    const warning = tone === "attention" ? sentences.reduce((text, known) => text.replace(known, ""), `${sentence} ${advice}`).trim() : "";
+    const warning = beside.alert;
     answer.show(sentences.length || warning ? sentences : [sentence, advice], figures, warning, beside);
     setText(needed, beside.needed);
     actions.show(study.may);
