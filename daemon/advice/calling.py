@@ -18,20 +18,23 @@ from collections.abc import Iterator
 
 import trio
 
-from daemon.advice.doctor import (
-    Finding,
-    certificate,
-    duplicate,
-    exclusion,
+from daemon.advice.finding import Finding
+from daemon.advice.job_checks import (
     in_job,
     no_better,
     training,
     unapproved_members,
 )
-from daemon.advice.headline import cut_off
+from daemon.advice.network_checks import (
+    certificate,
+    duplicate,
+    exclusion,
+)
+from daemon.advice.partner_headlines import cut_off
 from daemon.config.settings import OCCASIONS
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from gossipd.messages import Message
 from learner.job.reasons import APPROVAL
 
 LOOK_S, LASTS_S, LIMIT_S = 10.0, 60.0, 60.0
@@ -50,7 +53,7 @@ def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
         for occasion, finding in _of_job(job):
             yield (occasion, job.name), in_job(finding, job) if len(jobs) > 1 else finding
     if (separated := next(filter(None, map(cut_off, jobs)), None)) is not None:
-        yield (CUT_OFF, ""), Finding("network", "problem", separated.sentence, separated.advice)
+        yield (CUT_OFF, ""), Finding("network", "problem", separated.message)
     if node.signer is not None and (found := certificate(node)).state == "problem":
         yield (CERTIFICATE, ""), found
 
@@ -60,10 +63,10 @@ def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     if (found := training(job)).state == "problem":
         is_asked = progress.told == APPROVAL or found == unapproved_members(job)
         yield APPROVE if is_asked else LEFT_OUT, found
-    if progress.standing == "behind":
+    if progress.health.standing == "behind":
         yield WORSE, next(no_better(job))
-    elif progress.worse:
-        yield WORSE, Finding("training", "problem", progress.worse)
+    elif progress.health.worse:
+        yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))
 
 
 async def call_owner(node: Node) -> None:
@@ -71,10 +74,12 @@ async def call_owner(node: Node) -> None:
     since: dict[Occasion, float] = {}
     called: set[Occasion] = set()
     while True:
-        now, found = trio.current_time(), dict(occasions(node))
+        now = trio.current_time()
+        found = dict(occasions(node))
         since = {occasion: since.get(occasion, now) for occasion in found}
         called &= since.keys()
-        command, wanted = node.config.node.notify, node.config.node.notify_about
+        command = node.config.node.notify
+        wanted = node.config.node.notify_about
         for occasion, finding in found.items():
             lasts, (kind, job) = now - since[occasion] >= LASTS_S, occasion
             if command and lasts and kind in wanted and occasion not in called:

@@ -25,9 +25,9 @@ from torch import Tensor, nn
 
 from gossipd.bases.pin import Base
 from gossipd.inputs.model_file import CHECKPOINT, METADATA
+from gossipd.messages import Message, Remedy
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_facts import (
-    MAX_HEADER_BYTES,
     MEANING,
     PREFIX_BYTES,
     Facts,
@@ -45,6 +45,8 @@ from learner.model.trained_part import (
 from learner.model.vector import Layout
 
 MAX_LISTED = 100
+# The limit of the safetensors format. An export's header names every column, and may come near it.
+MAX_HEADER_BYTES = 100_000_000
 _CODES = {
     torch.float64: "F64", torch.float32: "F32", torch.float16: "F16", torch.bfloat16: "BF16",
     torch.int64: "I64", torch.int32: "I32", torch.int16: "I16", torch.int8: "I8",
@@ -182,9 +184,12 @@ def load_checkpoint(
     if facts is None or facts.layout != layout:
         found = "no checkpoint" if facts is None else f"a checkpoint of layout {facts.layout}"
         raise LearnerError(
-            "layout", f"{path} is {found}, the job's model has layout {layout}; submit the job that"
-            " the checkpoint is of, or import a model of this one",
-        )  # fmt: skip
+            "layout",
+            Message(
+                f"{path} is {found}, the job's model has layout {layout}",
+                "submit the job that the checkpoint is of, or import a model of this one",
+            ),
+        )
     with _reading(path) as file:
         header = _header(_head(file, path), path)
         forms = {name: _told(header[name]) for name in expected if name in header}
@@ -217,9 +222,12 @@ def _tensor(
 
 def _no_checkpoint(path: Path, reason: str) -> LearnerError:
     return LearnerError(
-        "model", f"{path} is a damaged checkpoint ({reason:.200}); copy it again, or take another:"
-        " gossipctl model list",
-    )  # fmt: skip
+        "model",
+        Message(
+            f"{path} is a damaged checkpoint ({reason:.200})",
+            Remedy("copy it again, or take another: gossipctl model list", page="copy it again"),
+        ),
+    )
 
 
 @contextmanager
@@ -237,12 +245,14 @@ def _opened(path: Path) -> IO[bytes]:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except FileNotFoundError:
-        raise LearnerError("disk", f"{path}: there is no such file; check the path") from None
+        raise LearnerError(
+            "disk", Message(f"{path}: there is no such file", "check the path")
+        ) from None
     except OSError as error:
         if error.errno != errno.ELOOP:
             raise
         raise LearnerError(
-            "disk", f"{path} is a symbolic link; name the file that it points to"
+            "disk", Message(f"{path} is a symbolic link", "name the file that it points to")
         ) from None
     file = os.fdopen(descriptor, "rb") if _is_plain(descriptor) else None
     if file is None:
@@ -355,6 +365,9 @@ def _refuse_values(
 
 def _no_safetensors(path: Path, reason: str) -> LearnerError:
     return LearnerError(
-        "model", f"{path} is no whole safetensors file ({reason:.200}); pickled models (torch.save)"
-        " are never read: write it with safetensors.torch.save_file",
-    )  # fmt: skip
+        "model",
+        Message(
+            f"{path} is no whole safetensors file ({reason:.200})",
+            "pickled models (torch.save) are never read: write it with safetensors.torch.save_file",
+        ),
+    )

@@ -15,6 +15,8 @@ from daemon.results.stored_runs import StoredRuns
 from daemon.study.extension import study_run
 from daemon.study.totals.integers import WORD, TotalFailed
 from daemon.study.totals.study_run import OUTSIDE, Stage, StudyRun, stored_answer
+from gossipd.messages import Message
+from learner.metadata.answer import PAGE_WORDING
 from learner.metadata.in_short import InShort, of_one_site, of_study, question
 from learner.schema import as_table
 
@@ -41,25 +43,34 @@ async def results(job: LocalJob, /, run: str = "") -> dict[str, Any]:
     if study is None:
         raise RpcError(Code.UNKNOWN_RUN, "there is no job yet, so there are no results")
     if run in ("", study.run):
-        run, answer, stage = study.run, study.answer, study.stage()
+        run = study.run
+        answer = study.answer
+        stage = study.stage()
     elif answer := await store.in_thread(stored_answer, store, run):
         stage = Stage("done")
     else:
         await StoredRuns(job).check(run)
-        stage = Stage("none", "this run has ended without an answer at this site")
+        stage = Stage("none", Message("this run has ended without an answer at this site"))
     empty: dict[str, Any] = {"records": None, "sites": [], "evaluation": None, "regression": []}
-    about = {"run": run, "waits_for": list(stage.waits_for)}
+    about = {
+        "state": stage.state,
+        "reason": str(stage.reason),
+        "waits_for": list(stage.waits_for),
+        "run": run,
+    }
     short = await _in_short(job, study, run, answer)
-    return empty | answer | asdict(stage) | about | {"in_short": short}
+    figures = {key: value for key, value in answer.items() if key != PAGE_WORDING}
+    return empty | figures | about | {"in_short": short}
 
 
 async def _in_short(
     job: LocalJob, study: StudyRun, run: str, answer: dict[str, Any]
 ) -> dict[str, Any]:
-    found, progress = of_study(answer), job.local.progress
+    found = of_study(answer)
+    progress = job.local.progress
     is_finished = run == progress.run and progress.state == "finished" and study.job.trains
     if is_finished and not found.sentences and study.stage().state == "none":
-        found = of_one_site(progress.last or {}, progress.standing)
+        found = of_one_site(progress.results.last or {}, progress.health.standing)
         found = found if found.sentences else InShort([NO_FIGURE])
     try:
         asked = question(
@@ -97,7 +108,7 @@ async def total(
             raise refused(str(error)) from None
         sites = list(study.group.sites)
         return {"total": base64.b64encode(found).decode(), "run": study.run, "sites": sites}
-    return {"total": None, "reason": job.obstacle or _of_script(job).stage().reason}
+    return {"total": None, "reason": job.obstacle or str(_of_script(job).stage().reason)}
 
 
 @method("job.end_totals")

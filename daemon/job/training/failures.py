@@ -15,24 +15,28 @@ import trio
 
 from daemon.job.processes.learner_process import LearnerDied
 from daemon.job.state.local_peer import LocalPeer
+from gossipd.messages import NO_MESSAGE, Message, Remedy
 
 REPEATS = 3
 LOOK_S = 2.0
 LONGEST_PROOF_S = 3600.0  # a learner that makes progress has recovered after this time at most
 WORKING = ("starting", "bootstrapping", "training")
-MEMORY = (
+MEMORY = Remedy(
     "the system kills a process when memory is used up: give gossipd more (the limit of its"
-    " container or service), or ask for a job with a smaller model or training.batch_size"
+    " container or service), or ask for a job with a smaller model or training.batch_size",
+    page="the system ends a program when memory is used up: close others, or give gossipd more",
 )
 
 
 class Failures:
-    """The successive failures of one job's learners. Sets `Progress.failing`."""
+    """The successive failures of one job's learners. Sets `Progress.health.failing`."""
 
     def __init__(self, local: LocalPeer, log_file: Path) -> None:
         """`log_file` has the learner's output."""
-        self._local, self._log_file = local, log_file
-        self._run, self._count = "", 0
+        self._local = local
+        self._log_file = log_file
+        self._run = ""
+        self._count = 0
         self._last: deque[tuple[float, int]] = deque(maxlen=REPEATS)  # seconds lived, and round
 
     @property
@@ -46,15 +50,20 @@ class Failures:
         if run != self._run:
             self.forget()
         self._run, self._count = run, self._count + 1
-        self._last.append((lived_s, progress.round))
+        self._last.append((lived_s, progress.position.round))
         if self._count < REPEATS:
             return
-        look = f"look for the cause in {self._log_file}"
-        if isinstance(error, LearnerDied):
-            verb, why, remedy = "died", str(error), MEMORY if "SIGKILL" in str(error) else look
-        else:
-            verb, (why, _, remedy) = "failed", str(error).partition("; ")
-        progress.failing = f"the learner has {verb} {self._count} times ({why}); {remedy or look}"
+        verb = "died" if isinstance(error, LearnerDied) else "failed"
+        times = f"the learner has {verb} {self._count} times"
+        cause = Message.of(error)
+        message = Message(
+            f"{times} ({cause.text})", *cause.remedies, page=f"{times} ({cause.page})"
+        )
+        if isinstance(error, LearnerDied) and error.was_killed:
+            message = message.with_remedies(MEMORY)
+        if not message.remedies:
+            message = message.with_remedies(f"look for the cause in {self._log_file}")
+        progress.health.failing = message
 
     async def await_recovery(self) -> None:
         """Runs beside a learner, and forgets the failures once it has recovered."""
@@ -63,12 +72,13 @@ class Failures:
         progress, (lives_s, rounds) = self._local.progress, zip(*self._last, strict=True)
         await trio.sleep(min(2 * max(lives_s), LONGEST_PROOF_S))
         while not progress.is_ready or (  # noqa: ASYNC110 (the end of a round wakes no task)
-            progress.state in WORKING and progress.round <= max(rounds)
+            progress.state in WORKING and progress.position.round <= max(rounds)
         ):
             await trio.sleep(LOOK_S)
         self.forget()
 
     def forget(self) -> None:
         """The failures are over, or another problem is shown in their place."""
-        self._count, self._local.progress.failing = 0, ""
+        self._count = 0
+        self._local.progress.health.failing = NO_MESSAGE
         self._last.clear()

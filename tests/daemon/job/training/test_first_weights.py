@@ -31,7 +31,7 @@ def network(monkeypatch):
 
 
 async def waits(peer):
-    await peer.until(lambda: "waiting for the first weights" in peer.progress.reason)
+    await peer.until(lambda: "waiting for the first weights" in str(peer.progress.reason))
 
 
 async def final_value(peer, script):
@@ -61,7 +61,7 @@ async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, net
         scripts = [script_of(other, 0) for other in others] + [script_of(founder, 100)]
         await founder.job.spreader.submit(script_job(min_peers=3))
         for other in others:
-            await other.until(lambda other=other: "2 of at least 3" in other.progress.reason)
+            await other.until(lambda other=other: "2 of at least 3" in str(other.progress.reason))
         for peer, script in zip((*others, founder), scripts, strict=True):
             assert await final_value(peer, script) == pytest.approx(100 - STEPS)
 
@@ -83,7 +83,7 @@ async def test_without_the_founders_script_the_lowest_id_counts(
             await founder.call("train.stop")
         assert await final_value(lowest, scripts[0]) == 50 - STEPS
         assert await final_value(other, scripts[1]) == 50 - STEPS
-        assert other.progress.first_weights == f"those of {lowest.config.node.name}"
+        assert other.progress.start.first_weights == f"those of {lowest.config.node.name}"
 
 
 async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, monkeypatch, capsys):
@@ -96,7 +96,7 @@ async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, mo
         await founder.until(lambda: founder.progress.state.startswith("finished"))
         assert late.ended().model["w"].tolist() == script.ended().model["w"].tolist()
         whose = f"the model after round 3, from {other.config.node.name}"
-        assert founder.progress.first_weights == whose
+        assert founder.progress.start.first_weights == whose
         assert f"replaced by {whose}" in capsys.readouterr().err
 
 
@@ -125,7 +125,7 @@ async def test_the_first_round_waits_for_a_neighbour_that_fetches_the_weights(pe
         other.overlay.fetch = slowly
         scripts = script_of(other, 0), script_of(founder, 100)
         await founder.job.spreader.submit(script_job(min_peers=2))
-        await founder.until(lambda: "fetching the first weights" in founder.progress.reason)
+        await founder.until(lambda: "fetching the first weights" in str(founder.progress.reason))
         for peer, script in zip((other, founder), scripts, strict=True):
             assert await final_value(peer, script) == 100 - STEPS
             assert peer.saw("train.round")[0]["mixed"] == 1
@@ -141,4 +141,4 @@ async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
         await founder.job.spreader.submit(script_job(min_peers=2))
         await other.until_state("waiting")
         assert await final_value(founder, late) == -STEPS
-        assert "who had begun before this script attached" in founder.progress.first_weights
+        assert "who had begun before this script attached" in founder.progress.start.first_weights

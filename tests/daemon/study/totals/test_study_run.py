@@ -7,10 +7,13 @@ import pytest
 import trio
 
 from daemon.job.posting.board import JobBoard, kind_of
+from daemon.page.steps.answer import beside_answer
 from daemon.study.extension import study_run
 from daemon.study.totals.exchange import Totals
 from daemon.study.totals.study_run import StudyRun
+from gossipd.messages import Message
 from learner.job.settings import Gossip, Partition, Study
+from learner.metadata.answer import PAGE_WORDING
 from learner.statistics.study import StudyCommands
 from overlay.identity.ids import id_of_key
 
@@ -142,6 +145,19 @@ async def test_a_new_member_cannot_go_on_with_a_sites_totals(peers, job, monkeyp
 
 
 @pytest.mark.long
+async def test_the_page_and_the_results_each_get_their_wording(peers, job):
+    async with peers() as start:
+        north, *_ = await started(start, job)
+        await results([north])
+        study_run(north.job).answer |= {"notes": ["Type."], PAGE_WORDING: {"Type.": "Click."}}
+        (result,) = await results([north])
+        assert result["notes"] == result["in_short"]["sentences"] == ["Type."]
+        assert PAGE_WORDING not in result
+        on_page = beside_answer(north.job)
+        assert on_page["warnings"] == on_page["sentences"] == ["Click."]
+
+
+@pytest.mark.long
 async def test_terms_of_another_length_fail(peers, job, terms):
     terms["Lake"].append(0)
     async with peers() as start:
@@ -172,11 +188,11 @@ async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
     async with peers() as start:
         north, *_ = sites = await started(start, job)
         await results(sites)
-        north.progress.shortfall = advice = "it is no better; submit the job with --fresh"
-        north.progress.warnings = [advice, "another warning"]
+        north.progress.health.shortfall = advice = Message("it is no better", "submit it again")
+        north.progress.health.warnings = [advice, Message("another warning")]
         for is_harmed in (True, False):
-            north.progress.is_harmed = is_harmed
-            assert advice in north.progress.warnings
+            north.progress.health.is_harmed = is_harmed
+            assert advice in north.progress.health.warnings
             await study_run(north.job).end({"standing": "ahead"})
         status = await north.call("train.status")
         assert status["warnings"] == ["another warning"]
