@@ -229,7 +229,7 @@ def load_for_run(
             Message(
                 f"{source} has classes",
                 f'for data.target = "{data.target}" take npz:PATH, csv:PATH or'
-                f" package.module:factory",
+                " package.module:factory",
             ),
         )
     preparation = data.preparation or UNNAMED

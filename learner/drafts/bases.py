@@ -3,7 +3,7 @@
 Rules kept here:
 - a base that the owner names is used, or there is no draft;
 - a default base that is not available is no error: the owner reads why, and the job is drafted
-without it;
+  without it;
 - the hub is not asked if the base could not run here.
 """
 
@@ -86,7 +86,7 @@ def choose_base(
         notify(
             Message(
                 f"warning: drafted without a base, with {INSTEAD_OF_BASE[kind]}; that is usually"
-                f" far less accurate.",
+                " far less accurate.",
                 terminal_only(
                     "To have one, do as said above and draft again (--base takes a folder)"
                 ),
@@ -138,7 +138,7 @@ def base_lines(base: Base, requested: str) -> str:
     """Write the lines of [model] that name a base."""
     lines = (
         f"base = {toml_value(requested or base.name)}  # pretrained; pinned at the end of this"
-        f" file\n"
+        " file\n"
     )
     if base.gated:
         return lines + 'trained = "head"  # frozen; "adapters" fine-tunes it\n'

@@ -6,9 +6,9 @@
 Rules kept here:
 - a draft fits its own table. An input that does not is left out, and its comment says so;
 - there is no draft if a predicted column does not fit, if no input is left, or if the rows that are
-left out would bias the outcome (`losses.Stop`);
+  left out would bias the outcome (`losses.Stop`);
 - a calendar date is an input only if the founder asks, or if there is no other: new records lie
-beyond all known dates;
+  beyond all known dates;
 - comments quote no cell, because the job's file may be handed to others.
 """
 

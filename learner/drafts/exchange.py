@@ -60,7 +60,7 @@ def exchange_for(weight_count: int, owners: int) -> Exchange:
         return Exchange(_gossip_section(topology))
     wire = (
         f'wire = "int8"  # the model has {size_bytes / 1e6:.1f} MB: a quarter of the bytes of'
-        f" fp32\n"
+        " fp32\n"
     )
     if FEW_OWNERS < owners <= MAX_COMPLETE_OWNERS:
         usual = Training()

@@ -35,7 +35,7 @@ def length_lines(rows: int, own_rows: int, owners: int, exchange: Exchange) -> s
 
     lines = [
         f"passes = {training.passes}  # over all owners' rows: with more rows, a round has more"
-        f" steps"
+        " steps"
     ]
     if has_short_rounds:
         lines.append(f"rounds = {training.rounds}  # many short ones, because each has one partner")

@@ -97,5 +97,5 @@ def optimizer_section(model: ModelDraft) -> str:
         f"lr = {rate:g}\n"
         'schedule = "cosine"  # the rate falls to 0 in the last round\n'
         f"penalty = {penalty:.3g}  # L2, divided by all owners' rows; raise it if the model"
-        f" overfits\n"
+        " overfits\n"
     )

@@ -54,7 +54,7 @@ def draft_settings(files: Sequence[Path], least: int, account: Account) -> str:
         survey = brightness.survey(files, white, window)
     lines.append(
         f"image_white = {white:.0f}  # the number of white in images of more than 8 bits, such as"
-        f" 4095"
+        " 4095"
     )
 
     usual: tuple[float, ...] = ()
@@ -66,7 +66,7 @@ def draft_settings(files: Sequence[Path], least: int, account: Account) -> str:
         typical, spread = usual
         lines.append(
             f"image_brightness = [{typical:g}, {spread:g}]  # typical and spread, from 0 to 1; each"
-            f" owner's is checked"
+            " owner's is checked"
         )
     if problem := brightness.difference(survey, usual):  # the founder's own peer would refuse them
         raise LearnerError("data", problem)

@@ -167,7 +167,7 @@ def _describe_unused_bits(report: Report, brightest_by_depth: Mapping[str, float
         if depth == DEEP_COLOUR and brightest <= MAX_OF_12_BITS:
             report.add_fact(
                 f"the pictures in {DEEP_COLOUR} are almost black, because white is 65535; if they"
-                f" use only 12 bits, save them with 8"
+                " use only 12 bits, save them with 8"
             )
         elif depth in WHITE and WHITE[depth] > 1.5 * brightest:
             if depth == "F":  # floating point

@@ -91,8 +91,8 @@ class PrivateDraft:
         # In ridge regression, the best penalty grows with the variance of the noise.
         penalty = NOISELESS_PENALTY / self._outcome_count + self._noise_penalty
 
-        # Two things limit the rate, and their inverses add up. Momentum must be stable (Polyak,
-        # 1964).
+        # Two things limit the rate, and their inverses add up.
+        # Momentum must be stable (Polyak, 1964).
         inverse_stable_rate = self._curvature / (2 * (1 + MOMENTUM))
         # And a strong penalty needs short steps, so that the noise of many steps averages out.
         total_decay = penalty / self._training_rows * self._rounds
@@ -120,7 +120,7 @@ class PrivateDraft:
         if not self.rows:
             yield Message(
                 f"warning: drafted for about {self._all_rows:,} records, as if each owner had as"
-                f" many as you.",
+                " many as you.",
                 terminal_only(
                     "If all together have more than twice or less than half of that, draft again"
                     " with --rows N"
@@ -138,8 +138,8 @@ class PrivateDraft:
         more_records = f"It takes about {needed:,} records in all"
         return Message(
             f"warning: {self._all_rows:,} records of {owners} are too few for ε = {self.epsilon:g}:"
-            f" the noise is larger than what they can teach, and the model may be no better than a"
-            f" constant answer.",
+            " the noise is larger than what they can teach, and the model may be no better than a"
+            " constant answer.",
             Remedy(
                 f"{more_records}, or a larger --epsilon, or fewer columns or classes",
                 page=f"{more_records}, or a larger ε, or fewer columns or classes",
@@ -164,10 +164,10 @@ class PrivateDraft:
         rows = "the number of rows" if self.rows else "your rough number of rows"
         return Message(
             f"ε does not cover what the job says of your records: {revealed}, and {rows}. All"
-            f" members read these; you may replace them with public knowledge. Nor does it cover"
-            f" the counts in the file's comments",
+            " members read these; you may replace them with public knowledge. Nor does it cover"
+            " the counts in the file's comments",
             page=f"ε does not cover what the study says of your records: {on_page}, and {rows}. All"
-            f" sites read these",
+            " sites read these",
         )
 
     def _group_warnings(self) -> list[str]:

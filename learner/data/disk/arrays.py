@@ -58,7 +58,7 @@ def refuse_deciding_image(values: Any, source: str) -> None:
             "data",
             Message(
                 f"{source}: image {int(deciding)} alone decides whether all images are pixels from"
-                f" 0 to 255, so a private job cannot protect it",
+                " 0 to 255, so a private job cannot protect it",
                 "store the pixels as uint8, or remove it",
             ),
         )

@@ -103,7 +103,7 @@ def groups_of(
                 " rename them, or ask the job's author to add your pattern",
                 page=f"{without:,} images have no id where the study expects it"
                 f" ({', '.join(patterns)}); each counts as its own group. If they belong together,"
-                f" rename them",
+                " rename them",
             )
         )
     by_header = "PatientID" if any(patients) else "StudyInstanceUID" if any(studies) else ""

@@ -17,7 +17,7 @@ from learner.data.held_out import digests
 # little to report anything.
 LEAST_GROUPS, LEAST_EVENTS = 30, 5
 TOO_FEW = (
-    f"too few records are held out to choose a model on one half and report it on the other: each"
+    "too few records are held out to choose a model on one half and report it on the other: each"
     f" half needs {LEAST_GROUPS} records (or groups), {LEAST_EVENTS} of them outside its most"
     " frequent class (of a time to an event: with the event)"
 )

@@ -27,7 +27,7 @@ from learner.errors import LearnerError
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
 ANEW_ON_PAGE = "for an honest split of all records, the model has to be trained anew"
 DOUBT_ON_PAGE = (
-    f"some held-out records may have been trained on, so their figures may be too good;"
+    "some held-out records may have been trained on, so their figures may be too good;"
     f" {ANEW_ON_PAGE}"
 )
 NOT_COMPARED = "figures from before are not compared with later ones"
@@ -265,7 +265,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
         notes.append(
             Message(
                 f"{unused:,} of {unused + count:,} held-out records are not used: they, equal ones"
-                f" or"
+                " or"
                 " others of their group are or were trained on"
             )
         )
@@ -286,7 +286,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
             notes.append(
                 Message(
                     f"{int(both.sum()):,} of {count:,} held-out records have equal ones, or others"
-                    f" of"
+                    " of"
                     " their group, in training, so their figures are too good",
                     Remedy(
                         'submit the job with data.preparation = 3 and training.start = "fresh"',

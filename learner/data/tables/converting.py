@@ -299,7 +299,7 @@ class Conversion:
                 remedy = self._own_words("", YES_OR_NO)
                 if own:
                     remedy = OwnSetting(
-                        f'for counts, ask the job\'s author for kind = "number", or'
+                        'for counts, ask the job\'s author for kind = "number", or'
                         f" {remedy.terminal}",
                         page=f"for counts, ask the study's contact to make it a number, or"
                         f" {remedy.page}",

@@ -57,7 +57,7 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         if len(found) - len(single) < 2:
             no_list = Message(
                 f"each cell is one class, so all members read {named(single)}, which only one row"
-                f" has",
+                " has",
                 "if that is a remark, remove it from its cell",
             )
             account.add(Lost.RETYPED, no_list, name=name)

@@ -306,7 +306,7 @@ def _read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTab
         other = likely[0].name if likely else "…"
         finding = (
             f"{ABSENT}, so each row counts as its own group. If rows belong together, the held-out"
-            f" figures are too good"
+            " figures are too good"
         )
         remedy = OwnSetting(
             f"then write under [data.names]: {toml_value(name)} = {toml_value(other)}",
@@ -316,7 +316,7 @@ def _read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTab
     elif likely:
         finding = (
             f"{likely[0].name} has {likely[0]}. If it names patients (or customers, devices), the"
-            f" held-out figures are too good"
+            " held-out figures are too good"
         )
         message = Message(
             f'{finding} until the job has it with kind = "group"',

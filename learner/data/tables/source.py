@@ -239,7 +239,7 @@ def _on_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...
         return ()
     message = Message(
         f"{name} has whole numbers up to {different[-1]:g}, and only {len(different)} of them"
-        f" occur",
+        " occur",
         Remedy(
             'to predict an amount set data.target = "value"',
             page="if they are amounts, tell the study's contact",

@@ -74,7 +74,7 @@ def _check_size(rows: int, columns: int, size_bytes: int) -> None:
         raise Unclear(
             Message(
                 f"its {columns:,} different keys need more than {amount(allowed)} of memory, which"
-                f" is the limit for JSON of its size",
+                " is the limit for JSON of its size",
                 "save the table as .csv",
             )
         )

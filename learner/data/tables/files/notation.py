@@ -95,7 +95,7 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
                 field="decimal",
             ),
             page=f"your file has numbers such as {doubtful}, which may mean {whole} or have decimal"
-            f" places",
+            " places",
         )
     )
 

@@ -100,7 +100,7 @@ def rows_in(
                 raise Unclear(
                     Message(
                         f"line {end + 1} and many before it have a quotation mark that is not"
-                        f" closed",
+                        " closed",
                         "export the table again, with quotes around its texts",
                     )
                 )

@@ -312,7 +312,7 @@ def _other_form(form: Form, error: str) -> Form:
         raise Unclear(
             Message(
                 f"has a row of more than {amount(form.block_bytes)}, which is the limit after such"
-                f" short first rows",
+                " short first rows",
                 "look for a quote that is not closed",
             )
         ) from None

@@ -217,7 +217,7 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
                 raise Unclear(
                     Message(
                         f"line {row.begin} has {len(names)} column names, the rows have {width}"
-                        f" cells. Are there decimal commas between commas? Save it with ",
+                        " cells. Are there decimal commas between commas? Save it with ",
                         "between the cells",
                     )
                 )

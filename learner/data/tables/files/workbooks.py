@@ -37,8 +37,8 @@ def filled_rows(packed: Packed) -> list[SheetRow]:
         raise Refused(
             Message(
                 f"needs more than {amount(packed.allowed_bytes)} of memory, which is the limit for"
-                f" a workbook of its size. Is there a cell far from the table? Ctrl+End goes to the"
-                f" last one",
+                " a workbook of its size. Is there a cell far from the table? Ctrl+End goes to the"
+                " last one",
                 "delete it, or save the table as .csv",
             )
         ) from None
