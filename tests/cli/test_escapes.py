@@ -54,7 +54,7 @@ def test_an_error_of_a_draft_is_escaped_and_the_drafted_job_has_no_control_chara
 ):
     text, err = look(DraftJob(table, [], "", 2, NO_BASE)), capsys.readouterr().err
     assert (text, harmless(err), SHOWN in err) == (None, True, True)
-    text = look(DraftJob(table, ["outcome"], "", 2, NO_BASE))
+    text = look(DraftJob(table, ["outcome"], "", 2, NO_BASE)).text
     assert "age[31m2J" in tomllib.loads(text)["data"]["columns"]
 
 
