@@ -14,7 +14,7 @@ from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
 from learner.job import brought_code, edges, reading, toml_files
 from learner.lab import experiment, weights
-from learner.model import model_file
+from learner.metadata import checkpoint_facts
 from overlay.enrolment import tickets
 
 ABOVE = """\
@@ -140,7 +140,7 @@ def _others() -> dict[str, dict[str, str]]:
     return {
         "model file": {
             "header, for `predict` and `gossipd.load`": amount(limits.MAX_MODEL_HEADER_BYTES),
-            "header, for `model import`": amount(model_file.MAX_HEADER_BYTES),
+            "header, for `model import`": amount(checkpoint_facts.MAX_HEADER_BYTES),
             "size, for `model import`": f"the free disk, less {amount(transfers.RESERVE_BYTES)}",
             "weights, for `model import`": "those of the job's model",
         },

@@ -12,8 +12,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-# The header of 10,000 tensors takes about 1.5 MB.
-MAX_HEADER_BYTES = 4 << 20
+# The limit of the safetensors format. An export's header names every column, and may come near it.
+MAX_HEADER_BYTES = 100_000_000
 PREFIX_BYTES = 8
 MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
 # In a checkpoint's metadata: what an exported file says of its model, without the columns, which

@@ -28,6 +28,7 @@ from gossipd.inputs.model_file import CHECKPOINT, METADATA
 from gossipd.messages import Message, Remedy
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_facts import (
+    MAX_HEADER_BYTES,
     MEANING,
     PREFIX_BYTES,
     Facts,
@@ -45,8 +46,6 @@ from learner.model.trained_part import (
 from learner.model.vector import Layout
 
 MAX_LISTED = 100
-# The limit of the safetensors format. An export's header names every column, and may come near it.
-MAX_HEADER_BYTES = 100_000_000
 _CODES = {
     torch.float64: "F64", torch.float32: "F32", torch.float16: "F16", torch.bfloat16: "BF16",
     torch.int64: "I64", torch.int32: "I32", torch.int16: "I16", torch.int8: "I8",

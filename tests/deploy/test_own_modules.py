@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 import gossipd
+from benchmarks.tables.variants import workbook
 from cli.local.daemons import is_finished
 from gossipd.launch import module_command
 from tests.deploy.installations import LIMIT_S, Environment, copy_source, run, wheel_of
@@ -112,6 +113,13 @@ def test_a_training_script_imports_its_own_modules(project):
     project.write("job.toml", JOB.format("script"))
     printed = project.run("gossipd", "run", *PEER, "--job", "job.toml", "train.py")
     assert "imported {'user'}" in printed
+
+
+def test_a_workbook_is_read(project):
+    rows = [["age", "outcome"], *([30 + number % 23, "ab"[number % 2]] for number in range(60))]
+    (project.folder / "ward.xlsx").write_bytes(workbook(rows))
+    project.run("gossipd", "init", ".", "--data", "ward.xlsx", "--predict", "outcome")
+    assert '"age"' in (project.folder / "job.toml").read_text()
 
 
 def test_local_daemons_train_the_users_model(project):

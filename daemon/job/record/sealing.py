@@ -158,8 +158,7 @@ def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Cert
 def _header(file: IO[bytes]) -> dict[str, Any]:
     """Read the header at the beginning of a file; its values come next. Raises ValueError."""
     size = int.from_bytes(file.read(PREFIX_BYTES), "little")
-    # The columns of a job may be larger than any list of tensors.
-    header = json.loads(file.read(size)) if size <= 16 * MAX_HEADER_BYTES else None
+    header = json.loads(file.read(size)) if size <= MAX_HEADER_BYTES else None
     if not isinstance(header, dict):
         raise ValueError("it is no safetensors file")
     return header

@@ -24,6 +24,7 @@ from typing import IO, Any
 import msgpack
 import msgspec
 
+from gossipd.launch import module_command
 from gossipd.messages import Message
 
 REFUSED, NO_MEMORY = 3, 4  # exit codes
@@ -42,8 +43,7 @@ class ReaderFailed(Exception):
 def answer_of(module: str, file: Path | bytes, allowed_bytes: int, *arguments: str) -> Any:
     """What the `module`, which calls `serve`, makes of a file. Raises Refused, ReaderFailed,
     MemoryError, OSError."""
-    # -P: a module of the current folder may be called `learner` as well.
-    command = [sys.executable, "-P", "-m", module, str(allowed_bytes), *arguments]
+    command = [*module_command(module), str(allowed_bytes), *arguments]
     with file.open("rb") if isinstance(file, Path) else contextlib.nullcontext() as opened:
         done = subprocess.run(
             command,
