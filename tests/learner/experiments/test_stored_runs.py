@@ -4,6 +4,7 @@ import csv
 import os
 import random
 import re
+import shutil
 import signal
 import sqlite3
 import subprocess
@@ -173,10 +174,15 @@ def test_a_queue_that_is_killed_five_times_gives_the_same_results(file, tmp_path
 @pytest.mark.alone  # Ray's workers have a low priority: they would wait for every other test
 def test_a_ray_cluster_gives_the_same_results(file, call, tmp_path):
     pytest.importorskip("ray")
+    # A starting cluster asks the metadata services of clouds, so it gets a network of its own.
+    offline = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    if not shutil.which("unshare") or subprocess.run([*offline, "true"]).returncode:
+        pytest.skip("no network namespace can be made here")
     file.write_text(MEASURED.replace("ROUNDS", "2"))
     call("run", file, "--workers", 1, "--quiet", "--out", "here")
     done = subprocess.run(
         [
+            *offline,
             sys.executable,
             "-m",
             "learner.experiments",
