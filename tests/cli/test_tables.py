@@ -1,6 +1,6 @@
 import pytest
 
-from cli import tables as render
+from cli import render
 
 
 def test_columns_fit_their_content_and_numbers_are_right_aligned():

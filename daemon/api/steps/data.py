@@ -30,7 +30,7 @@ from daemon.page.steps.state import Chosen, Form, Invited, State, View
 from daemon.page.steps.uploads import page_text, without_paths
 from daemon.previews import ATTACHMENTS_S
 from gossipd.messages import Message
-from learner.job.data_sources import TABLES, path_of, upload_with
+from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
 from learner.job.proposal import PARTS, merged
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
@@ -156,7 +156,8 @@ def source_for(node: Node, chosen: Chosen) -> str:
     """The data source, which lies inside the upload. Raises NoUpload, RpcError."""
     path, sheet = node.steps.uploads.path(chosen.upload), chosen.sheet
     if not sheet:
-        return f"{'folder' if path.is_dir() else 'csv'}:{path}"
+        has_pictures = path.is_dir() and not parquet_parts(path)
+        return f"folder:{path}" if has_pictures else f"csv:{path}"
     if path.is_dir() and sheet in _tables_in(path):
         return f"csv:{path / sheet}"
     if path.is_dir() or ".." in sheet.split("/") or not sheet.isprintable():

@@ -10,6 +10,7 @@ from daemon.advice.doctor import examine
 from daemon.advice.headline import headline
 from daemon.catalogue import Terms
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
+from gossipd.messages import Message
 from learner.protocol.messages import Configure, RunLocal
 from tests.daemon.advice.test_calling import calls, watched  # noqa: F401
 from tests.daemon.test_session import training
@@ -53,7 +54,7 @@ def ends(peer):
         (Configure, KILLED, 0, 10, "give gossipd more"),
         (RunLocal, LearnerDied("killed by SIGSEGV"), 0, 10, "learner.log"),
         (RunLocal, KILLED, 3, 100, "give gossipd more"),  # after minutes of good rounds
-        (RunLocal, LearnerFailed("model", "no memory; use a GPU"), 2, 10, "use a GPU"),
+        (RunLocal, LearnerFailed("model", Message("no memory", "use a GPU")), 2, 10, "use a GPU"),
     ],
 )
 async def test_the_owner_is_told_all_the_time_until_the_learner_has_recovered(
