@@ -19,7 +19,7 @@ from daemon.study.sites_in_words import difference, estimate
 from gossipd.tasks.metrics import title_of
 
 SIDE_BY_SIDE = ("constant", "alone", "last", "at home")  # on the same records
-DRAWN = ("last", "alone", "at home")
+PLOTTED_MODELS = ("last", "alone", "at home")
 MEANINGS = {
     "constant": "the same answer for every record",
     "alone": "trained on this site's records only",
@@ -48,7 +48,8 @@ def comparison_tables(facts: Facts) -> list[Block]:
     figures = {name: models[name]["figures"] for name in names}
     blocks: list[Block] = [Paragraph(" ".join(introduction)), _table(facts, figures, "last")]
 
-    if "alone" not in models and not facts.answer.get("evaluation"):
+    has_evaluation_over_all_sites = bool(facts.answer.get("evaluation"))
+    if "alone" not in models and not has_evaluation_over_all_sites:
         blocks.append(Paragraph(NOT_COMPARED))
     if models.get("best") is not None:
         blocks += _best_model(facts)
@@ -67,7 +68,9 @@ def _best_model(facts: Facts) -> list[Block]:
         f"Best: the joint model after round {best['round']}, on the"
         f" {_describe_counts(best['counts'])} that did not choose it."
     )
-    if not facts.comparison.get("chosen_on"):  # then the first table has all held-out records
+    # "chosen_on" is set if some held-out records decided when training ends. Only then does the
+    # first table leave them out too.
+    if not facts.comparison.get("chosen_on"):
         text += " Do not compare this table with the one above."
     figures = {"constant": best["constant"], "best": best["figures"]}
     return [Paragraph(text), _table(facts, figures, "best")]
@@ -130,7 +133,7 @@ def plots(facts: Facts) -> list[Block]:
     roc_lines = {}
     calibration_lines = {}
     bin_sizes = []
-    for name in DRAWN:
+    for name in PLOTTED_MODELS:
         model = models.get(name, {})
         title = _model_title(name)
         if model.get("roc"):
@@ -142,12 +145,15 @@ def plots(facts: Facts) -> list[Block]:
 
     blocks: list[Block] = []
     if roc_lines:
-        blocks.append(Plot("ROC curve", ("1 − specificity", "sensitivity"), roc_lines, "constant"))
+        axes = ("1 − specificity", "sensitivity")
+        blocks.append(Plot("ROC curve", axes, roc_lines, diagonal="constant"))
     if calibration_lines:
         event = facts.comparison.get("event")
         x_title = f"predicted probability of {event}" if event else "predicted probability"
         axes = (x_title, "observed share")
-        blocks.append(Plot("Calibration", axes, calibration_lines, "ideal", has_marks=True))
+        blocks.append(
+            Plot("Calibration", axes, calibration_lines, diagonal="ideal", has_marks=True)
+        )
         sizes = str(min(bin_sizes))
         if max(bin_sizes) > min(bin_sizes):
             sizes += f" to {max(bin_sizes)}"
@@ -166,6 +172,7 @@ def _merge_small_bins(bins: Sequence[Mapping[str, float]]) -> list[dict[str, flo
     merged = []
     pending: list[Mapping[str, float]] = []
     for index, next_bin in enumerate(bins):
+        # Close a full bin only if the remaining records can fill another.
         if min(_records_in(pending), _records_in(bins[index:])) >= MIN_BIN_RECORDS:
             merged.append(_merge(pending))
             pending = []

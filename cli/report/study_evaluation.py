@@ -65,6 +65,7 @@ def _metrics_table(
 
 def _calibration(evaluation: StudyEvaluation) -> Block:
     """Compare predictions with outcomes, in the form that suits what the model predicts."""
+    # Each point is a bin: `predictions` is its size, `predicted` and `observed` are its means.
     points = evaluation.calibration
     if "log_loss" in evaluation.figures:  # probabilities
         x_title = "predicted probability"

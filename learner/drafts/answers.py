@@ -78,6 +78,8 @@ def _print_note(note: Message | str) -> None:
 
 @contextmanager
 def _escaped_output() -> Iterator[None]:
-    """Escape control characters in all that the block prints, because it may quote files."""
+    """Escape control characters in all that the block prints, because it may quote files.
+
+    What it prints to stdout goes to stderr too."""
     with redirect_stderr(escaping(sys.stderr)), redirect_stdout(sys.stderr):
         yield

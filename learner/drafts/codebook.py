@@ -1,7 +1,11 @@
 """Put what a codebook says into a drafted job: descriptions, units, and the labels of codes.
 
-A codebook comes from a file of SPSS, Stata or SAS, or from REDCap's data dictionary. Only a value
-that the job lists anyway gets a label, because that of a rare code or an id may name a person.
+A codebook comes from a file of SPSS, Stata or SAS, or from REDCap's data dictionary. It gives each
+*code* in the cells, such as 2, a *label*, such as "dead". The job gets labels only for the values
+that it lists anyway (`listed_values`), because the label of a rare code or an id may name a person.
+
+Values are compared as `folded` text, which ignores case and takes 1.0 for 1. Names are compared as
+`plain` text, which ignores case, punctuation and units. `predict` holds the outcomes' headings.
 """
 
 from __future__ import annotations
@@ -61,27 +65,28 @@ def event_values(
 ) -> list[str]:
     """Translate the `typed` values of --event into those that the cells have.
 
-    The owner may type a label where the cells have its code, or the reverse. If nothing is typed, a
-    label such as "dead" tells the event."""
+    The owner may type a label where the cells have its code, or the reverse. If nothing is typed,
+    the event is guessed from a label such as "dead"."""
     if len(predict) != 1 or predict[0] not in codebook:
         return list(typed)
     entry = codebook[predict[0]]
-    # Yes and no depend on the question, which may be "Is the patient alive?".
-    has_answers = any(yes_or_no(label) for label in entry.labels.values())
-    if not typed and entry.is_choice and not has_answers:
+    # Do not guess that "yes" is the event: the question may be "Is the patient alive?".
+    has_yes_no_labels = any(yes_or_no(label) for label in entry.labels.values())
+    if not typed and entry.is_choice and not has_yes_no_labels:
         code = _event_code(entry.labels)
         typed = [] if code is None else [code]
 
-    present = {folded(text) for text in table.columns[predict[0]].counts}
+    cell_values = {folded(text) for text in table.columns[predict[0]].counts}
+    # Code to label where the cells hold labels, and label to code where they hold codes.
     translations = {
-        folded(code): label for code, label in entry.labels.items() if folded(label) in present
+        folded(code): label for code, label in entry.labels.items() if folded(label) in cell_values
     }
     translations |= {
-        folded(label): code for code, label in entry.labels.items() if folded(code) in present
+        folded(label): code for code, label in entry.labels.items() if folded(code) in cell_values
     }
     values = []
     for value in typed:
-        if folded(value) in present:
+        if folded(value) in cell_values:
             values.append(value)
         else:
             values.append(translations.get(folded(value), value))
@@ -101,8 +106,8 @@ def event_setting(predicted: Sequence[Column]) -> str:
 
 def _event_code(labels: Mapping[str, str]) -> str | None:
     """Return the one of two codes whose label sounds like an event."""
-    place = meanings.which_is_event(list(labels.values()))
-    return None if place is None else list(labels)[place]
+    index = meanings.which_is_event(list(labels.values()))
+    return None if index is None else list(labels)[index]
 
 
 def with_descriptions(
@@ -128,16 +133,16 @@ def with_descriptions(
 
 def _labels_of_listed_values(column: Column, entry: Entry) -> dict[str, str]:
     """Return the labels of the job's values, without those that only repeat the value."""
-    known = {}
+    label_by_value = {}
     for code, label in entry.labels.items():
         key = folded(code, exact=column.exact)
         if column.kind != "yes/no":
-            known[key] = label
-        elif answer := yes_or_no(key):
-            known["yes" if answer > 0 else "no"] = label
+            label_by_value[key] = label
+        elif sign := yes_or_no(key):  # 1 for yes, -1 for no, otherwise None
+            label_by_value["yes" if sign > 0 else "no"] = label
     labels = {}
     for value in listed_values(column):
-        label = known.get(folded(value, exact=column.exact), value)
+        label = label_by_value.get(folded(value, exact=column.exact), value)
         if folded(label) != folded(value):
             labels[value] = label
     return labels
@@ -151,9 +156,9 @@ def listed_values(column: Column) -> Sequence[str]:
 def read_as_listed_value(text: str, column: Column) -> str:
     """Return the job's value that a cell means without any setting of its owner, or ''."""
     if column.kind == "yes/no":
-        answer = yes_or_no(text)
-        if not answer:
+        sign = yes_or_no(text)
+        if not sign:
             return ""
-        return "yes" if answer > 0 else "no"
+        return "yes" if sign > 0 else "no"
     values = {folded(value): value for value in listed_values(column)}
     return values.get(folded(text), "")

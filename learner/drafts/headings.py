@@ -69,7 +69,8 @@ def by_job_names(drafts: Sequence[Draft]) -> dict[str, Draft]:
     """Give each column its name in the job, and sort them by it.
 
     The name is the heading on one line. 'weight (kg)' becomes 'weight', unless that could mean
-    another column. Inputs with equal names are left out. Raises Unclear for such an outcome."""
+    another column. Inputs with equal names are left out. Raises Unclear if the outcome shares
+    its name with another column."""
     names = [one_line(drafted.heading) or "column" for drafted in drafts]
     name_counts = Counter(names)
     short_name_counts = Counter(UNIT.sub("", name) for name in names)
@@ -88,7 +89,8 @@ def by_job_names(drafts: Sequence[Draft]) -> dict[str, Draft]:
         else:
             proposed[name] = drafted
 
-    # Training finds a column by its name. If that would lead elsewhere, keep the whole heading.
+    # Training looks up each name with `matched`. If that would find another column or none, use
+    # the whole heading as the name.
     headings = matched(proposed, [drafted.heading for drafted in drafts])
     final = {}
     for name, drafted in proposed.items():

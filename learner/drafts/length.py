@@ -10,25 +10,30 @@ from learner.job.round_length import MOST_STEPS, USUAL_BATCH, round_length
 from learner.job.settings import Data, Training
 
 # One rule for all tables, found on real ones of 150 to 75,000 rows (docs/measurements.md).
-PASSES = 30
-# The rows that a site goes through in a round. More cost time, and hardly improve the model.
+PASSES = 30  # epochs
+# The most rows that a site goes through in a round. More cost time, and hardly improve the model.
 MAX_ROWS_PER_ROUND = MOST_STEPS * USUAL_BATCH
 
 
 def length_lines(rows: int, own_rows: int, owners: int, exchange: Exchange) -> str:
     """Write the lines of [training] that say how long the model is trained.
 
-    `rows` are those of all owners together. If that is 0 (unknown), the founder's `own_rows` stand
-    in, and the job has only lower bounds: the peers work out the rest when they meet."""
+    `rows` counts the rows of all data owners together, or is 0 if unknown. Then `own_rows`, the
+    size of the table at hand, is used in its place, and the job's steps and batch size are only
+    lower bounds: the peers compute the real ones when they meet.
+
+    `exchange` is how the owners exchange models. It sets the rounds and their minimum of steps."""
     owners = max(1, owners)
     training_rows = max(1, round((rows or own_rows) * (1 - Data().holdout)))
     training = Training(passes=PASSES, rounds=exchange.rounds, local_steps=exchange.local_steps)
+    # Only an exchange with one partner per round changes the default: to more, shorter rounds.
     has_short_rounds = exchange.rounds != Training().rounds
 
     affordable_passes = math.ceil(training.rounds * MAX_ROWS_PER_ROUND * owners / training_rows)
     is_long_table = affordable_passes < PASSES
     if is_long_table:
-        # Large batches are cheaper for each row. Rounded, they do not tell the number of rows.
+        # Large batches are cheaper for each row. Round the size down, because all members read
+        # the job, and could work out the number of rows from the exact size.
         batch_size = round_length(training, training_rows, owners).batch
         batch_size -= batch_size % USUAL_BATCH
         training = replace(training, passes=affordable_passes, batch_size=batch_size)

@@ -127,8 +127,9 @@ def compare(
 ) -> Report:
     """Report why a table does not fit the job's columns, or else what the model will see.
 
-    `is_strict` is that of `fit`. `other_losses`, such as the ends of long texts, join the
-    account."""
+    Without `is_strict`, findings that jobs of earlier releases tolerate are only notes (see `fit`).
+    `other_losses` counts data that were dropped elsewhere, such as the ends of long texts. They are
+    added to `report.account`, the tally of the data that the model will not see."""
     report = Report(_title(table, file_name))
     own_with_matching = own.for_table(table.columns)
     fitted = fit(table, columns, own_with_matching, is_strict=is_strict)

@@ -12,7 +12,8 @@ Rules for every computation:
 - equal records and totals give equal terms. After a crash, it runs again with the stored totals;
 - all sites yield the same lengths and end together. So only the job and the totals decide what
   comes next. A solver's last bits differ between machines: decide on those with `all_agree`;
-- every site sees every total. No two totals may differ by the terms of one site.
+- every site sees every total. No two totals may differ by the terms of one site, because
+  subtracting them would reveal those terms.
 """
 
 from __future__ import annotations

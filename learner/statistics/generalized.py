@@ -49,14 +49,14 @@ class Family:
 
 FAMILIES = {
     "logistic": Family(_logistic, special.logit),
-    "linear": Family(_linear, float),  # with the variance 1
+    "linear": Family(_linear, float),  # `float` is the identity link; the variance is 1
     "poisson": Family(_poisson, np.log),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Generalized:
-    """The `newton.Likelihood` of one site's design matrix x [rows, terms] and outcomes y [rows]."""
+    """The `newton.Likelihood` of one site's design matrix x [rows, k] and outcomes y [rows]."""
 
     family: Family
     x: Floats
@@ -99,8 +99,7 @@ class Generalized:
         )
 
     def scores(self, point: Floats) -> Floats:
-        """Compute each row's share of the gradient and of the intercept's step: [rows, terms +
-        1]."""
+        """Compute each row's share of the gradient and of the intercept's step: [rows, k + 1]."""
         derivatives = self.derivatives(point)
         _, residuals, _ = self.fit_at(point)
         intercept_column = np.zeros(len(self.y))

@@ -38,6 +38,7 @@ class Orders:
         if reason := self._authors.own_objection():
             raise NotAnAuthor(reason)
         last = self._newest_valid()
+        # Date the order after the last one, so that it counts even if this clock is behind.
         after = last.proof.at if last is not None else 0
         self._notices.post(ORDER, order, run=self._local.progress.run, after=after)
         self.obey()
@@ -52,6 +53,7 @@ class Orders:
         local = self._local
         newest = self._newest_valid()
         local.merges_for_all = self._newest_valid(MERGE) is not None
+        # Each holds the reason as text, or "" if there is no such order.
         before = local.paused_for_all, local.stopped_for_all
         local.paused_for_all = ""
         local.stopped_for_all = ""

@@ -1,11 +1,14 @@
 """Propose how an owner's table corresponds to a job: its names, values and units.
 
+A *name* is what the job calls a column, and a *heading* is what the owner's table calls it. A
+*namesake* is an owner's column whose heading matches a name. `own` is the owner's settings.
+
 Rules kept here:
-- nothing is converted on a proposal: the owner accepts it first;
-- what the owner has set is never proposed otherwise;
-- what follows from no equal name, label or unit is a guess, and is marked with its evidence;
+- a proposal changes no data until the owner accepts it;
+- a proposal never contradicts the owner's settings;
+- a match without an equal name, label or unit is a guess, and is marked with its evidence;
 - of two candidates that fit about equally, neither is proposed;
-- an outcome is never matched by its shares or numbers alone.
+- an outcome is never matched by the distribution of its values alone.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ def propose(
     """Propose what to add to the owner's settings, so that the table fits the job's `columns`."""
     stored_names = own.matching.get("names", {})
     own = own.for_table(table.columns)  # applies the stored matching if it is for this table
+    # False if `for_table` has dropped the stored matching.
     keeps_matching = stored_names.items() <= own.names.items()
     candidates = {
         heading: Candidate(heading, cells, codebook.get(heading, Entry()))
@@ -57,10 +61,12 @@ def propose(
 
     # Without a proposal, a column is found by the owner's setting, or else by its own name.
     headings = {name: own.names[name] for name in columns if name in own.names}
-    free = [heading for heading in candidates if heading not in headings.values()]
-    found_by_name = matched([name for name in columns if name not in headings], free)
+    unassigned = [heading for heading in candidates if heading not in headings.values()]
+    found_by_name = matched([name for name in columns if name not in headings], unassigned)
     headings |= found_by_name
 
+    # Look among the spare (unused) columns for those that are absent, or whose namesake means
+    # something else.
     needed = _needed_columns(columns, headings, own)
     taken = {*headings.values(), *_outcome_sources(columns)}
     spare = {
@@ -69,6 +75,7 @@ def propose(
     namesakes = {name: candidates[heading] for name, heading in found_by_name.items()}
     absent = {name: column for name, column in needed.items() if name not in headings}
     renamings = propose_renamings(needed, absent, namesakes, spare)
+    # A namesake becomes spare when another column is proposed in its place.
     released = {found_by_name[name] for name in renamings if name in namesakes}
     spare |= {
         heading: candidate for heading, candidate in candidates.items() if heading in released
@@ -124,8 +131,11 @@ def _match_column(
 ) -> Match:
     """Propose values or a factor for the owner's column, and collect guesses and doubts.
 
-    `has_namesake`: the table has a column with the job's name, which is read unless it is
-    renamed."""
+    `has_namesake`: the table has a column with the job's name. Training reads that column, unless
+    the owner accepts a `renaming` to another one.
+
+    The match `is_misread` if, without the proposal, training would read the wrong column, numbers
+    in the wrong unit, or one value as another. A guessed factor or value does not prove that."""
     guesses = []
     doubts = []
     is_misread = False
@@ -135,7 +145,7 @@ def _match_column(
     elif has_namesake and is_described_otherwise(column, candidate):
         doubts.append(_description_doubt(name, column, candidate))
 
-    values: dict[str, str] = {}
+    values: dict[str, str] = {}  # the job's value -> the owner's word for it
     factor = None
     if name not in own.values and name not in own.factors:
         values, guess = propose_values(column, candidate)
@@ -146,7 +156,8 @@ def _match_column(
             doubts.append(unit_doubt(name, column, candidate))
         changes_numbers = factor not in (None, 1)
         swaps_values = any(
-            read_as_listed_value(word, column) not in ("", value) for value, word in values.items()
+            read_as_listed_value(own_word, column) not in ("", job_value)
+            for job_value, own_word in values.items()
         )
         if (changes_numbers or swaps_values) and not guess and renaming is None:
             is_misread = True

@@ -2,6 +2,10 @@
 
 The views become `file` and `draft` in the result of steps.status; `match_view` makes its `match`.
 They quote cells, so they are for the owner alone.
+
+`own` is the owner's settings for reading the data (`OwnTable`). A *matching* is the part of them
+that translates a table into the job's terms: column names, values, and factors between units.
+`merged` extracts that part from each of its arguments; for each column, the last argument wins.
 """
 
 from __future__ import annotations
@@ -57,22 +61,24 @@ def show_data(question: ShowData) -> Shown:
 
 
 def _show_table(question: ShowData, path: str, job: Job | None) -> Shown:
-    earlier = OwnTable(**question.own)
-    table = opened(path, earlier, preparation=job.data.preparation if job else NEWEST)
+    """Describe a table. If the job names columns, also propose a matching and show its fit."""
+    previous_own = OwnTable(**question.own)
+    table = opened(path, previous_own, preparation=job.data.preparation if job else NEWEST)
     columns = read(job.data.columns) if job else {}
-    given = question.own | _settings_still_valid(earlier, table, columns)
-    own = OwnTable(**given)
+    valid_settings = question.own | _settings_still_valid(previous_own, table, columns)
+    own = OwnTable(**valid_settings)
     file = _table_view(table)
 
     if job is None:
         headings = {one_line(heading): heading for heading in table.named_columns()}
         file["doubts"] = _doubt_views(table, headings, columns, own)
-        return Shown(file, None, given, matching=merged(given))
+        return Shown(file, None, valid_settings, matching=merged(valid_settings))
     if not columns:  # a job for a table of plain numbers
         match = check_view(question.source, job, own, f"{len(table):,} rows can be used.")
-        return Shown(file, match, given, matching=merged(given))
+        return Shown(file, match, valid_settings, matching=merged(valid_settings))
 
     proposal = propose(table, columns, own, table.codebook)
+    # The owner's settings override the proposal.
     corrections = {"names": own.names, "values": own.values, "factors": own.factors}
     matching: View = merged(matching_of(proposal), corrections)
     own = replace(own, **matching)
@@ -83,7 +89,7 @@ def _show_table(question: ShowData, path: str, job: Job | None) -> Shown:
         if column["name"] in columns
     }
     file["doubts"] = _doubt_views(table, headings, columns, own)
-    return Shown(file, match, given, matching)
+    return Shown(file, match, valid_settings, matching)
 
 
 def _folder_view(path: Path) -> View:
@@ -119,7 +125,9 @@ def _table_view(table: Table) -> View:
 def _doubt_views(
     table: Table, headings: Mapping[str, str], columns: Mapping[str, Column], own: OwnTable
 ) -> list[View]:
-    """Return the questions about some columns. `headings` has them by their names in the job."""
+    """Return the questions about doubtful cells.
+
+    `headings` maps the job's name of each column to check to its heading in the table."""
     cells = as_meant(table.columns, own)
     views = []
     for name, heading in headings.items():
@@ -139,6 +147,7 @@ def _settings_still_valid(own: OwnTable, table: Table, columns: Mapping[str, Col
     def applies(name: str) -> bool:
         if name in own.names:
             return own.names[name] in table.columns
+        # These two keys name no column, so they stay valid for any file.
         is_general = name in (ALL_COLUMNS, brightness.CONFIRMED)
         return is_general or bool(matched([name], table.columns))
 

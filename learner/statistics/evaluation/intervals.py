@@ -55,8 +55,10 @@ class Cohort:
 
     records: int
     groups: int
-    class_sizes: tuple[int, ...]  # in groups. For a time to an event: only those with the event
-    min_groups: int  # behind a published figure: the highest limit of any owner
+    # The number of groups in each class. A time to an event has one entry, the groups with the
+    # event. Other tasks without classes have none.
+    class_sizes: tuple[int, ...]
+    min_groups: int  # needed to publish a figure: the strictest owner's minimum
     failed_models: tuple[str, ...]  # they have no usable outputs at some site
     loss_bounds: Bounds
 
@@ -83,7 +85,8 @@ def estimate_figures(
 ) -> Computation[dict[Key, Figure]]:
     """Compute the figures of all defined ratios, and the joint model's differences from the rest.
 
-    The ratios of the joint model must come first."""
+    `answers` holds the models' predictions for this site's records, and the targets. The joint
+    model must come first in `ratios`, because the later models are subtracted from it."""
     sums = yield from totals_of_floats(*(ratio.sums() for ratio in ratios.values()))
     estimates = _estimates(ratios, dict(zip(ratios, sums, strict=True)), answers, cohort)
     all_powers = yield from total_of_floats(
@@ -96,12 +99,15 @@ def estimate_figures(
         figure = _with_interval(key, estimate.value, _moments(powers, scale, cohort.groups), cohort)
 
         # An unbounded metric such as the loss is driven by the mistakes. With hardly any of them,
-        # its interval would not hold.
+        # its interval would not hold. For a difference, `accuracy` is a difference too, so
+        # `mistakes` is no real count, and the interval is almost always kept.
         accuracy = estimates.get(key._replace(metric="accuracy"))
         error_rate = 1.0 if accuracy is None else 1 - accuracy.value
         labels_per_record = answers.y[0].numel()
         mistakes = error_rate * cohort.records * labels_per_record
-        if mistakes < LEAST_MISTAKES - 0.5 and bounds_of(key.metric) != SHARE:
+        has_few_mistakes = mistakes < LEAST_MISTAKES - 0.5  # 0.5 allows for rounding errors
+        is_proportion = bounds_of(key.metric) == SHARE
+        if has_few_mistakes and not is_proportion:
             figure = Figure(figure.value)
         figures[key] = figure
     return figures
@@ -181,25 +187,29 @@ def _with_interval(key: Key, value: float, moments: Moments, cohort: Cohort) -> 
     if is_constant_model and metric != "accuracy" and moments.error < 1e-12:
         return Figure(shown, shown, shown)  # exact, such as an AUROC of 0.5
 
-    is_binary = len(cohort.class_sizes) in (1, 2)
-    rarest_class = min(cohort.class_sizes) if is_binary else cohort.groups
-    has_rare_class = rarest_class < LEAST_OF_CLASS and metric != "accuracy"
+    is_binary = len(cohort.class_sizes) in (1, 2)  # a time to an event, or two classes
+    rarest_class_size = min(cohort.class_sizes) if is_binary else cohort.groups
+    has_rare_class = rarest_class_size < LEAST_OF_CLASS and metric != "accuracy"
     if cohort.groups < LEAST_GROUPS or has_rare_class or math.isnan(moments.fourth):
         return Figure(shown)
 
     # A metric that treats the classes apart is only as certain as its rarest class.
-    groups = cohort.groups if metric in MEANS_OVER_ALL else rarest_class
-    records = cohort.records_in(groups)
+    effective_groups = cohort.groups if metric in MEANS_OVER_ALL else rarest_class_size
+    effective_records = cohort.records_in(effective_groups)
     if metric in ("sensitivity", "specificity"):
-        records = cohort.records
+        effective_records = cohort.records
     bounds = cohort.loss_bounds if metric == "loss" else (bounds_of(metric) or ANY)
     low, high = interval(
-        value, moments, ANY if key.is_difference else bounds, groups=groups, records=records
+        value,
+        moments,
+        ANY if key.is_difference else bounds,
+        groups=effective_groups,
+        records=effective_records,
     )
     if key.is_difference and bounds == SHARE:
         if moments.error < 1e-9:  # the two models agree on all records: the "rule of three"
-            low = value - 3 / groups
-            high = value + 3 / groups
+            low = value - 3 / effective_groups
+            high = value + 3 / effective_groups
         low = max(-1.0, low)
         high = min(1.0, high)
     return Figure(shown, rounded(low, DIGITS), rounded(high, DIGITS))
