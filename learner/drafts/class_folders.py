@@ -25,12 +25,18 @@ from learner.data.disk.picture_groups import telling
 MANY_FOLDERS = 5
 FEW_PICTURES = 10  # for a class; a guess
 MIN_SHARE_OF_FULL_NAMES = 0.9
-DATE = r"\d{4}[-_.]\d\d?[-_.]\d\d?|\d\d?[-_.]\d\d?[-_.]\d{4}|(19|20)\d\d[01]\d[0-3]\d"
+DATE = (
+    r"\d{4}[-_.]\d\d?[-_.]\d\d?|\d\d?[-_.]\d\d?[-_.]\d{4}"  # 1950-04-12, 12.4.1950
+    r"|(19|20)\d\d[01]\d[0-3]\d|[0-3]\d[0-3]\d(19|20)\d\d"  # 19500412, 12041950
+)
+GAP = r"[-_. ,]+"
 WORD = r"[^\W\d_]{2,}"
 NAMES_A_PATIENT = re.compile(
     r"[^\W\d]\^[^\W\d]"  # DICOM's Doe^Jane
     r"|^(patient|pat|subject|subj|sub|participant|mrn)[-_. ]?\d"  # sub-01
-    rf"|{WORD}[_ ,]+({DATE})|({DATE})[_ ,]+{WORD}",  # Doe_19500412
+    rf"|{WORD}({GAP}([^\W\d_]{GAP})*)?({DATE})"  # Doe_19500412, Doe-J-12041950
+    rf"|(^|{GAP})({DATE}){GAP}{WORD}"  # 19500412_Doe, but not ImageNet's n02102040-springer
+    rf"|{WORD}{GAP}{WORD}{GAP}\d{{6}}|^\d{{6,}}{GAP}{WORD}{GAP}{WORD}",  # Doe_Jane_4711081
     re.IGNORECASE,
 )
 # 4711081, P017 or Case 7. Classes have such names too: ImageNet's n01440764, or the stage pT1.
