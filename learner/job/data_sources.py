@@ -18,7 +18,19 @@ TABLES = {
     *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
 }
 PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}
-BESIDE_PARTS = ("readme", "thumbs.db", "desktop.ini")  # beginnings of names, in lower case
+# Endings of files that may lie beside Parquet parts: notes, and what gossipd or the system writes.
+BESIDE_PARTS = (
+    "readme",
+    ".md",
+    ".txt",
+    ".log",
+    ".py",
+    ".toml",
+    ".html",
+    ".safetensors",
+    "thumbs.db",
+    "desktop.ini",
+)
 # What a job that downloads MNIST is called in `learner.allow`; no code reference looks like this.
 DOWNLOAD = "mnist-download"
 
@@ -52,7 +64,7 @@ def parquet_parts(folder: Path) -> list[Path]:
                 continue
             if name.lower().endswith((".parquet", ".parq", ".pq")):
                 parts.append(Path(parent, name))
-            elif not name.lower().startswith(BESIDE_PARTS):
+            elif not name.lower().endswith(BESIDE_PARTS):
                 return []
     return sorted(parts)
 

@@ -45,7 +45,12 @@ def read(folder: Path) -> Contents:
             raise Unclear(refusal)
     paths = parquet_parts(folder)
     if not paths:
-        raise Unclear(Message("is a folder, and not one of Parquet files alone", "name the table"))
+        raise Unclear(
+            Message(
+                "is a folder, and not one of Parquet files alone",
+                "name the table, or move the other files out",
+            )
+        )
     tables, nested = _read_parts(folder, paths)
     try:
         # One part may have integers or no values where another has floats.
@@ -58,8 +63,24 @@ def read(folder: Path) -> Contents:
             whole = whole.append_column(name, cells.take(part_of_row))
     fields = [(column.name, column.type) for column in whole.schema]
     contents = parquet.of_table(whole, [*fields, *nested.items()])
-    contents.notes.insert(0, f"read from {counted(len(paths), 'Parquet file')}")
+    contents.notes[:0] = _notes(folder, paths, tables)
     return contents
+
+
+def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
+    """Say which files were joined, and warn of a part that is there twice."""
+    entries = sorted({path.relative_to(folder).parts[0] for path in paths})
+    notes = [f"one table from {counted(len(paths), 'Parquet file')}: {named(entries, 3)}"]
+    # pandas adds its files to those of an earlier call, so each partition gets an equal neighbour.
+    for place in range(1, len(paths)):
+        is_beside = paths[place].parent == paths[place - 1].parent
+        if is_beside and len(tables[place]) and tables[place].equals(tables[place - 1]):
+            notes.append(
+                f"{paths[place].relative_to(folder)} has the same rows as the file beside it, and"
+                " both count; if the table was written twice, write it into an empty folder"
+            )
+            break
+    return notes
 
 
 def _read_parts(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:

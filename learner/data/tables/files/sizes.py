@@ -77,7 +77,7 @@ def check_parquet(facts: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole
         )
     unpacked = sum(abs(group.total_byte_size) for group in groups)
     if excess := beyond_expansion(unpacked, size_bytes):
-        raise Unclear(Message(f"{excess}", "write it without compression"))
+        raise Unclear(Message(excess, "write it without compression"))
     check_cells(cells if is_whole else min(cells, width * part_rows(max(1, len(kinds)))))
 
 
@@ -90,4 +90,4 @@ def _fixed_bytes(kind: Any) -> int:
 def check_unpacked(unpacked_bytes: int, size_bytes: int) -> None:
     """Raises Unclear."""
     if excess := beyond_expansion(unpacked_bytes, size_bytes):
-        raise Unclear(Message(f"{excess}", UNPACK))
+        raise Unclear(Message(excess, UNPACK))

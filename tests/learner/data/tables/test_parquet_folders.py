@@ -43,12 +43,12 @@ def test_partitions_become_columns(tmp_path):
 def test_parts_of_spark_are_one_table(tmp_path):
     write(tmp_path / "part-00000.snappy.parquet", dose=[1, 2], note=[None, None], tags=[[1], [2]])
     write(tmp_path / "part-00001.snappy.parquet", note=["late"], dose=[2.5], tags=[[3]])
-    for name in ("_SUCCESS", ".part-00000.snappy.parquet.crc", "README.txt"):
+    for name in ("_SUCCESS", ".part-00000.snappy.parquet.crc", "README.txt", "job.toml"):
         (tmp_path / name).touch()
     table = read(str(tmp_path), in_parts=True)
     assert table.columns["dose"].numbers.tolist() == [1, 2, 2.5]
     assert list(table.columns["note"]) == ["", "", "late"]
-    assert table.notes[0] == "read from 2 Parquet files"
+    assert table.notes[0].startswith("one table from 2 Parquet files: part-00000")
     assert "tags" in table.notes[1]
 
 
@@ -66,6 +66,13 @@ def test_a_folder_that_is_not_one_table_is_refused(tmp_path, name, columns, reas
     write(tmp_path / name, **columns)
     with pytest.raises(Unclear, match=reason):
         read(str(tmp_path))
+
+
+def test_a_table_that_was_written_twice_is_noted(tmp_path):
+    table = pyarrow.table({"age": [61, 61], "ward": ["a", "b"]})
+    for is_twice in (False, True):
+        parquet.write_to_dataset(table, tmp_path, partition_cols=["ward"])
+        assert ("written twice" in read(str(tmp_path)).notes[-1]) == is_twice
 
 
 def test_a_damaged_part_is_named(tmp_path):
