@@ -13,6 +13,7 @@ from cli.peer.data import add_notation, next_start, own_table
 from cli.results.prediction_text import SHOWN, answers, remarks
 from gossipd.client import REFUSED, USAGE, ControlError, Target
 from gossipd.inputs.preparation import WHOLE
+from gossipd.messages import Message
 
 if TYPE_CHECKING:
     from cli.results.model_code import Network
@@ -164,7 +165,7 @@ def _base_folder(arguments: Arguments) -> str:
         )
         return str(search.folder("--base FOLDER"))
     except (BaseError, OSError) as error:
-        raise ControlError(REFUSED, str(error)) from None
+        raise ControlError(REFUSED, Message.of(error)) from None
 
 
 def _answers(

@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from gossipd.quantities import counted
 
 LIMIT = "to limit all jobs together, write epsilon under [privacy] in {file}, and restart gossipd"
 
 
-def of_new_run(job: LocalJob) -> str:
-    """What the owner must know before the current run spends its ε, or ''. Reads the store."""
+def of_new_run(job: LocalJob) -> Message:
+    """Say what the owner must know before the current run spends its ε. Reads the store."""
     posted, limit = job.posted, job.config.privacy.epsilon
     if posted is None or not posted.job.privacy.active:
-        return ""
+        return NO_MESSAGE
     count = len({one.run for one in job.local.store.private_steps()} - {posted.run})
-    clauses = []
-    if count:
-        clauses.append(
-            f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
-            " records; gossipctl privacy shows the total"
-        )
+    own_limit = ""
     if limit:
-        clauses.append(
-            f"your limit for all jobs is ε = {limit:g}: beyond it, this site takes no steps"
-        )
-    return "; ".join(clauses)
+        own_limit = f"your limit for all jobs is ε = {limit:g}: beyond it, this site takes no steps"
+    if not count:
+        return Message(own_limit)
+    return Message(
+        f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
+        " records",
+        Remedy("gossipctl privacy shows the total", page=f"{ASK_OPERATOR} for the total"),
+        own_limit,
+    )
 
 
 def unlimited(job: LocalJob) -> Message | None:

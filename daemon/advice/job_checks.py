@@ -74,7 +74,9 @@ def in_job(finding: Finding, job: LocalJob) -> Finding:
         replace(remedy, terminal=remedy.terminal.replace("gossipctl ", program))
         for remedy in message.remedies
     ]
-    return replace(finding, message=Message(message.text, *remedies, page=message.page))
+    return replace(
+        finding, message=Message(message.text, *remedies, page=message.page, field=message.field)
+    )
 
 
 def training(job: LocalJob) -> Finding:

@@ -56,6 +56,7 @@ def finished(job: LocalJob) -> Headline:
 
 def _of_model(progress: Progress) -> Headline:
     has_best = progress.results.best is not None and not progress.results.not_chosen
+    # As one text, so that the figures of now and of before stand in the same sentence.
     if flaw := progress.health.shortfall or Message(str(progress.health.worse)):
         message = as_sentences(flaw.prefixed("Training is finished, but "))
         if progress.health.worse and has_best:

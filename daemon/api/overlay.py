@@ -245,7 +245,11 @@ async def _join_at_any(node: Node, addresses: tuple[str, ...]) -> dict[str, Any]
 def _check_not_revoked(node: Node) -> None:
     if node.is_revoked(node.overlay.my_id):
         raise _not_joined(
-            "this peer was revoked: ask the founder for a new ticket, then: gossipctl join TICKET",
+            Message(
+                "this peer was revoked: ask the founder for a new ticket, then: gossipctl join"
+                " TICKET",
+                page="this site was excluded: ask the founder for a new invitation",
+            ),
             why="revoked",
         )
 

@@ -15,6 +15,7 @@ from gossipd.bases.libraries import lacking
 from gossipd.bases.pin import Base, BaseError
 from gossipd.bases.storage import BASES, NotFound, find
 from gossipd.client import data_dir_of
+from gossipd.messages import ASK_OPERATOR, Message
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +56,11 @@ class Search:
         try:
             return find(self.base, self.places, self.download, say=_tell)
         except NotFound as error:
-            raise NotFound(f"{error}, beside the model's file, or name it with {how}") from None
+            message = Message(
+                f"{error}, beside the model's file, or name it with {how}",
+                page=f"the pretrained model {self.base.name} is missing: {ASK_OPERATOR} to get it",
+            )
+            raise NotFound(message) from None
 
 
 def _tell(text: str) -> None:

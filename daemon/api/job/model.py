@@ -32,7 +32,7 @@ from daemon.node import Node
 from daemon.results.contributions import record_for_export
 from daemon.results.stored_runs import StoredRuns
 from daemon.unused_bases import remove_unused_bases
-from gossipd.messages import Message
+from gossipd.messages import Message, Remedy
 from learner.metadata.checkpoint_facts import RECORDS
 from learner.metadata.model_figures import BEST, LAST, about_export
 from learner.protocol.messages import (
@@ -46,10 +46,6 @@ from overlay.identity.ids import short
 
 LEARNER_START_S = 20.0  # less than a client waits for an answer
 WITHOUT_LEARNER = ("stopped", "failed", "off")
-NO_MODEL = (
-    "this site has no model of the current run {run}. Name one of its runs ({others}): gossipctl"
-    " model export FILE RUN"
-)
 NEXT_ROUND_S = 60.0  # of this peer, for a picture of the loss around its way
 
 
@@ -125,7 +121,12 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> dict[str, Any]:
     if job.local.contribution.tally is None and job.local.progress.state in WITHOUT_LEARNER:
         others = [one.run for one in await StoredRuns(job).all() if one.newest is not None]
         if others:
-            raise RpcError(Code.NOT_TRAINING, NO_MODEL.format(run=run, others=", ".join(others)))
+            remedy = Remedy(
+                f"Name one of its runs ({', '.join(others)}): gossipctl model export FILE RUN",
+                page="Wait until it has trained",
+            )
+            message = Message(f"this site has no model of the current run {run}.", remedy)
+            raise RpcError(Code.NOT_TRAINING, message)
     with _learner_errors(), _file_errors():
         written = await (await _run(job)).export_model(target)
     return {"path": written.path, "size_bytes": written.size_bytes}

@@ -98,7 +98,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         "code": await _code(job, posted.job, board.approved_job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
-        "budget": of_new_run(job),
+        "budget": str(of_new_run(job)),
         "totals": revealed(posted.job),
         "job": as_table(posted.job),
     }
@@ -187,8 +187,10 @@ async def approve(
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
     await job.spreader.approve(posted, later=later, members=named)
-    warning = str(unlimited(job) or "")
-    return {"run": run, "approved": True} | ({"warning": warning} if warning else {})
+    answer = {"run": run, "approved": True}
+    if warning := unlimited(job):
+        answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
+    return answer
 
 
 def _named(job: LocalJob, members: list[str] | None) -> frozenset[str]:
@@ -243,7 +245,7 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
     if sums := secure_sums.described(job):
         answer["secure_aggregation"] = " ".join([*sums["sentences"], sums["whom"]]).strip()
     if budget := of_new_run(job):
-        answer["budget"] = budget
+        answer["budget"] = str(budget)
     return answer | ({"warning": warning} if (warning := weakness(posted.job)) else {})
 
 

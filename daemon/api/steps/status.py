@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from daemon.advice import consent, roster, secure_sums
+from daemon.advice.budgets import of_new_run
 from daemon.advice.finding import Headline
 from daemon.advice.headline import headline
 from daemon.api.job.posting import show
@@ -292,6 +293,7 @@ async def approval(node: Node, job: LocalJob, /, again: bool = False) -> dict[st
         answer["unmeasured"] = sorted({*answer["unmeasured"], *node.steps.state.empty})
     if not answer["unapproved"]:
         answer["changes"] = None
+    answer["budget"] = page_text(of_new_run(job))
     return view_of(answer, len(node.overlay.links), is_whole=is_whole) | {
         "later": f"Also approve {consent.LATER_VERSIONS}" if is_whole else "",
         "params": {"run": answer["run"], **consent.what_was_read(answer)},

@@ -29,7 +29,7 @@ export function approvalForm(approval) {
   const later = h("input", { id: "later", type: "checkbox" });
   const act = async () => {
     if ((await daemon.call("job.show")).run !== approval.params.run) throw new Error("The study has changed meanwhile, so nothing was approved. Read the new version first.");
-    const { warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
+    const { page_warning: warning } = await daemon.call("job.approve", { ...approval.params, later: later.checked });
     if (warning) ask({ title: "You have approved", content: notes([warning], "attention") });
   };
   return { content: [terms(approval), h("p", TO_DECLINE), approval.later && field(approval.later, later)], act };
