@@ -339,8 +339,11 @@ def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:
 
 def _cell_text(cell: Any, column: Mapping[str, Any]) -> str:
     """Return a program's value as a table has it. As a number, a duration counts days."""
-    if isinstance(cell, datetime.timedelta) and column.get("kind", "number") == "number":
-        return str(cell / datetime.timedelta(days=1))
+    if column.get("kind", "number") == "number":
+        if type(cell).__name__ == "timedelta64":  # of numpy, which this module does not import
+            cell = cell.astype("timedelta64[us]").item()
+        if isinstance(cell, datetime.timedelta):
+            return str(cell / datetime.timedelta(days=1))
     return "" if cell is None else str(cell).strip()
 
 

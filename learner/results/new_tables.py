@@ -244,13 +244,16 @@ def _sorted_out(found: Fit, count: int) -> tuple[list[Problem], list[Note]]:
     """The problems for which no record can be answered, and what to say of the others."""
     fatal = []
     odd = []
-    are_cells = (reasons.EMPTY, reasons.KIND, reasons.VALUES)
+    are_cells = (reasons.EMPTY, reasons.VALUES)
     for problem in found.problems:
         if found.columns[problem.column].predict:
             found.values.pop(problem.column, None)
             if problem.code not in (reasons.NO_COLUMN, reasons.EMPTY):
                 message = problem.with_column().prefixed("the right answers are not compared: ")
                 odd.append(Note("", message, names_lines=problem.names_lines))
+        elif problem.code == reasons.KIND:
+            message = problem.message.with_remedies("until then, the answers may be wrong")
+            odd.append(replace(problem, message=message))
         elif problem.code in are_cells or (problem.is_guess and count < FEWEST):
             odd.append(problem)
         else:

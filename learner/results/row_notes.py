@@ -75,7 +75,9 @@ class RowNotes:
         for name, lines in self.far.items():
             if lines.count:
                 is_far = f"{name} is far from {usual(as_rule(columns[name]))} ({lines})"
-                notes.append(Message(is_far, "these answers may be wrong"))
+                notes.append(
+                    Message(is_far, "these answers may be wrong", page=f"the column {is_far}")
+                )
         notes += map(Message, self._on_empty_cells())
         notes += _merged(
             [(where, [Note("", note) for note in of_base]) for where, _, of_base in self._parts]

@@ -47,7 +47,7 @@ def test_a_joining_owner_allows_what_the_job_names(job):
     from daemon.job.posting.board import JobBoard
 
     config = load_config(EXAMPLE / "gossipd.toml", flags={}, environ={})
-    assert JobBoard(config.learner.allow, source=config.data.source).refusal(job) == ""
+    assert not JobBoard(config.learner.allow, source=config.data.source).refusal(job)
     assert JobBoard((), source=config.data.source).refusal(job) != ""
 
 

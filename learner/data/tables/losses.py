@@ -62,6 +62,8 @@ def count_reading(account: Account, table: Table) -> None:
     for note in table.notes:
         if isinstance(note, LossNote):
             account.add(Lost.ROWS, note)
+    for name in sorted(table.durations):
+        account.add(Lost.RETYPED, "durations are read as days", name=name)
     for name, question in table.unclear.items():
         if question == NO_NAME:
             account.add(Lost.COLUMNS, "no name in the file", name=name)

@@ -8,6 +8,7 @@ from PIL import Image
 from pyarrow import parquet
 
 import gossipd
+from benchmarks.tables.variants import workbook
 from cli.results.answer_file import unnamed_file, write_csv
 from cli.results.prediction_text import answers as shown_answers
 from learner.data.tables.files import reading, sizes, text_form
@@ -541,3 +542,16 @@ def test_the_page_gets_only_remedies_that_its_form_for_predictions_has(ward, tmp
         "write this column as in the file that you chose for the study; what was not measured may"
         " be an empty column"
     )
+
+
+@pytest.mark.long
+def test_a_mistyped_sheet_is_named_with_its_input(ward, tmp_path):
+    (tmp_path / "new.xlsx").write_bytes(workbook([["age", "smoker"], [33, "yes"]]))
+    with pytest.raises(LearnerError, match="has no sheet 'Mar'; name one of: ") as refused:
+        ask(ward, tmp_path / "new.xlsx#Mar")
+    assert refused.value.message.field == "sheet"
+
+
+def test_a_column_that_cannot_be_read_puts_the_answers_in_doubt(ward, tmp_path):
+    notes = ask(ward, tmp_path / "new.csv", "age,smoker\n3 y 2 m,yes\n7 y 1 m,no\n")["notes"]
+    assert notes[0].endswith("the answers may be wrong")

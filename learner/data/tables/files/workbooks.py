@@ -62,6 +62,9 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
             open_zip(file, allowed_bytes).close()
         file.seek(0)
         book = CalamineWorkbook.from_filelike(file)
+        if wanted and wanted not in book.sheet_names:
+            choose = f"name one of: {limited.in_one_line(', '.join(book.sheet_names))}"
+            raise Refused(Message(f"has no sheet {wanted!r:.80}", choose, field="sheet"))
         for sheet_name in [wanted] if wanted else book.sheet_names:
             sheet = book.get_sheet_by_name(sheet_name)
             if sheet.end is not None and sheet.end[0] > 0:

@@ -102,7 +102,8 @@ def test_a_duration_is_days_in_files_and_in_programs(tmp_path, unit):
         "ill": {"kind": "yes/no", "predict": True},
     }
     trained_on = by_columns(file, columns, OwnTable()).x
-    assert trained_on[0].tolist() == pytest.approx(row_inputs(columns, {"stay": stays[0]}))
+    for stay in (stays[0], numpy.timedelta64(stays[0], unit)):
+        assert trained_on[0].tolist() == pytest.approx(row_inputs(columns, {"stay": stay}))
 
 
 def test_a_job_without_columns_keeps_its_inputs(tmp_path):
