@@ -16,8 +16,9 @@ from learner.job.columns import Column
 
 
 def with_amounts(drafts: Mapping[str, Draft], values: Mapping[str, Numbers]) -> dict[str, Draft]:
-    """Mark the predicted columns if all of them are amounts. `values` has their numbers, by
-    name."""
+    """Mark the predicted columns if all of them are amounts. `values` has their numbers, by name.
+
+    A job has one task for all its outcomes, so either all are marked or none."""
     marked = dict(drafts)
     outcomes = [name for name, drafted in drafts.items() if drafted.column.predict]
     if all(_is_amount(drafts[name].column, values[name]) for name in outcomes):
@@ -31,5 +32,7 @@ def _is_amount(column: Column, values: Numbers) -> bool:
     """Return whether a column has numbers that come near to zero, but never below it."""
     if column.kind != "number":
         return False
+    # `typical` and `spread` are the rounded mean and standard deviation. UNUSUAL is 5, so a stay of
+    # 6 ± 4 days is near zero, and a temperature of 37 ± 0.5 is not.
     is_near_zero = column.typical <= UNUSUAL * column.spread
     return is_near_zero and not (values < 0).any()

@@ -5,6 +5,10 @@ Rules kept here:
 - a default base that is not available is no error: the owner reads why, and the job is drafted
   without it;
 - the hub is not asked if the base could not run here.
+
+To *pin* a base is to record the sizes and hashes of its files in the job, so that all owners run
+the same weights. The *hub* is Hugging Face's. A *gated* base has terms that each owner must accept.
+`notify` shows a message to the owner who drafts the job.
 """
 
 from __future__ import annotations
@@ -54,15 +58,16 @@ INSTEAD_OF_BASE = {
 
 def default_for_texts(columns: Mapping[str, Cells]) -> DefaultBase | None:
     """Choose a base by the language of these columns. Returns None if they have only codes."""
-    prose = []
+    prose_samples = []
     for cells in columns.values():
+        # The keys of `counts` are the column's different texts.
         step = len(cells.counts) // SAMPLED_TEXTS + 1
         texts = list(cells.counts)[::step]
         if is_prose(texts):
-            prose.append(texts)
-    if not prose:
+            prose_samples.append(texts)
+    if not prose_samples:
         return None
-    return FOR_ENGLISH if all(map(is_english, prose)) else FOR_LANGUAGES
+    return FOR_ENGLISH if all(map(is_english, prose_samples)) else FOR_LANGUAGES
 
 
 def choose_base(
@@ -119,8 +124,9 @@ def _pin(name: str, notify: Notify) -> Base:
 
 
 def _not_available(error: Exception) -> Message:
-    """Word the failure to get a base. The error's own text names commands, so the page has
-    another."""
+    """Explain the failure to get a base.
+
+    The error's own text names shell commands, so the web page gets another wording (`page`)."""
     if libraries.is_installed(LIBRARY):
         advice = (
             "ask your IT department whether this machine reaches huggingface.co, and has disk space"
@@ -135,7 +141,7 @@ def _not_available(error: Exception) -> Message:
 
 
 def base_lines(base: Base, requested: str) -> str:
-    """Write the lines of [model] that name a base."""
+    """Write the lines of [model] that name a base. `requested` is --base; '' for the default."""
     lines = (
         f"base = {toml_value(requested or base.name)}  # pretrained; pinned at the end of this"
         " file\n"

@@ -1,4 +1,10 @@
-"""`gossipd data check`: what a model will see of data, and whether they fit a job."""
+"""`gossipd data check`: what a model will see of data, and whether they fit a job.
+
+A `source` is KIND:PATH, such as csv:visits.csv. `own` is the owner's settings for reading the data.
+A job's *base* is the pretrained model that turns pictures or texts into features, and its
+*preparation* is the version of the rules by which files become inputs. An `Account` is the tally of
+the data that the model will not see.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +44,7 @@ def report_on(source: str, job: Job | None, own: OwnTable) -> Report:
     if job is not None and job.base is not None and not job.trains_script:
         from learner.data.features.bases import check_kind
 
+        # Raises if the base reads another kind of data.
         check_kind(job.base, job, source)
     if kind == "csv":
         if job is None:
@@ -56,8 +63,8 @@ def report_on(source: str, job: Job | None, own: OwnTable) -> Report:
 def refuses_biased_tables(job: Job) -> bool:
     """Return whether a peer of this job refuses a table that loses a class or its censored rows.
 
-    Jobs with an earlier version of the preparation train on it, with a note. A job that names no
-    version may get the newest."""
+    Peers do so from the preparation version WHOLE on. Earlier jobs train on such a table, with a
+    note. A job that names no version may get the newest."""
     return not job.data.preparation or job.data.preparation >= WHOLE
 
 
@@ -86,6 +93,7 @@ def _describe_samples(
         names = dataset.class_names or [str(label) for label in range(dataset.classes)]
         shown = [f"{name} ({counts[label]})" for label, name in enumerate(names[:SHOWN_CLASSES])]
         report.add_fact(f"classes: {', '.join(shown)}")
+    # A group, such as one patient's records, is held out as a whole.
     if dataset.grouped_by and dataset.train_groups is not None:
         count = len(numpy.unique(dataset.train_groups.numpy()))
         report.add_findings(
@@ -103,13 +111,13 @@ def _features_text(base: Base) -> str:
 def _compare_folder(source: str, job: Job, own: OwnTable) -> Report:
     """Check that the classes of a folder are the job's, and that all its pictures can be read."""
     path = Path(source.partition(":")[2]).expanduser()
-    look = folders.Look.of(job.data)
-    contents = folders.contents(path, look.preparation, look.white)
+    picture_options = folders.Look.of(job.data)
+    contents = folders.contents(path, picture_options.preparation, picture_options.white)
     account = Account()
     pictures_report.add_skipped(account, contents, path)
     fits, findings = _check_pictures(job, contents.paths, path, own, account)
     if fits:
-        # The account has the files that are left out.
+        # The account lists the skipped files already, so do not repeat their notes.
         report = _describe_samples(source, job, own, known_notes=contents.left_out.notes())
     else:
         report = Report(f"{path.name}:", fits=False)
@@ -132,6 +140,7 @@ def _compare_table(path: str, job: Job, own: OwnTable) -> Report:
     read_by_base = base_columns(job.data.columns)
     for name in read_by_base:
         columns[name] = replace(columns[name], buckets=job.base.width)  # an input for each feature
+    # `fit` converts the cells as training does. It empties the table, hence the copy.
     fitted = fit(table.copy(), columns, own)
     if fitted.problems:
         return table_report.compare(table, file_name, columns, own, is_strict=is_strict)

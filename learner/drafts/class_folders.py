@@ -26,6 +26,7 @@ MANY_FOLDERS = 5
 FEW_PICTURES = 10  # for a class; a guess
 MIN_SHARE_OF_FULL_NAMES = 0.9
 DATE = r"\d{4}[-_.]\d\d?[-_.]\d\d?|\d\d?[-_.]\d\d?[-_.]\d{4}|(19|20)\d\d[01]\d[0-3]\d"
+# Two or more letters of any alphabet.
 WORD = r"[^\W\d_]{2,}"
 NAMES_A_PATIENT = re.compile(
     r"[^\W\d]\^[^\W\d]"  # DICOM's Doe^Jane
@@ -63,7 +64,9 @@ class PatientSign:
 
 
 def find_patient_sign(contents: Contents, confirmed: Collection[str] = ()) -> PatientSign | None:
-    """Return the strongest sign that the folders, apart from `confirmed` classes, are patients."""
+    """Return the strongest sign that the folders, apart from `confirmed` classes, are patients.
+
+    `contents` yields (is held out, name, pictures) for each folder."""
     folders: dict[str, list[Path]] = defaultdict(list)
     for _, name, files in contents:
         if files and name not in confirmed:
@@ -75,10 +78,10 @@ def find_patient_sign(contents: Contents, confirmed: Collection[str] = ()) -> Pa
             return PatientSign(
                 f"the name {name} looks like a person, an id or a date", is_clear=True
             )
-    single = _count_single_patients(contents, folders.values())
-    if single > total / 2:
+    with_one_patient = _count_single_patients(contents, folders.values())
+    if with_one_patient > total / 2:
         return PatientSign(
-            f"{single} of the {total} folders have the DICOM files of one patient each",
+            f"{with_one_patient} of the {total} folders have the DICOM files of one patient each",
             is_clear=True,
         )
 
@@ -99,7 +102,9 @@ def find_patient_sign(contents: Contents, confirmed: Collection[str] = ()) -> Pa
 
 def _count_single_patients(contents: Contents, folders: Iterable[list[Path]]) -> int:
     """Count the folders in which all files have the same patient in their DICOM header."""
-    patient_ids = telling([ids.patient for ids in contents.ids.values()])  # '' if anonymised
+    # `contents.ids` has the ids in each DICOM file's header. `telling` puts '' in place of ids that
+    # tell no patients apart, as after anonymisation.
+    patient_ids = telling([ids.patient for ids in contents.ids.values()])
     patient_of_file = dict(zip(contents.ids, patient_ids, strict=True))
     count = 0
     for files in folders:

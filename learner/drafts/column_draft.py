@@ -2,6 +2,9 @@
 
 The founder is the owner who drafts the job. A heading is a column's name in the owner's table; its
 name in the job may be shorter.
+
+A column's *kind* says how it is read: number, date, yes/no, category, text or picture. The model
+does not read the two UNSEEN kinds: "group" (an id, such as a patient's) and "left out".
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ class Draft:
     quotes_cell: bool = False
     """Whether `why` quotes a cell. Then it is for the founder alone, and not for the job."""
     is_retyped: bool = False
-    """Whether its cells look like another kind than it has got."""
+    """Whether its kind is not what its cells look like, such as postcodes read as a category."""
     is_warning: bool = False
     """Whether the founder must read its `remarks` before submitting the job."""
     giveaway: Message = NO_MESSAGE
@@ -69,7 +72,10 @@ def job_columns(drafts: Mapping[str, Draft]) -> dict[str, Column]:
 
 
 def kind_remedy(purpose: str, terminal: str, kind: str) -> Remedy:
-    """Return the advice to choose another kind, as in 'to use it, give --column NAME=date'."""
+    """Return the advice to choose another kind, as in 'to use it, give --column NAME=date'.
+
+    There, 'to use it' is the `purpose` and the rest is `terminal`. The web page has its own
+    wording, and points to the `field` of its form."""
     return Remedy(
         f"{purpose}, {terminal}", page=f"{purpose}, set its kind to “{kind}”", field="kinds"
     )
@@ -94,7 +100,9 @@ def _comment(drafted: Draft) -> str:
 
 
 def _inline_table(column: Column) -> str:
-    """Write a column's kind, its scale, and the keys that differ from their defaults."""
+    """Write a column's kind, its scale, and the keys that differ from their defaults.
+
+    For example: {kind = "number", unit = "kg", typical = 70, spread = 10}."""
     always_written = ["kind"]
     if column.kind in ("number", "date"):
         always_written += ["typical", "spread"]

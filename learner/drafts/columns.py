@@ -10,6 +10,11 @@ Rules kept here:
 - a calendar date is an input only if the founder asks, or if there is no other: new records lie
   beyond all known dates;
 - comments quote no cell, because the job's file may be handed to others.
+
+The *founder* is the data owner who drafts the job, and `own` is the founder's settings for reading
+the table. A *heading* is a column's name in the table; `drafts` are keyed by its name in the job.
+An `Account` is the tally of *losses*: data that the model will not see. `Unclear` is the error that
+asks the founder to correct or decide something.
 """
 
 from __future__ import annotations
@@ -67,7 +72,12 @@ def drafted_columns(
     account: Account | None = None,
     why_no_pictures: Message = NO_MESSAGE,
 ) -> dict[str, Draft]:
-    """Draft a job's columns, by their names. `DraftOptions` explains most arguments.
+    """Draft a job's columns, by their names.
+
+    `predict` names the outcomes, and `kind` is theirs, or '' to infer it. A figure in the job must
+    rest on at least `least` records. For survival data, `time` names the column of times, and
+    `events` the outcome's values that mean the event. `classes` are further classes that other
+    owners may have. `choices` has the kinds that the founder has set for single columns.
 
     What the job loses of the table is added to `account`. With `why_no_pictures`, columns of
     pictures are left out for that reason. Raises Unclear or ValueError."""
@@ -79,6 +89,7 @@ def drafted_columns(
 
     cleaned = _apply_own_settings(table, own)
     codebook = codebook_of(table, own)
+    # Numbers that the codebook explains as codes (1 = ward, 2 = ICU) are categories.
     kinds = dict.fromkeys(coded_categories(codebook, cleaned, predict), "category")
     kinds.update(choices.kinds)
     if time:
@@ -98,6 +109,7 @@ def drafted_columns(
         drafts = draft(cleaned, predict, kind, least=least, classes=classes, chosen=kinds)
     tasks_for(job_columns(drafts))  # raises ValueError if no task predicts such columns
 
+    # The founder asks for a date by choosing its kind, or by saying that its numbers are dates.
     numbered_dates = by_column(own.date_numbers, table.columns, own)
     _leave_out_dates(drafts, wanted={*kinds, *numbered_dates})
     _leave_out_bookkeeping(drafts, bookkeeping_columns(cleaned, codebook) - kinds.keys())
@@ -161,7 +173,7 @@ def _check_request(
 
 def _check_outcome_kinds(predict: Sequence[str], choices: Choices, *, has_time: bool) -> None:
     """Raise Unclear if the founder has given an outcome a kind that cannot be predicted."""
-    allowed = ["category", CODES]
+    allowed = ["category", CODES]  # CODES: a category in which 01 and 1 differ
     if not has_time:
         allowed.append("number")
     for heading, kind in choices.kinds.items():
@@ -179,6 +191,7 @@ def _apply_own_settings(table: Table, own: OwnTable) -> Table:
     """Empty the owner's codes for missing values, and join the spellings that mean the same."""
     columns = as_meant(table.columns, own)
     for heading, spellings in by_column(own.values, columns, own).items():
+        # {"female": "F"} turns F into female, if the column has female too.
         if spellings and spellings.keys() <= set(columns[heading].texts):
             columns[heading] = in_jobs_words(columns[heading], spellings)
     return replace(table, columns=columns)
@@ -230,6 +243,7 @@ def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> Fit:
 
     Raises Unclear if an outcome is unusable."""
     fitted = fit(table.copy(), job_columns(drafts), own, is_split=False)
+    # A stop is a loss that would make the model wrong, such as all rows of one class.
     if fitted.stops:
         stops = [
             stop.for_founder.prefixed(f"{stop.column}: ") for stop in fitted.stops[:MAX_SHOWN_STOPS]
@@ -248,7 +262,7 @@ def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> Fit:
             page=f"your cells do not fit the kind “{column.kind}”",
         )
         drafts[problem.column] = left_out(why, drafts[problem.column].heading)
-    for name in fitted.emptied:
+    for name in fitted.emptied:  # inputs that have values only in unusable rows
         drafts[name] = left_out(ONLY_IN_DROPPED_ROWS, drafts[name].heading, is_warning=True)
 
     outcomes = [name for name, column in fitted.columns.items() if column.predict]
@@ -259,7 +273,7 @@ def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> Fit:
 
 
 def _why_outcome_fails(problem: Problem) -> Message:
-    if not problem.is_guess:
+    if not problem.is_guess:  # a guess is a problem that only the size of the numbers suggests
         return problem.with_column()
     # The founder's numbers are far from the draft's scale only if the real scale was withheld.
     too_few = f"too few rows (or groups) have {problem.column} to put its scale"
@@ -288,7 +302,7 @@ def _use_fallback_inputs(table: Table, drafts: dict[str, Draft], least: int) -> 
     usable = {drafted.heading: drafted for drafted in redrafted.values() if drafted.is_input}
     for name, drafted in drafts.items():
         if drafted.fallback_kind and drafted.heading in usable:
-            precaution = Message(drafted.why.text, page=drafted.why.page)
+            precaution = Message(drafted.why.text, page=drafted.why.page)  # without its advice
             why = suffixed(
                 precaution,
                 f"; it is used as a {drafted.fallback_kind} only because there is no other input",
@@ -312,8 +326,10 @@ def _why_no_input(drafts: Mapping[str, Draft]) -> Message:
 
 
 def _explained_losses(fitted: Fit, drafts: Mapping[str, Draft]) -> Account:
-    """Return the account of a trial, with the draft's own reasons for unused and retyped
-    columns."""
+    """Return the losses that `fit` found, with the draft's reasons for unused and retyped columns.
+
+    A retyped column has another kind than its cells suggest, such as postcodes as a category."""
+    # These columns are "left out" but not lost: the time to an event is computed from them.
     parts_of_time = set()
     for drafted in drafts.values():
         parts_of_time |= {drafted.column.censored_at, drafted.column.since}

@@ -1,6 +1,8 @@
 """How many rows of a table with groups are worth one independent row.
 
-The penalty falls with the number of rows. But three similar visits of a patient tell little more
+A *group* is the rows with one id, such as the visits of a patient.
+
+The L2 penalty falls with the number of rows. But three similar visits of a patient tell little more
 than one, and a network with a third of the penalty learns the patients by heart. So the draft
 multiplies it by the design effect of a regression, 1 + (m − 1) · ρx · ρy (Moulton, 1986): m rows a
 group, whose inputs and outcomes have these correlations within groups.
@@ -20,13 +22,13 @@ MAX_DESIGN_EFFECT = 4
 
 
 def design_effect(fitted: Fit, *, least: int) -> int:
-    """Estimate the design effect of a table.
+    """Estimate the design effect of a table, whose columns `fitted.values` has as numbers.
 
-    All members can tell it from the job. So it is rounded to a whole number, and is 1 for a table
-    with fewer than `least` groups."""
+    All members can work it out from the job's penalty. To reveal little of the records, it is
+    rounded to a whole number, and is 1 for a table with fewer than `least` groups."""
     if fitted.group is None:
         return 1
-    _, ids, has_id = fitted.group
+    _, ids, has_id = fitted.group  # both arrays have an entry for each row
     group_ids, group_of_row = numpy.unique(ids[has_id], return_inverse=True)
     input_correlations = []
     outcome_correlations = []
@@ -61,4 +63,5 @@ def _intraclass_correlation(group_of_row: Places, values: Numbers) -> float | No
     group_sums = numpy.bincount(group_of_row, weights=values)
     deviations = values - group_sums[group_of_row] / group_sizes[group_of_row]
     variance_within = (deviations**2).sum() / degrees_of_freedom
+    # The share of the variance that lies between groups.
     return max(0.0, float(1 - variance_within / values.var(ddof=1)))

@@ -3,6 +3,10 @@
 A draft has two steps. `from_table` or `from_pictures` looks at the data, and chooses the model and
 the section [data]. This module then writes job.toml, section by section. It writes text and not a
 dictionary, because each setting gets a comment.
+
+The *founder* is the owner who drafts the job. A *base* is a pretrained model whose features the
+trained network reads. A *private* job has differential privacy (--epsilon). In messages, `page` is
+the wording for the web page, and `field` the part of its form to correct.
 """
 
 from __future__ import annotations
@@ -67,7 +71,7 @@ class DraftedJob:
     text: str
     columns: Mapping[str, Draft]  # of a table
     classes: Sequence[str]  # of a folder of pictures
-    account: Account  # of what the job leaves out
+    account: Account  # the tally of the data that the model will not see
 
 
 def draft_job(
@@ -94,7 +98,7 @@ def draft_from_options(options: DraftOptions, notify: Notify) -> DraftedJob:
     """Draft a job. `notify` gets the notes for the founder. Raises LearnerError."""
     if options.epsilon and options.time:
         raise LearnerError("job", NO_PRIVATE_SURVIVAL)
-    if not options.trains:
+    if not options.trains:  # a study with statistics only
         options = replace(options, base=NO_BASE)
     model = _draft_model(options, notify)
 
@@ -161,8 +165,7 @@ def _job_text(model: ModelDraft, private: PrivateDraft | None, options: DraftOpt
 
 
 def _evaluation(model: ModelDraft, options: DraftOptions) -> str:
-    """Choose `study.evaluation`. Cross-validation trains several times, so it needs a cheap
-    model."""
+    """Choose `study.evaluation`. Cross-validation trains repeatedly, so it needs a cheap model."""
     if not options.trains:
         return ""
     return "held-out" if model.network is SMALL_CONVNET else "cross-validation"
@@ -191,6 +194,7 @@ def _training_sections(
 
     if options.secure_aggregation:
         min_peers = SMALLEST_GROUP_COMMENT + min_peers
+    # Without classes, `class_counts` is [rows]. A folder of pictures has no columns.
     table_rows = sum(model.class_counts) if model.columns else 0
     length = length_lines(options.rows, table_rows, options.all_owners, exchange)
     return f"{ALGORITHM_SECTION}[training]\n{min_peers}{length}\n{exchange.section}"

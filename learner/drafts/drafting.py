@@ -2,6 +2,10 @@
 
 A column names files, identifies patients, is an outcome (`outcomes`) or is an input (`kinds`).
 `rare_values` then removes what too few records have, because all members read the job.
+
+The *founder* is the data owner who drafts the job. A *heading* is a column's name in the table, and
+its *kind* is how it is read, such as number or category. A `Draft` is a proposed column with a
+remark for the founder (`why`). A *group* is the rows with one id, such as a patient's visits.
 """
 
 from __future__ import annotations
@@ -32,7 +36,8 @@ from learner.drafts.outcomes import draft_outcome
 from learner.drafts.rare_values import Threshold, without_rare_values
 from learner.job.columns import Column
 
-# The reasons for leaving out files that the founder may have wanted the model to read.
+# The reasons for leaving out files that the founder may have wanted the model to read: only a
+# training script reads their format (volumes, sound), or they are not found.
 UNUSABLE_FILES = (*FOR_SCRIPTS, picture_paths.NOT_FOUND)
 
 
@@ -47,8 +52,11 @@ def draft(
 ) -> dict[str, Draft]:
     """Draft all columns of a table, by their names in the job.
 
-    `chosen` has the kinds that the founder has chosen, by heading. `DraftOptions` explains the
-    other arguments. Raises Unclear."""
+    `predict` has the outcomes' headings, and `kind` is theirs, or '' to infer it. `classes` are
+    further classes that other owners may have. A figure in the job must rest on at least `least`
+    records. `chosen` has the kinds that the founder has chosen, by heading.
+
+    Raises Unclear if an outcome is missing or cannot be predicted."""
     if unknown := [heading for heading in predict if heading not in table.columns]:
         raise Unclear(Message(f"there is no column {named(unknown)}", list_headings(table)))
     chosen = chosen or {}
@@ -60,6 +68,7 @@ def draft(
     drafts = []
     for heading, cells in table.named_columns().items():
         if heading in table.unclear:
+            # The file's reader has a question about it, such as whether 1.234 is a thousand.
             drafted = Draft(Column("left out"), table.unclear[heading], quotes_cell=True)
         elif not one_line(heading):
             drafted = left_out("its name is invisible")
@@ -70,7 +79,7 @@ def draft(
         elif heading in predict:
             drafted = draft_outcome(heading, cells, chosen.get(heading, outcome_kind), classes)
         else:
-            cells = for_draft(cells)
+            cells = for_draft(cells)  # keeps a code such as 000071 as text
             drafted = draft_input(heading, cells, chosen.get(heading, ""))
         drafted = without_rare_values(drafted, cells, threshold)
         drafted = with_missing_code_warning(heading, drafted, cells)
@@ -83,10 +92,11 @@ def draft(
 def with_missing_code_warning(heading: str, drafted: Draft, cells: Cells) -> Draft:
     """Tell the founder of numbers, such as 999, that look like codes for missing values."""
     column = drafted.column
-    if column.kind != "number" or not column.spread:
+    if column.kind != "number" or not column.spread:  # spread 0: too few values for a scale
         return drafted
     values = read_numbers(cells, column)
     codes = list(suspicions.missing_codes(suspicions.known_sample(values)))
+    # `levels` omits a rare second number, so check the cells too.
     is_always_zero = list(column.levels) == [0] and not numpy.nan_to_num(values).any()
     if codes:
         finding = suspicions.about_codes({code: int((values == code).sum()) for code in codes})
@@ -132,12 +142,12 @@ def _draft_id_columns(table: Table, *, skipped: Collection[str]) -> dict[str, Dr
         if heading not in skipped and heading not in table.unclear
     ]
     drafts: dict[str, Draft] = {}
-    for ids in repeating(table, headings):
+    for id_column in repeating(table, headings):  # the likeliest first
         if drafts:
-            drafts[ids.name] = left_out(f"another id: {ids}")
+            drafts[id_column.name] = left_out(f"another id: {id_column}")
         else:
-            drafts[ids.name] = Draft(
-                Column("group"), Message(f"{ids}; the rows of an id are held out together")
+            drafts[id_column.name] = Draft(
+                Column("group"), Message(f"{id_column}; the rows of an id are held out together")
             )
     return drafts
 

@@ -1,5 +1,8 @@
 """How the owners of a drafted job exchange their models: with whom, how often, in which format.
 
+An owner's *partners* are the peers with which it averages its model, and *wire* is the number
+format in which weights are sent.
+
 The first row that fits counts; `python -m benchmarks.drafts` compares these ways.
 
 | model | owners | partners in a round | wire | rounds |
@@ -12,8 +15,8 @@ The first row that fits counts; `python -m benchmarks.drafts` compares these way
 
 With secure aggregation all are partners, and a larger model is sent as bf16.
 
-The draft names the format. "auto" would depend on the lines' speed when the job is submitted, so
-the same file could be another training the next time.
+The draft names the format. "auto" would depend on the network's speed when the job is submitted, so
+the same file could train differently the next time.
 """
 
 from __future__ import annotations
@@ -26,10 +29,11 @@ from gossipd.inputs.table_network import bends_of
 from learner.job.settings import Training
 
 LARGE_BYTES = 10**6  # of a model in float32
-# In a sparse graph, large sites would agree only through small ones.
+# Up to so many owners, avoid a fixed sparse graph: in it, large sites might be connected only
+# through small ones.
 MAX_COMPLETE_OWNERS = 32
-# One partner is as accurate as all only in rounds that are so many times shorter. That saves bytes
-# if an owner has more partners than this.
+# One partner per round is as accurate as all partners only with 5 times as many, shorter rounds.
+# So it saves bytes only if an owner would otherwise have more than 5 partners.
 ROUND_SHORTENING = 5
 FEW_OWNERS = ROUND_SHORTENING + 1
 
@@ -55,7 +59,8 @@ class Exchange:
 def exchange_for(weight_count: int, owners: int) -> Exchange:
     """Choose partners and format for a job without secure aggregation, as the table above says."""
     size_bytes = BYTES_PER_WEIGHT * weight_count
-    topology = ALL_PARTNERS_LINE if owners <= MAX_COMPLETE_OWNERS else ""  # the default has six
+    # Without a line, the job gets the default topology, which has six partners.
+    topology = ALL_PARTNERS_LINE if owners <= MAX_COMPLETE_OWNERS else ""
     if size_bytes <= LARGE_BYTES:
         return Exchange(_gossip_section(topology))
     wire = (
@@ -63,11 +68,11 @@ def exchange_for(weight_count: int, owners: int) -> Exchange:
         " fp32\n"
     )
     if FEW_OWNERS < owners <= MAX_COMPLETE_OWNERS:
-        usual = Training()
+        defaults = Training()
         return Exchange(
             _gossip_section(ONE_PARTNER_LINES + wire),
-            rounds=usual.rounds * ROUND_SHORTENING,
-            local_steps=usual.local_steps // ROUND_SHORTENING,
+            rounds=defaults.rounds * ROUND_SHORTENING,
+            local_steps=defaults.local_steps // ROUND_SHORTENING,
         )
     return Exchange(_gossip_section(topology + wire))
 
@@ -89,6 +94,7 @@ def weights_for_table(network: str, columns: Columns, outputs: int) -> int:
     """Count the weights of a built-in `network` that reads these columns."""
     features = width(columns)
     if network == "table":  # it adds piecewise linear functions (bends) of each measurement
-        measurements = len(continuous(columns))
-        features += measurements * sum(bends_of(measurements))
+        measurements = len(continuous(columns))  # numbers and dates with more than two values
+        bends_per_measurement = sum(bends_of(measurements))
+        features += measurements * bends_per_measurement
     return count_weights(network, (features,), outputs, {})

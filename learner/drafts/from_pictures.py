@@ -1,4 +1,9 @@
-"""Draft the classes and the model of a job from a folder that has a sub-folder for each class."""
+"""Draft the classes and the model of a job from a folder that has a sub-folder for each class.
+
+The model is a head on a *base* (a pretrained model), or else a small convnet. `Contents` lists the
+folder: it yields (is held out, class name, pictures) for each sub-folder. A *group* is pictures
+that are held out together, such as a patient's. `notify` shows a message to the owner.
+"""
 
 from __future__ import annotations
 
@@ -36,15 +41,17 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
     path = Path(options.path).expanduser()
     contents = folders.contents(path)
     classes = _choose_classes(path, contents, options.classes, notify)
-    account = Account()
+    account = Account()  # the tally of the data that the model will not see
     pictures_report.add_skipped(account, contents, path)
+    # Without patterns for file names, only DICOM headers define groups.
     for note in folders.groups_in(contents.files, patterns=()).notes:
         notify(note)
 
     settings = 'source = "own"  # each owner\'s images\n'
     settings += PREPARATION_LINE
     settings += f"classes = {toml_value(classes)}  # list those of all owners\n"
-    training_files = contents.files[0]
+    training_files = contents.files[0]  # a second entry would have the held-out files
+    # Look for ids that repeat in the files' paths.
     if groups := picture_groups.proposal(training_files.by_class()):
         settings += f"{groups.setting}  # {groups}, which are held out together\n"
 
@@ -57,6 +64,8 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
     else:
         network = HEAD_ON_BASE
         input_shape = (base.width,)
+    # Brightness and CT window, taken from the pictures only if they are of `least` patients or
+    # more.
     settings += picture_settings.draft_settings(contents.paths, options.least, account)
     return ModelDraft(
         network=network,
@@ -89,12 +98,15 @@ def _refuse_table_flags(options: DraftOptions) -> None:
 def _choose_classes(
     path: Path, contents: Contents, typed_classes: Sequence[str], notify: Notify
 ) -> list[str]:
-    """Return the names of the folders and those of --classes. Raises LearnerError if they are no
-    classes."""
+    """Return the names of the folders and those of --classes.
+
+    Raises LearnerError if there are fewer than two, or if the folders hold masks or are
+    patients."""
     folder_names = {name for _, name, files in contents if files}
     if not folder_names:
         raise contents.refusal(f"{path}: there is no folder with images of a class")
     confirmed = {_folder_name(typed) for typed in typed_classes}
+    # Segmentation masks would be mistaken for pictures to classify.
     if mask_finding := masks.in_folder(path, contents.paths, confirmed):
         raise LearnerError("data", mask_finding.prefixed(f"{path}: "))
 

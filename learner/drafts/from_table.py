@@ -1,4 +1,10 @@
-"""Draft the columns and the model of a job from the founder's table."""
+"""Draft the columns and the model of a job from the founder's table.
+
+The *founder* is the data owner who drafts the job, and `own` is the founder's settings for reading
+the table. A *base* is a pretrained model that turns a column of pictures or texts into features. An
+`Account` is the tally of the data that the model will not see. `fit` trains nothing: it converts
+cells to numbers as training does, and empties the table that it is given.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +40,7 @@ PICTURES_WITHOUT_BASE = Message(
     "pictures, which need a base",
     Remedy("leave out --base none", page="use a pretrained model", field="pretrained"),
 )
-# The reason itself may name a file, and so must not become a comment in the job.
+# Vague on purpose: this becomes a comment in the job, and the real error may name a file.
 PICTURES_NOT_USED = Message("pictures that could not be used when this was drafted")
 
 
@@ -47,21 +53,23 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         raise LearnerError("data", Message.of(error).prefixed(f"{options.path}: ")) from error
 
     columns = job_columns(inputs.drafts)
-    task = tasks_for(columns)[0]
+    task = tasks_for(columns)[0]  # the default among the tasks that suit the outcomes
     outcomes = [column for column in columns.values() if column.predict]
     network = HEAD_ON_BASE if inputs.base_reads_all else TABLE_NETWORK
-    column_tables = {name: asdict(column) for name, column in columns.items()}
+    column_dicts = {name: asdict(column) for name, column in columns.items()}
+    # One output for each outcome, or for each class of a single outcome.
     output_count = max(len(outcomes), len(outcomes[0].classes))
 
-    adjustment = adjust_for_width(column_tables, len(table), task)
-    if adjustment.options_line:  # a wide table has a linear model and a strong penalty already
-        weight_count = weights_for_table("linear", column_tables, output_count)
+    adjustment = adjust_for_width(column_dicts, len(table), task)
+    is_wide = bool(adjustment.options_line)  # few rows for its many columns
+    if is_wide:  # the adjustment has a linear model and a strong L2 penalty already
+        weight_count = weights_for_table("linear", column_dicts, output_count)
     else:
-        weight_count = weights_for_table(network.name, column_tables, output_count)
+        weight_count = weights_for_table(network.name, column_dicts, output_count)
         adjustment = Adjustment(penalty_factor=_design_effect(table, columns, options))
 
     statistics = ""
-    if options.statistics and not options.epsilon:
+    if options.statistics and not options.epsilon:  # differential privacy would not cover them
         statistics = study.statistics_section(table, inputs.drafts, trains=options.trains)
     settings = PREPARATION_LINE + event_setting(outcomes) + inputs.picture_settings
     return ModelDraft(
@@ -75,7 +83,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         else [len(table)],
         account=inputs.account,
         columns=inputs.drafts,
-        outcome_count=1 if task.has_events else len(outcomes),
+        outcome_count=1 if task.has_events else len(outcomes),  # time and status count as one
         adjustment=adjustment,
         statistics_section=statistics,
     )
@@ -130,6 +138,7 @@ def _class_counts(table: Table, columns: Mapping[str, Column], own: OwnTable) ->
 
 def _design_effect(table: Table, columns: Mapping[str, Column], options: DraftOptions) -> int:
     """Return how many rows are worth one independent row; more than 1 if patients have several."""
-    if all(column.kind != "group" for column in columns.values()):
+    has_patient_ids = any(column.kind == "group" for column in columns.values())
+    if not has_patient_ids:
         return 1
     return design_effect(fit(table.copy(), columns, options.own), least=options.least)

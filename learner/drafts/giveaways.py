@@ -2,12 +2,16 @@
 
 They are not known when a prediction is needed, so a model that reads them looks perfect on held-out
 records and is useless on new ones (leakage: Kaufman et al., 2012). Only the owner can tell that for
-sure, so these are warnings. They have no figure of the records, because they stand in the job.
+sure, so these are warnings. They quote no figures, because all members read them in the job.
 
 Rules kept here:
-- the bounds are beyond what the strongest honest inputs reach, such as a tumour's size;
-- of each group one row counts: a patient's rows agree in everything;
+- the thresholds are beyond what the strongest honest inputs reach, such as a tumour's size;
+- only one row of each group (patient) counts, because repeated rows would look like a pattern;
 - a time of follow-up need not differ between the outcomes, so its name has to tell.
+
+`inputs` is one input column, with a number for each sampled row. `classes` has each row's class
+index (`Places` is an int64 array), and `class_sizes` the number of rows in each class. A *status*
+is an outcome that says whether an event, such as death, has happened.
 """
 
 from __future__ import annotations
@@ -67,7 +71,8 @@ def with_giveaway_warnings(
     outcomes = {name: drafted for name, drafted in drafts.items() if drafted.column.predict}
     outcome_columns = {outcome.heading: outcome.column for outcome in outcomes.values()}
     targets = [(outcome, values[name][rows]) for name, outcome in outcomes.items()]
-    # A status may have several codes for the event, none of which a copy of the event tells.
+    # Also test event versus no event. If both 'relapse' and 'death' are events, an input may give
+    # the event away without telling which of the two it was.
     for name, outcome in outcomes.items():
         if outcome.column.events:
             targets.append((outcome, happened(outcome.column, values[name][rows])))
@@ -103,10 +108,10 @@ def _as_numbers(column: Column, cells: Cells) -> Numbers:
     """Give each cell a number, or NaN if it is empty. Texts are numbered in no special order."""
     if cells.numbers is not None:
         return cells.numbers
-    assert cells.places is not None
+    assert cells.places is not None  # each row's index into `cells.texts`
     # Only the texts of the sampled rows are converted: the whole column may have millions.
-    used, text_of_row = numpy.unique(cells.places, return_inverse=True)
-    texts = [cells.texts[place] for place in used.tolist()]
+    text_indices, text_of_row = numpy.unique(cells.places, return_inverse=True)
+    texts = [cells.texts[index] for index in text_indices.tolist()]
     numbers: list[float | None]
     if column.kind == "date":
         numbers = [days(text) for text in texts]
@@ -114,7 +119,7 @@ def _as_numbers(column: Column, cells: Cells) -> Numbers:
         numbers = [number(text, column.unit) for text in texts]
     else:
         filled = meanings.without_missing(dict.fromkeys(texts, 1))
-        numbers = [place if text in filled else None for place, text in enumerate(texts)]
+        numbers = [index if text in filled else None for index, text in enumerate(texts)]
     return numpy.array(numbers, numpy.float64)[text_of_row]
 
 
@@ -126,6 +131,7 @@ def _dependence_warning(inputs: Numbers, target: Numbers, outcome: Draft) -> Mes
     _, classes, class_sizes = numpy.unique(
         target[has_target], return_inverse=True, return_counts=True
     )
+    # Too few rows to judge: in all, or outside the largest class.
     if len(classes) < MIN_ROWS or len(classes) - class_sizes.max() < MIN_CLASS_ROWS:
         return NO_MESSAGE
 
@@ -143,8 +149,10 @@ def _dependence_warning(inputs: Numbers, target: Numbers, outcome: Draft) -> Mes
 
 
 def _singles_out_a_class(classes: Places, class_sizes: Any) -> bool:
-    """Return whether some rows, which have these `classes`, are nearly all of one class and much of
-    it."""
+    """Return whether a subset of rows is nearly all of one class, and covers much of that class.
+
+    `classes` is of the subset, such as the rows with a date of death; `class_sizes` is of all
+    rows."""
     if not len(classes):
         return False
     counts = numpy.bincount(classes, minlength=len(class_sizes))
@@ -173,6 +181,7 @@ def _is_recoded_copy(inputs: Numbers, classes: Places, class_sizes: Any) -> bool
     # The chance that all later rows of each value draw the class of its first row.
     log_chances = numpy.log(class_sizes[classes] / len(classes))
     log_chance = log_chances.sum() - log_chances[first_rows].sum()
+    # Each different value makes the threshold stricter by a factor of e.
     return bool(log_chance < numpy.log(MAX_CHANCE) - value_count)
 
 
@@ -203,10 +212,11 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
         return NO_MESSAGE
     heading_words = meanings.words_of(drafted.heading)
     names_follow_up = FOLLOW_UP.search(heading_words) is not None
-    if names_follow_up and time_and_event(outcomes):
+    if names_follow_up and time_and_event(outcomes):  # the job predicts a time already
         return Message("it looks like another time of follow-up", LEAVE_IT_OUT)
 
     outcome_heading, outcome = next(iter(outcomes.items()))
+    # Such as alive and dead, and perhaps a third class for a competing event.
     may_be_status = len(outcomes) == 1 and 2 <= len(outcome.classes) <= 3
     if not may_be_status:
         return NO_MESSAGE
@@ -221,7 +231,7 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
         and ANY_TIME.fullmatch(heading_words)
         and len(numpy.unique(times)) >= MIN_DIFFERENT_TIMES
     )
-    is_often_negative = (times < 0).sum() > len(times) / 10
+    is_often_negative = (times < 0).sum() > len(times) / 10  # then it is no duration
     if is_often_negative or not (names_follow_up or is_time_beside_event):
         return NO_MESSAGE
     purpose = "To predict the time to the event"

@@ -1,7 +1,15 @@
 """Choose the kind of an input from the founder's cells.
 
 The kinds are tried in this order: yes/no, number, date, category, free text. Numbers that turn out
-to be codes, such as diagnoses, become a category. Throughout, `counts` has the rows of each text.
+to be codes, such as diagnoses, become a category. The *founder* is the owner who drafts the job.
+
+`counts` maps each cell text to its number of rows, as in {"yes": 40, "no": 60}; `filled` is the
+same without missing values. A `Draft` is a proposed `Column` with a remark for the founder.
+
+In a `Column`, `flag` adds an input that marks empty cells, and `spread` 0 means that no scale is
+known. `exact` keeps spellings such as 01 and 1 apart (the kind CODES is such a category).
+`missing_words` reads words such as 'unknown' as empty. `buckets` are the inputs into which words
+are hashed.
 """
 
 from __future__ import annotations
@@ -68,18 +76,20 @@ DATE_AS_DAYS = Message("days from 2000", page="the model reads a date as a numbe
 
 
 def draft_input(heading: str, cells: Cells, chosen_kind: str = "") -> Draft:
-    """Draft an input. A category has no values yet. Raises Unclear if the `chosen_kind` does not
-    fit."""
+    """Draft an input. A category gets its values later, in `rare_values`.
+
+    Raises Unclear if the cells do not fit the `chosen_kind`."""
     if chosen_kind:
         return _draft_chosen_kind(heading, cells, chosen_kind)
     drafted = _draft_from_cells(heading, cells)
     if not _are_codes(heading, cells, drafted.column):
         return drafted
-    codes = _draft_texts(heading, meanings.without_missing(cells.counts), len(cells))
-    if codes.column.kind == "category" and has_fractions(cells.converted(number)):
-        codes = Draft(Column("category", exact=True))  # 345.1 is not 345.10
+    codes_draft = _draft_texts(heading, meanings.without_missing(cells.counts), len(cells))
+    if codes_draft.column.kind == "category" and has_fractions(cells.converted(number)):
+        codes_draft = Draft(Column("category", exact=True))  # 345.1 is not 345.10
     why = Message("its numbers seem to be codes", _choose_number(heading))
-    return replace(_mark_retyped(codes, why), fallback_kind=drafted.column.kind)
+    # If it ends up left out and the table has no other input, it gets its first kind back.
+    return replace(_mark_retyped(codes_draft, why), fallback_kind=drafted.column.kind)
 
 
 def _draft_chosen_kind(heading: str, cells: Cells, kind: str) -> Draft:
@@ -114,7 +124,7 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
     if cells.numbers is not None:
         # A shortcut for plain measurements: making texts of all numbers takes long.
         values = cells.numbers[numpy.isfinite(cells.numbers)]
-        has_many_values = len(numpy.unique(values[:SAMPLED_CELLS])) > 2
+        has_many_values = len(numpy.unique(values[:SAMPLED_CELLS])) > 2  # two may be a yes/no
         if has_many_values and not COMPACT_DATE.fullmatch(number_text(float(values[0]))):
             return draft_number(heading, values, unit_of_cells(heading, {}))
 
@@ -123,8 +133,8 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
         return Draft(
             Column("number", unit_of_cells(heading, {}), spread=0.0, flag=True), EMPTY_COLUMN
         )
-    if answers := _try_yes_or_no(cells, counts):
-        return answers
+    if yes_no_draft := _try_yes_or_no(cells, counts):
+        return yes_no_draft
 
     missing_words = meanings.words_among_numbers(counts)
     filled = meanings.without_texts(counts, missing_words)
@@ -142,20 +152,20 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
     )
     if measurement is not None and not has_codes:
         return measurement
-    texts = _draft_texts(heading, counts, len(cells))
+    text_draft = _draft_texts(heading, counts, len(cells))
     if measurement is not None:
         why = Message("its numbers are written like codes", _choose_number(heading))
-        return _mark_retyped(texts, why)
+        return _mark_retyped(text_draft, why)
     if has_codes:
-        return texts
-    return _mark_retyped(texts, meanings.why_no_number(filled, unit_in(heading)))
+        return text_draft
+    return _mark_retyped(text_draft, meanings.why_no_number(filled, unit_in(heading)))
 
 
 def _try_yes_or_no(cells: Cells, counts: Mapping[str, int]) -> Draft | None:
     """Draft a yes/no, if each text is an answer or a word such as 'unknown'."""
     unknown = meanings.words_for_unknown(counts)
     counts = meanings.without_texts(counts, unknown)
-    answers = {yes_or_no(text) for text in counts}
+    answers = {yes_or_no(text) for text in counts}  # 1 for yes, -1 for no, otherwise None
     if None in answers or len({text.lower() for text in counts}) > MAX_ANSWER_SPELLINGS:
         return None
     are_words = all(text.isalpha() and len(text) > 1 for text in counts)
@@ -192,6 +202,7 @@ def _are_codes(heading: str, cells: Cells, column: Column) -> bool:
     """Return whether a column that looks like a number or a date has codes instead."""
     if column.kind not in ("number", "date") or not column.spread:
         return False
+    # 20240321 may be a code, but 2024-03-21 is no number and so is a date.
     if column.kind == "date" and numpy.isnan(cells.converted(number)).all():
         return False
     return meanings.is_name_of_codes(heading) or _are_diagnoses(cells)
@@ -202,6 +213,7 @@ def _are_diagnoses(cells: Cells) -> bool:
     values = suspicions.known_sample(read_numbers(cells, Column("number")))
     if not has_fractions(values) or not 100 <= values.max() < 1000:
         return False
+    # On average, each number is in LEAST_RECORDS rows or more.
     do_repeat = LEAST_RECORDS * len(numpy.unique(values)) <= len(values)
     # This test comes last, because it reads the file again.
     return do_repeat and meanings.need_exact_spelling(as_codes(cells).counts)
@@ -224,6 +236,7 @@ def _draft_texts(heading: str, counts: Mapping[str, int], rows: int) -> Draft:
     do_repeat = len(counts) <= sum(counts.values()) / 2
     if do_repeat and len(counts) <= FEW_VALUES:
         return category
+    # WHO matches headings such as patient_id; `plain` drops case, punctuation and units.
     if PERSONAL.fullmatch(plain(heading)) or WHO.fullmatch(plain(heading)):
         return left_out(f"{len(counts)} different texts, which seem to name people")
     min_words = MIN_WORDS_IF_REPEATED if do_repeat else MIN_WORDS
@@ -250,9 +263,10 @@ def _draft_free_text(rows: int) -> Draft:
         buckets //= 2
     if buckets >= MIN_WORD_BUCKETS:
         return Draft(Column("text", buckets=buckets), HASHED)
+    bucket_bytes = 4 * rows  # float32
     return left_out(
         Message(
-            f'free text; as kind = "text", each of its buckets needs {amount(4 * rows)}',
+            f'free text; as kind = "text", each of its buckets needs {amount(bucket_bytes)}',
             page="free text, which needs too much memory with so many rows",
         )
     )

@@ -1,4 +1,4 @@
-"""What kind of text a column has, which decides the base that `gossipd init` drafts.
+"""Detect prose and English in a column, to choose the *base*: the pretrained model that reads it.
 
 Codes such as "I21.0 E11.9" are no prose: a base knows nothing of them, and hashed words keep them
 apart. Notes in telegram style have few small words of any language, so a text counts as English
@@ -58,10 +58,11 @@ def is_english(texts: Sequence[str]) -> bool:
     foreign_letters = sum(not letter.isascii() for letter in letters)
     if foreign_letters > MAX_FOREIGN_LETTER_SHARE * len(letters):
         return False
-    # Capitals count, because "LA" and "Na" are abbreviations, unless no word is in lower case.
+    # Keep the case, so that the abbreviations "LA" and "Na" are not taken for the foreign words
+    # "la" and "na". The exception is texts without any word in lower case.
     tokens = [token for text in texts for token in text.split()]
     if not any(token.islower() for token in tokens):
         tokens = [token.lower() for token in tokens]
     english_count = sum(token in ENGLISH_WORDS for token in tokens)
     foreign_count = sum(token in FOREIGN_WORDS for token in tokens)
-    return english_count >= 2 * foreign_count
+    return english_count >= 2 * foreign_count  # also true if neither list has a match

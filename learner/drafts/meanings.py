@@ -1,8 +1,13 @@
 """What the cells of a clinical export mean, where their form misleads: codes that look like amounts
 or like each other, findings that look like missing values, and measurements with words or units.
 
-The draft writes each answer into the job, so that all owners read their cells alike. `counts` are
-the rows of each text.
+The draft writes each answer into the job, so that all owners read their cells alike. `counts` maps
+each cell text to its number of rows, as in {"7.1": 3, "haemolysed": 1}.
+
+A missing value is written as a *mark* such as NA or - (`is_missing`), or as a *word* such as
+'unknown' (`is_missing_word`). A *finding* is a real result, such as - for a negative test. `folded`
+text ignores case and takes 1.0 for 1, unless it is `exact`. MOSTLY is a share of 90 %. A column
+with MEASURED (10) different numbers or more counts as a measurement.
 """
 
 from __future__ import annotations
@@ -51,8 +56,7 @@ def without_texts(counts: Mapping[str, int], texts: Collection[str]) -> dict[str
 
 
 def without_missing(counts: Mapping[str, int]) -> dict[str, int]:
-    """Remove the marks of missing values. Nil beside words, and - beside +, are findings and
-    stay."""
+    """Remove the marks of missing values, but keep 'Nil' beside words and '-' beside '+'."""
     marks = {text for text in counts if is_missing(text)}
     values = [text for text in counts if text not in marks]
     findings = set()
@@ -82,6 +86,7 @@ def need_exact_spelling(texts: Collection[str]) -> bool:
         return _would_merge(numerals) or any(map(DOTTED_CODE.fullmatch, texts))
     if numerals:
         values = without_missing(dict.fromkeys(texts, 1))
+        # A mark that is still there has been kept as a finding.
         if any(map(is_missing, values)):
             return True  # in a table with only Nil and numbers, Nil would be read as an empty cell
     genotypes = [text for text in texts if GENOTYPE.fullmatch(text)]
@@ -100,6 +105,7 @@ def which_is_event(labels: Sequence[str]) -> int | None:
     if len(labels) != 2:
         return None
     # Without digits: some registries write '1:alive' and '2:dead'.
+    # `leaning` is 1 for 'disease', -1 for 'no disease', and 0 for a neutral label.
     first, second = (leaning(re.sub(r"\d", " ", label)) for label in labels)
     if first == second:
         return None
@@ -111,7 +117,8 @@ def words_for_unknown(counts: Mapping[str, int]) -> set[str]:
     words = {text for text in counts if is_missing_word(text)}
     others = counts.keys() - words
     if words and not all(yes_or_no(text) or number(text) is not None for text in others):
-        # Among classes that are words, a word that only may mean "unknown" is one more class.
+        # The classes are words too. So only words that are CERTAIN to mean "unknown" count, and
+        # an ambiguous one is one more class.
         words = {text for text in words if bare(text) in CERTAIN}
     leaves_two_classes = len(counts) - len(words) >= 2
     return words if leaves_two_classes else set()
@@ -121,7 +128,7 @@ def words_among_numbers(counts: Mapping[str, int]) -> set[str]:
     """Return the words that stand in place of a measurement or a date, such as 'haemolysed'.
 
     There are none if the words may be values of a category, as in 1, 2, 3, many."""
-    words = {text for text in counts if is_missing_word(text, "number")}
+    words = {text for text in counts if is_missing_word(text, "number")}  # here, any word at all
     doubtful = {text for text in words if not is_missing_word(text)}  # no usual word for unknown
     number_count = len(counts) - len(words)
     doubtful_rows = sum(counts[text] for text in doubtful)
@@ -134,7 +141,9 @@ def words_among_numbers(counts: Mapping[str, int]) -> set[str]:
 
 
 def need_missing_words(texts: Collection[str]) -> bool:
-    """Return whether some texts count as missing only with the column's key `missing_words`."""
+    """Return whether some texts count as missing only with the column's key `missing_words`.
+
+    That key of a job's column makes training read words such as 'haemolysed' as empty cells."""
     return any(text.lower() != NONE and not is_missing(text) for text in texts)
 
 
@@ -150,20 +159,20 @@ def count_units(counts: Mapping[str, int]) -> Counter[str]:
 
 def why_no_number(counts: Mapping[str, int], heading_unit: str) -> Message:
     """Explain why a column that looks like a measurement is not read as one, if it looks so."""
-    amounts = {
+    number_like = {
         text: rows for text, rows in counts.items() if AMOUNT.fullmatch(text) and days(text) is None
     }
-    if sum(amounts.values()) <= sum(counts.values()) / 2:
+    if sum(number_like.values()) <= sum(counts.values()) / 2:
         return NO_MESSAGE
-    units = count_units(amounts)
+    units = count_units(number_like)
     has_several_units = len({*units, heading_unit} - {""}) > 1
-    rows_with_text = sum(rows for text, rows in amounts.items() if number(text) is None)
+    rows_with_text = sum(rows for text, rows in number_like.items() if number(text) is None)
     if has_several_units and units.total() >= MOSTLY * rows_with_text:
         return Message("its numbers have several units: convert them to one")
-    if len(amounts) < MEASURED:
+    if len(number_like) < MEASURED:
         return NO_MESSAGE
-    with_comma = [text for text in amounts if re.fullmatch(r"-?\d+,\d+", text)]
-    if len(with_comma) > len(amounts) / 2:
+    with_comma = [text for text in number_like if re.fullmatch(r"-?\d+,\d+", text)]
+    if len(with_comma) > len(number_like) / 2:
         finding = "it has commas where other columns have points"
         return Message(
             f"{finding}: for an amount, give --decimal ,",

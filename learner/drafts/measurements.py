@@ -3,6 +3,9 @@
 The model sees (number - typical) / spread. A column with few different numbers also lists them as
 `levels`, so that another owner's different coding is noticed. With `flag`, the model gets a second
 input that says whether the cell is empty.
+
+`typical` and `spread` are the rounded mean and standard deviation. `counts` maps each cell text to
+its number of rows, as in {"70 kg": 3}. MOSTLY is a share of 90 %.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from learner.job.scales import rounded
 FEW_VALUES = 20  # up to so many different values, a column may be a set of classes
 MAX_LEVELS = 10
 MAX_SKEWNESS = 2.0  # that of an exponential distribution; beyond it, logarithms are taken
-SAMPLED_ROWS = 100_000  # that tell the form of a column
+SAMPLED_ROWS = 100_000  # enough to judge a column's levels and skewness
 TEXT_AFTER_NUMBER = re.compile(r"[\d.]\s?([^\W\d_][^\d]{0,9}|%)$")  # the kg of '70 kg'
 SKEWED = Message(
     "skewed: typical and spread are those of its logarithm",
@@ -74,6 +77,7 @@ def draft_number(heading: str, values: Numbers, unit: str) -> Draft:
         return Draft(_two_level_column(values, levels, unit))
     if values.min() >= 0 and _is_skewed(sample):
         median = float(f"{numpy.median(sample[sample > 0]):.0e}")  # its first digit
+        # `logarithms` is ln(1 + 4 * value / median), so zeros are allowed.
         column = scaled_column("number", unit, logarithms(values, median))
         return Draft(replace(column, log_around=median, flag=True), SKEWED)
     column = replace(scaled_column("number", unit, values), flag=True)
@@ -86,8 +90,9 @@ def _why_serial_number(heading: str, values: Numbers) -> str:
     """Say why whole numbers only identify their rows; '' if they do not."""
     if len(values) <= FEW_VALUES or len(numpy.unique(values)) < len(values):
         return ""
-    if numpy.ptp(values) == len(values) - 1:
+    if numpy.ptp(values) == len(values) - 1:  # all different, and without a gap
         return "numbers the rows"
+    # Headings such as 'Case No.' (RECORD) or 'patient' (WHO).
     names_record = RECORD.search(UNIT.sub("", heading).strip()) or RECORD.search(heading.lower())
     names_person = WHO.fullmatch(plain(heading))
     if names_record or names_person:
@@ -96,8 +101,10 @@ def _why_serial_number(heading: str, values: Numbers) -> str:
 
 
 def _two_level_column(values: Numbers, levels: Numbers, unit: str) -> Column:
-    """Scale one or two different numbers like a yes/no: by their distance, around their rough
-    mean."""
+    """Scale a column with one or two different numbers like a yes/no.
+
+    With 1 in 70 % of the rows and 2 in the rest, `typical` is 1.3 and `spread` their distance,
+    1."""
     low = float(levels[0])
     distance = float(f"{levels[-1] - levels[0]:.6g}")
     share_of_high = round(float((values > low).mean()), 1)
@@ -122,17 +129,19 @@ def _is_skewed(amounts: Numbers) -> bool:
 
 
 def unit_of_cells(heading: str, counts: Mapping[str, int]) -> str:
-    """Find the unit in a column's heading, or beside its numbers. `counts` has the rows of each
-    text."""
+    """Find the unit in a column's heading, or beside its numbers; '' if there is none."""
     if unit := unit_in(one_line(heading)):
         return unit
     rows = sum(counts.values())
 
-    # A known unit counts also beside only some numbers. But among few values, 3a is a stage.
+    # A known unit counts even if only some numbers have it. That needs many different values
+    # (MEASURED): among a few, '3a' is a tumour stage and not 3 with a unit.
     if len(counts) >= suspicions.MEASURED and (units := meanings.count_units(counts)):
         unit, count = units.most_common(1)[0]
-        if count >= MOSTLY * units.total() and count > (1 - MOSTLY) * rows:
-            return unit if unit.isprintable() and unit not in SIGNS else ""
+        is_main_unit = count >= MOSTLY * units.total()
+        is_frequent = count > (1 - MOSTLY) * rows
+        if is_main_unit and is_frequent:
+            return unit if unit.isprintable() and unit not in SIGNS else ""  # SIGNS: %, currencies
 
     # Any other text counts if it follows nearly all numbers.
     bare_numbers = sum(count for text, count in counts.items() if number(text) is not None)

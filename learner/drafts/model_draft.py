@@ -1,4 +1,9 @@
-"""What the founder's data decide of a job: its model, its optimizer and the section [data]."""
+"""What the founder's data decide of a job: its model, its optimizer and the section [data].
+
+The *founder* is the data owner who drafts the job. A *base* is a pretrained model, *rate* is the
+learning rate, and *penalty* the L2 penalty. The `Task`, such as classification, suggests a rate and
+a penalty, which are scaled here. A *private* job has differential privacy.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,9 @@ class ModelDraft:
     outcome_count: int = 1
     """The loss is the mean over so many columns, so each weighs less against the penalty."""
     adjustment: Adjustment = field(default_factory=Adjustment)
+    """Changes for a table with very many columns, or with several rows for each patient."""
     statistics_section: str = ""
+    """The TOML of [statistics], or ''."""
 
 
 def model_section(model: ModelDraft, options: DraftOptions) -> str:
@@ -78,6 +85,7 @@ def model_section(model: ModelDraft, options: DraftOptions) -> str:
     text += f'name = "{network.name}"  # {network.comment}\n'
     if is_private:
         return text
+    # The loss for a time to an event only compares records, so an intercept would cancel out.
     if len(options.sites) > 1 and not model.task.has_events:
         sites = toml_value(list(options.sites))
         text += f"site_intercepts = {sites}  # each has its own base rate, which the others see\n"

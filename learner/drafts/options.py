@@ -1,4 +1,8 @@
-"""What a founder asks of a draft: the flags of `gossipd init`, or the form of the page."""
+"""What a founder asks of a draft: the flags of `gossipd init`, or the form of the page.
+
+The *founder* is the data owner who drafts the job, and the *page* is gossipd's interface in a
+browser. A *study* is a job whose sites (data owners) are named in advance.
+"""
 
 from __future__ import annotations
 
@@ -27,23 +31,23 @@ class DraftOptions:
     predict: Sequence[str]
     """The columns of a table that the model is to predict."""
     kind: str
-    """Their kind, number or category; '' if the cells are to tell."""
+    """Their kind, number or category; '' to infer it from the cells."""
     own: OwnTable
     """How the founder's table is written, such as its codes for missing values."""
     owners: int
-    """Training goes on while so many owners are there."""
+    """The minimum of owners that must be online for training (`training.min_peers`)."""
     least: int = LEAST_RECORDS
-    """No figure in the job rests on fewer records (`share.least_records`)."""
+    """For privacy, the minimum of records behind a figure in the job (`share.least_records`)."""
     rows: int = 0
     """The records of all owners together; 0 if that is not known."""
     time: str = ""
-    """The column with the time until an event, which `predict` then records."""
+    """The column with the time until an event. `predict` then says whether it happened."""
     events: Sequence[str] = ()
     """The values of the predicted column which mean that the event has happened."""
     classes: Sequence[str] = ()
     """Classes that other owners may have, or that the founder confirms."""
     choices: Choices = field(default_factory=Choices)
-    """The kinds that the founder has chosen for columns, and further columns of the time."""
+    """The kinds that the founder has chosen for columns, and how a time to an event is read."""
     base: str = NO_BASE
     """The pretrained model: a name, a folder, DEFAULT_BASE or NO_BASE. It may be downloaded."""
     secure_aggregation: bool = False
@@ -52,7 +56,7 @@ class DraftOptions:
     epsilon: float = 0.0
     """The ε of differential privacy; 0 for none."""
     statistics: bool = False
-    """Whether the study computes Table 1, a regression and curves."""
+    """Whether the study computes Table 1 (the cohort), a regression and survival curves."""
     trains: bool = True
     """False for a study with statistics and no model."""
 

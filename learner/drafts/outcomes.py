@@ -1,7 +1,12 @@
 """Draft a column that the model is to predict: a yes/no, an amount, or classes.
 
 If the cells allow both an amount and classes, the founder is asked, or gets the likelier one with a
-warning. Throughout, `counts` has the rows of each text.
+warning. The *founder* is the data owner who drafts the job, and is asked by raising `Unclear`.
+
+`counts` maps each cell text to its number of rows, as in {"ill": 40, "well": 60}; `filled` is the
+same without words such as 'refused' among numbers. In a `Column`, `missing_words` reads such words
+as empty cells, and `exact` keeps spellings such as 345.1 and 345.10 apart. `as_codes` returns the
+cells in their original spelling.
 """
 
 from __future__ import annotations
@@ -41,15 +46,17 @@ FOR_AMOUNTS = Remedy(
 
 
 def draft_outcome(heading: str, cells: Cells, kind: str, more_classes: Sequence[str] = ()) -> Draft:
-    """Draft an outcome. `kind` is number, category, codes, or '' if the cells tell. Raises
-    Unclear."""
+    """Draft an outcome. Raises Unclear.
+
+    `kind` is number, category, codes (an `exact` category), or '' to infer it. `more_classes` are
+    those of --classes, which this table need not have."""
     counts = meanings.without_missing(cells.counts)
     if not counts:
         raise Unclear(Message(f"{heading} is empty in every row", "nothing can be predicted"))
     counts = dict.fromkeys(more_classes, 0) | counts
     unknown = meanings.words_for_unknown(counts) - set(more_classes)
     answers = {yes_or_no(text) for text in counts if text not in unknown}
-    if kind in ("", "category") and answers == {-1.0, 1.0}:
+    if kind in ("", "category") and answers == {-1.0, 1.0}:  # no and yes, and nothing else
         return Draft(Column("yes/no", predict=True, missing_words=bool(unknown)))
 
     warning = NO_MESSAGE
@@ -76,7 +83,7 @@ def draft_outcome(heading: str, cells: Cells, kind: str, more_classes: Sequence[
 
 def _guess_is_amount(heading: str, cells: Cells, counts: Mapping[str, int]) -> tuple[bool, Message]:
     """Return whether an outcome is an amount, and a warning if that is doubtful. Raises Unclear."""
-    if any(map(meanings.DOTTED_CODE.fullmatch, counts)):
+    if any(map(meanings.DOTTED_CODE.fullmatch, counts)):  # a diagnosis such as 038.9
         return False, NO_MESSAGE
     filled = meanings.without_texts(counts, meanings.words_among_numbers(counts))
     values = cells.converted(partial(number, unit=unit_of_cells(heading, filled)))
@@ -108,8 +115,9 @@ def _guess_is_amount(heading: str, cells: Cells, counts: Mapping[str, int]) -> t
 def _guess_for_few_numbers(
     heading: str, cells: Cells, values: Numbers, *, word_count: int
 ) -> tuple[bool, Message]:
-    """Guess as `_guess_is_amount`, for a few different numbers beside `word_count` words such as
-    'refused'."""
+    """Return whether a few different numbers are an amount, and a warning if that is doubtful.
+
+    `word_count` counts the different words beside them, such as 'refused'."""
     levels = numpy.unique(values[~numpy.isnan(values)])
     if has_fractions(levels):
         spellings = as_codes(cells).counts
@@ -128,6 +136,7 @@ def _guess_for_few_numbers(
         return False, Message(
             "taken as classes, because it has words beside a few numbers", FOR_AMOUNTS
         )
+    # Still open: whole numbers with gaps (0, 5, 20), or fractions written like diagnoses.
     examples = ", ".join(map(number_text, levels[:4].tolist()))
     remedy = Remedy(
         "add --kind category or --kind number", page="choose one of the two", field="kind"
@@ -154,8 +163,7 @@ def _amount_column(heading: str, cells: Cells, counts: Mapping[str, int]) -> Col
 
 
 def _sorted_classes(heading: str, counts: Mapping[str, int], *, exact: bool) -> tuple[str, ...]:
-    """Return each class in its usual spelling: by size if they are numbers, else by the
-    alphabet."""
+    """Return each class in its usual spelling, in numeric or else alphabetical order."""
     classes = sorted(meanings.group_spellings(counts, exact=exact))
     unit = unit_of_cells(heading, counts)
     numbers = {}
@@ -174,7 +182,9 @@ def _may_be_classes(class_count: int, rows: int) -> bool:
 
 
 def _check_classes(heading: str, classes: Sequence[str], *, rows: int, is_chosen: bool) -> None:
-    """Raise Unclear if there are too few or too many classes, or one that cannot be shown."""
+    """Raise Unclear if there are too few or too many classes, or one that cannot be shown.
+
+    `is_chosen`: the founder has asked for classes, so they need not repeat often."""
     if len(classes) < 2:
         also = "also one that looks like a missing value"
         remedy = Remedy(

@@ -2,6 +2,11 @@
 
 All members read the job. So the brightness is rounded, and neither it nor a CT window is taken
 from fewer pictures, or DICOM patients, than the owner allows.
+
+The *founder* is the data owner who drafts the job. *White* is the pixel value that is read as full
+brightness, such as 4095 for 12 bits; 0 leaves that to the file's format. A *survey* measures the
+brightness of a sample of the pictures. An `Account` is the tally of *losses*: data that the model
+will not see.
 """
 
 from __future__ import annotations
@@ -42,7 +47,7 @@ def draft_settings(files: Sequence[Path], least: int, account: Account) -> str:
     if files_by_window:
         window = max(files_by_window, key=lambda candidate: len(files_by_window[candidate]))
         if _count_patients(files_by_window[window]) < least:
-            window = dicom.WIDE_WINDOW
+            window = dicom.WIDE_WINDOW  # a fixed default, which reveals nothing
         centre, width = window
         lines.append(
             f"image_window = [{centre:g}, {width:g}]  # centre and width in HU, for all CT"
@@ -57,18 +62,20 @@ def draft_settings(files: Sequence[Path], least: int, account: Account) -> str:
         " 4095"
     )
 
-    usual: tuple[float, ...] = ()
+    job_brightness: tuple[float, ...] = ()
     if survey.means and _count_patients(brightness.sample(files)) >= least:
-        usual = _rounded_brightness(survey.means)
-    elif survey.has_dark_colour:
-        usual = DARK_BRIGHTNESS  # peers accept such pictures only if the job's are dark too
-    if usual:
-        typical, spread = usual
+        job_brightness = _rounded_brightness(survey.means)
+    elif survey.has_dark_colour:  # 16-bit colour that leaves its upper bits unused
+        # Peers accept such pictures only if the job's are dark too.
+        job_brightness = DARK_BRIGHTNESS
+    if job_brightness:
+        typical, spread = job_brightness
         lines.append(
             f"image_brightness = [{typical:g}, {spread:g}]  # typical and spread, from 0 to 1; each"
             " owner's is checked"
         )
-    if problem := brightness.difference(survey, usual):  # the founder's own peer would refuse them
+    # Fail now if the founder's own peer would refuse these pictures.
+    if problem := brightness.difference(survey, job_brightness):
         raise LearnerError("data", problem)
     _add_losses(account, survey, list(files_by_window), window)
     return "\n".join(lines) + "\n"
@@ -77,8 +84,10 @@ def draft_settings(files: Sequence[Path], least: int, account: Account) -> str:
 def compare_with_job(
     files: Sequence[Path], data: Data, own: OwnTable, account: Account
 ) -> tuple[bool, list[Message]]:
-    """Return whether an owner's pictures are enough like the job's for training, and the
-    findings."""
+    """Return whether an owner's pictures are enough like the job's to train, and the findings.
+
+    A different brightness is only a warning in jobs of earlier releases, or if the owner has
+    confirmed it in the local settings (`own`). `with_way_out` adds how to confirm it."""
     survey = brightness.survey(files, data.image_white, data.image_window)
     _add_losses(account, survey, list(_ct_files_by_window(files)), data.image_window)
     difference = brightness.difference(survey, data.image_brightness)
@@ -149,5 +158,6 @@ def _ct_files_by_window(files: Sequence[Path]) -> dict[Window, list[Path]]:
 def _count_patients(files: Sequence[Path]) -> int:
     """Count the patients in the DICOM headers. A picture that names none counts as one."""
     headers = [ids_of(file) for file in files]
-    patients = telling([header.patient if header else "" for header in headers])  # '' if anonymised
+    # `telling` puts '' in place of ids that tell no patients apart, as after anonymisation.
+    patients = telling([header.patient if header else "" for header in headers])
     return len(set(patients) - {""}) + patients.count("")

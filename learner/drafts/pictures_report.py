@@ -1,4 +1,10 @@
-"""What `gossipd data check` says of a folder of pictures. It reads all, and loads no PyTorch."""
+"""What `gossipd data check` says of a folder of pictures. It reads all, and loads no PyTorch.
+
+A *group* is pictures that are held out together, such as a patient's. *White* is the pixel value
+that is read as full brightness; WHITE has its default for each grey mode of more than 8 bits. An
+`Account` is the tally of the data that the model will not see. A report's *facts* only describe,
+while its *findings* may ask the owner to act.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +67,7 @@ def describe(path: Path) -> Report:
                 damaged.append((file, error))
                 continue
             format_text = facts.size_and_mode
-            if file in contents.ids:
+            if file in contents.ids:  # the ids from DICOM headers
                 format_text += " (DICOM)"
             formats[format_text] += 1
             classes[class_text] += 1
@@ -72,7 +78,7 @@ def describe(path: Path) -> Report:
     report.add_fact("classes: " + ", ".join(f"{name} {count}" for name, count in classes.items()))
     _describe_patients(report, contents)
     _describe_unused_bits(report, brightest_by_depth)
-    if mask_finding := masks.in_folder(path, contents.paths):
+    if mask_finding := masks.in_folder(path, contents.paths):  # segmentation masks
         report.add_findings([mask_finding])
     report.add_findings(_damage_messages(damaged, path))
     report.account = Account()
@@ -81,7 +87,9 @@ def describe(path: Path) -> Report:
 
 
 def find_damaged(files: Sequence[Path], folder: Path, look: folders.Look) -> list[Message]:
-    """Read pictures as a job does, and name those that fail by their paths from `folder`."""
+    """Read pictures as a job does, and name those that fail by their paths from `folder`.
+
+    `look` has the job's settings for pictures. The pixels are discarded, so a tiny size will do."""
     damaged = []
     for file in files:
         try:
@@ -156,9 +164,12 @@ def _describe_patients(report: Report, contents: folders.Contents) -> None:
         count = len(set(groups.ids) - {""})
         report.add_fact(f"groups: {count:,} by DICOM's {groups.named_by}, each held out as a whole")
     report.add_findings(groups.notes)
+    # Look for ids that repeat in the paths of the training files.
     training_files = contents.files[0]
-    if by_names := proposal(training_files.by_class()):
-        report.add_fact(f"{by_names}: data.{by_names.setting} in the job holds out each as a whole")
+    if groups_by_path := proposal(training_files.by_class()):
+        report.add_fact(
+            f"{groups_by_path}: data.{groups_by_path.setting} in the job holds out each as a whole"
+        )
 
 
 def _describe_unused_bits(report: Report, brightest_by_depth: Mapping[str, float]) -> None:
@@ -169,7 +180,7 @@ def _describe_unused_bits(report: Report, brightest_by_depth: Mapping[str, float
                 f"the pictures in {DEEP_COLOUR} are almost black, because white is 65535; if they"
                 " use only 12 bits, save them with 8"
             )
-        elif depth in WHITE and WHITE[depth] > 1.5 * brightest:
+        elif depth in WHITE and WHITE[depth] > 1.5 * brightest:  # the top third is unused
             if depth == "F":  # floating point
                 likely_white = brightest
             else:

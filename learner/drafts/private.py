@@ -5,6 +5,10 @@ A private step divides its sum by `training.batch_size`, which is the records of
 the plain mean of the sites' models is a step on the pooled records: each record counts the same, no
 site tells its size, and all sites add the same noise, however small they are.
 
+The *author* is the data owner who drafts the job. *Clip* is DP-SGD's bound on the norm of a
+record's gradient, *rate* the learning rate, and *penalty* the L2 weight decay times the training
+rows. A *base* is a frozen pretrained model whose features the linear model reads.
+
 Rules kept here:
 - clip, rate and penalty follow from ε and from what the job says anyway: its columns, rows and
   owners. They tell nothing more about the author's records;
@@ -40,9 +44,10 @@ WORDS_PER_TEXT = 20.0  # different ones in a hashed text: a guess
 NOISELESS_PENALTY = 20.0  # without noise, as `Task.drafted_penalty`
 # These two are round numbers from a coarse grid on six tables and one set of photos.
 NOISE_WEIGHT = 100.0  # the penalty for each unit of relative noise variance
-WEIGHT_DECAYS = 10.0  # so many times in a job, the penalty could shrink the weights to 1/e
-# For the warning. The bias has no penalty, so its noise alone spoils a small model if it is more
-# than a quarter of the gradient.
+WEIGHT_DECAYS = 10.0  # limits the rate: decay alone shrinks weights by at most e**10 in a job
+# For the warning of too few records. The bias has no penalty, so its noise alone spoils a small
+# model if it is more than a quarter of the gradient. The noise's norm grows with √weights, so
+# counting at least 4² weights warns at that point.
 MIN_WEIGHTS = 4**2
 
 GROUP_WARNING = (
@@ -242,14 +247,13 @@ class PrivateDraft:
 
     @property
     def _noise_multiplier(self) -> float:
-        """The noise relative to the clip, if the job had one step. n steps need √n times as
-        much."""
+        """The noise relative to the clip, for a job of one step. n steps need √n times as much."""
         return noise_of_one_step(self.epsilon - ACCOUNTANT_ERROR, self._delta)
 
     @property
     def _rounds(self) -> int:
-        """The rounds of the job. A small ε gets fewer, so that a step's noise stays below the
-        learner's limit."""
+        """The rounds of the job. A small ε gets fewer, to keep a step's noise below MOST_NOISE."""
+        # Solve √rounds * multiplier <= MOST_NOISE, with a margin of 10 %.
         affordable = int((0.9 * MOST_NOISE / self._noise_multiplier) ** 2)
         return max(1, min(MAX_ROUNDS, affordable))
 
@@ -266,9 +270,11 @@ class PrivateDraft:
     def _clip(self) -> float:
         """The norm to which a record's gradient is clipped.
 
-        It is that of a record that the model gets clearly wrong. Clipping lowers the risk of
-        a rare outcome, so the clip grows to twice that if the noise hardly matters."""
-        return math.sqrt(2 * self._curvature) * (1 + 1 / (1 + self._noise_penalty))
+        Clipping makes the model underestimate the probability of a rare outcome. So the clip grows,
+        up to twice the norm for a clearly wrong prediction, as the noise matters less."""
+        wrong_prediction_norm = math.sqrt(2 * self._curvature)
+        headroom = 1 + 1 / (1 + self._noise_penalty)  # 1 with much noise, 2 with none
+        return wrong_prediction_norm * headroom
 
     @property
     def _noise_to_signal(self) -> float:
@@ -285,7 +291,7 @@ class PrivateDraft:
         outputs = max(self._outcome_count, len(classes) - 1)
         weights = max(MIN_WEIGHTS, (inputs + 1) * outputs)
         noise = self._noise_multiplier * math.sqrt(self._input_squared_norm * self.owners * weights)
-        error_rate = 0.5
+        error_rate = 0.5  # assumed where there are no classes to count
         if len(self.class_counts) > 1:
             error_rate = 1 - max(self.class_counts) / sum(self.class_counts)
         return noise / self._training_rows / error_rate

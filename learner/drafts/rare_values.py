@@ -2,6 +2,11 @@
 
 All members read the job. So it has no value, share or scale that fewer rows or patients have than
 the owner allows. The classes to predict are the exception, because every owner needs them.
+
+A column's *scale* is `typical` and `spread`, its rounded mean and standard deviation. `levels`
+lists its numbers if it has only a few, and `shares` says how frequent its values are. A category's
+unlisted values are hashed into extra inputs, its `buckets`. A `Draft` is a proposed column with a
+remark for the owner (`why`), and a `Mask` has a boolean for each row.
 """
 
 from __future__ import annotations
@@ -65,22 +70,24 @@ def without_rare_values(drafted: Draft, cells: Cells, threshold: Threshold) -> D
 def figures(fitted: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
     """Return the rounded mean and spread of each number or date that enough records have.
 
-    The owners agree on one scale from these figures (`gossipctl data share`)."""
+    The owners agree on one scale from these figures (`gossipctl data share`).
+
+    `fitted` is the table converted to numbers, and `least` the owner's minimum of records."""
     groups = None
     if fitted.group is not None:
         _, ids, has_id = fitted.group
         groups = (ids, has_id)
     threshold = Threshold(max(least, scales.LEAST_ROWS), groups)
-    shared = {}
+    scale_by_name = {}
     for name, column in fitted.columns.items():
         if column.kind not in ("number", "date") or name not in fitted.values:
             continue
         values = fitted.values[name]
         has_value = ~numpy.isnan(values)
         if threshold.is_met_by(has_value):
-            known = logarithms(values[has_value], column.log_around)  # only of a skewed column
-            shared[name] = scales.rounded(float(known.mean()), float(known.std()))
-    return shared
+            known = logarithms(values[has_value], column.log_around)  # unchanged unless skewed
+            scale_by_name[name] = scales.rounded(float(known.mean()), float(known.std()))
+    return scale_by_name
 
 
 def _protect_numbers(drafted: Draft, values: Numbers, threshold: Threshold) -> Draft:
@@ -91,6 +98,7 @@ def _protect_numbers(drafted: Draft, values: Numbers, threshold: Threshold) -> D
             column.kind, column.unit, predict=column.predict, missing_words=column.missing_words
         )
         if not column.predict:
+            # With spread 0, the model sees only the flag: whether the cell is empty.
             unscaled = replace(unscaled, spread=0.0, flag=True)
         finding = f"{threshold.too_few} have a value"
         why = Message(
@@ -111,9 +119,8 @@ def _protect_numbers(drafted: Draft, values: Numbers, threshold: Threshold) -> D
 
 
 def _protect_answers(drafted: Draft, cells: Cells, threshold: Threshold) -> Draft:
-    """Round the share of yes to 0 or 1 if one answer is rare. With few answers in all, write
-    0.5."""
-    answers = cells.converted(yes_or_no)
+    """Round the share of yes to 0 or 1 if one answer is rare; with few answers in all, use 0.5."""
+    answers = cells.converted(yes_or_no)  # 1 for yes, -1 for no, otherwise NaN
     if threshold.is_met_by(answers == 1) and threshold.is_met_by(answers == -1):
         return drafted
     share = 0.5
@@ -125,14 +132,15 @@ def _protect_answers(drafted: Draft, cells: Cells, threshold: Threshold) -> Draf
 def _list_frequent_values(drafted: Draft, cells: Cells, threshold: Threshold) -> Draft:
     """List the frequent values of a category, each in its most frequent spelling."""
     if drafted.column.exact:
-        cells = as_codes(cells)
+        cells = as_codes(cells)  # as written, so that 01 and 1 stay apart
     spellings = meanings.group_spellings(
         meanings.without_missing(cells.counts), exact=drafted.column.exact
     )
     counts = {
         value: sum(cells.counts[text] for text in texts) for value, texts in spellings.items()
     }
-    affordable = MAX_INPUT_NUMBERS // len(cells) - MANY_BUCKETS  # each value is an input
+    # A limit on memory: each listed value and each bucket takes one number in every row.
+    affordable = MAX_INPUT_NUMBERS // len(cells) - MANY_BUCKETS
     limit = max(FEW_VALUES, min(MAX_LISTED_VALUES, affordable))
     frequent = []
     for value, count in Counter(counts).most_common(limit):

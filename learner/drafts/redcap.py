@@ -1,4 +1,9 @@
-"""Read REDCap's data dictionary, and recognise the columns that REDCap adds to an export."""
+"""Read REDCap's data dictionary, and recognise the columns that REDCap adds to an export.
+
+REDCap is a web application for clinical forms. Its data dictionary has a row for each field of a
+form. It becomes a `Codebook`, which maps a column's heading to an `Entry`: its description, its
+unit, and the labels of its codes, such as {"1": "male"}.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +34,16 @@ HTML_TAG = re.compile(r"</?[a-zA-Z][^<>]*>")
 BOOKKEEPING = re.compile(
     r"redcap_(event_name|repeat_instrument|repeat_instance|data_access_group|survey_identifier)"
 )
-FORM_STATES = {"", "0", "1", "2"}  # the cells of a column FORM_complete
+# REDCap adds a column FORM_complete for each form: 0 is incomplete, 1 unverified, 2 complete.
+FORM_STATES = {"", "0", "1", "2"}
 
 
 def read_dictionary(path: str) -> Codebook:
     """Read a data dictionary into an entry for each exported column. Raises LearnerError."""
+    # Fix the decimal mark, so that the table reader need not guess it.
     columns = opened(path, OwnTable(decimal=".")).columns
 
-    def required(spellings: Sequence[str]) -> list[str]:
+    def required_column(spellings: Sequence[str]) -> list[str]:
         cells = _find_column(columns, spellings)
         if cells is None:
             advice = "--codebook needs the file from REDCap's page Data Dictionary"
@@ -45,13 +52,13 @@ def read_dictionary(path: str) -> Codebook:
             )
         return [html.unescape(HTML_TAG.sub(" ", text)) for text in cells]
 
-    names = required(FIELD_NAME)
+    names = required_column(FIELD_NAME)
     notes = _find_column(columns, FIELD_NOTE) or [""] * len(names)
     fields = zip(
         names,
-        required(FIELD_TYPE),
-        required(FIELD_LABEL),
-        required(FIELD_CHOICES),
+        required_column(FIELD_TYPE),
+        required_column(FIELD_LABEL),
+        required_column(FIELD_CHOICES),
         notes,
         strict=True,
     )
@@ -101,6 +108,7 @@ def bookkeeping_columns(table: Table, codebook: Codebook) -> set[str]:
     for heading, cells in table.columns.items():
         if not heading.endswith("_complete") or heading in codebook:
             continue
+        # With only 0 and 1, therapy_complete may be a real question. A codebook would list it.
         may_be_yes_or_no = not codebook and "2" not in cells.counts
         if cells.counts.keys() <= FORM_STATES and not may_be_yes_or_no:
             added.add(heading)

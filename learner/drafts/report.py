@@ -1,4 +1,7 @@
-"""The result of checking an owner's data, from which the terminal and the page take their texts."""
+"""The result of checking an owner's data, from which the terminal and the page take their texts.
+
+The *page* is gossipd's interface in a browser. A `Message` has a wording for each of the two.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ class Report:
     title: str
     fits: bool = True
     body: list[ReportLine] = field(default_factory=list)
-    account: Account | None = None  # of what is left out; None if that was not counted
+    account: Account | None = None  # the tally of data that the model will not see, if counted
 
     def add_fact(self, text: str) -> None:
         """Add a line that only the terminal shows, such as the number of samples."""

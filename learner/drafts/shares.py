@@ -1,5 +1,9 @@
-"""Compare how frequent each value is in an owner's table and in the job, to notice swapped
-codes."""
+"""Notice swapped codes, by comparing how frequent each value is in an owner's table and the job.
+
+A value's *share* is the fraction of rows that have it. A job lists values (`listed_values`) for a
+category, for a yes/no (no, then yes), and for a number with only a few `levels`, such as 1 and 2. A
+`Fit` is the owner's table, converted to numbers as for training.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +37,9 @@ def job_shares(column: Column) -> dict[str, float]:
         return {value: column.shares.get(value, 0.0) for value in values}
 
     has_two_levels = len(column.levels) == 2 and column.levels[0] != column.levels[1]
-    if has_two_levels and not column.log_around:
+    if has_two_levels and not column.log_around:  # not on a logarithmic scale
         # The typical number is the mean, so its place between the two tells their shares.
+        # With the levels 1 and 2, a mean of 1.3 says that 30 % of the rows have 2.
         first, second = column.levels
         second_share = (column.typical - first) / (second - first)
     elif "yes" in column.shares:
@@ -47,8 +52,7 @@ def job_shares(column: Column) -> dict[str, float]:
 
 
 def far_shares(fitted: Fit) -> Iterator[Note]:
-    """Yield a note for each column in which a value is far more or less frequent than in the
-    job."""
+    """Yield a note for each column with a value far more or less frequent than in the job."""
     refused = {problem.column for problem in fitted.problems}
     for name, numbers in fitted.values.items():
         column = fitted.columns[name]
@@ -64,7 +68,7 @@ def far_shares(fitted: Fit) -> Iterator[Note]:
             value: round(abs(observed[value] - expected[value]), 6) for value in reversed(expected)
         }
         value, gap = max(gaps.items(), key=lambda item: item[1])
-        max_standard_error = 0.5 / math.sqrt(len(known))
+        max_standard_error = 0.5 / math.sqrt(len(known))  # √(p(1 - p) / n) peaks at p = 0.5
         if gap >= max(FAR_SHARE, MIN_STANDARD_ERRORS * max_standard_error):
             finding = (
                 f"{with_label(value, column.labels)} in {100 * observed[value]:.0f} % of your rows,"
@@ -85,11 +89,11 @@ def _own_shares(column: Column, known: Numbers) -> dict[str, float]:
     values = listed_values(column)
     codes: Sequence[float]
     if column.kind == "yes/no":
-        codes = (-1, 1)
+        codes = (-1, 1)  # no, yes
     elif column.levels:
         codes = column.levels
     else:
-        codes = range(len(values))
+        codes = range(len(values))  # a category's cells are indices into its values
     return {value: float((known == code).mean()) for value, code in zip(values, codes, strict=True)}
 
 

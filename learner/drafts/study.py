@@ -1,4 +1,10 @@
-"""The sections [study] and [statistics] of a drafted job."""
+"""The sections [study] and [statistics] of a drafted job.
+
+A *study* is a job whose sites are named in advance; a *private* one has differential privacy.
+*Table 1* describes the cohort, as in a clinical paper. A regression's *terms* are its input
+columns. `Analysis` derives from the job's columns which statistics are possible. Its `time` names
+the column with the time to an event, or is ''.
+"""
 
 from __future__ import annotations
 
@@ -54,8 +60,7 @@ def study_section(sites: Sequence[str], evaluation: str, *, is_private: bool) ->
 
 
 def statistics_section(table: Table, drafts: Mapping[str, Draft], *, trains: bool) -> str:
-    """Write the section [statistics]: Table 1, and the regression and curves that suit the
-    outcome."""
+    """Write [statistics]: Table 1, and the regression and curves that suit the outcome."""
     analysis = Analysis(Statistics(), job_columns(drafts))
     lines = ["[statistics]  # from totals over all rows of all sites (gossipd manual statistics)"]
     if not trains:
@@ -81,21 +86,20 @@ def statistics_section(table: Table, drafts: Mapping[str, Draft], *, trains: boo
 
 def _column_for_curves(analysis: Analysis) -> str:
     """Return the first column that divides the rows into a few groups, or ''."""
-    for name in analysis.dividing:
+    for name in analysis.dividing:  # the inputs whose values the job lists
         if 2 <= len(listed_values(analysis.columns[name])) <= MAX_CURVES:
             return name
     return ""
 
 
 def _regression_lines(analysis: Analysis, kind: str) -> list[str]:
-    """Write a regression on all suitable inputs. If they are too many, the founder has to
-    choose."""
+    """Write a regression on all suitable inputs; with none or too many, a template to fill in."""
     terms = {}
     unsuitable = []
     for name in analysis.inputs:
         column = analysis.columns[name]
-        is_nearly_empty = not column.spread
-        has_many_values = column.buckets >= MANY_BUCKETS
+        is_nearly_empty = not column.spread  # the draft writes 0 if too few rows have a value
+        has_many_values = column.buckets >= MANY_BUCKETS  # hash buckets, for unlisted values
         if is_nearly_empty or has_many_values:
             unsuitable.append(name)
         else:
@@ -118,7 +122,7 @@ def _regression_lines(analysis: Analysis, kind: str) -> list[str]:
     }
     if references:
         lines.append(f"references = {toml_value(references)}  # other values are compared to these")
-    if kind != "cox":
+    if kind != "cox":  # Cox has no intercept, and is stratified by site
         lines.append("site_effects = true  # an intercept for each site, which the others see")
     return lines
 
@@ -132,5 +136,5 @@ def _is_count(table: Table, outcome: Draft) -> bool:
     if not outcome.column.never_negative:
         return False
     values = table.columns[outcome.heading].converted(partial(number, unit=outcome.column.unit))
-    known = values[values >= 0]
+    known = values[values >= 0]  # drops NaN too
     return bool((known <= 1).any()) and not has_fractions(known)

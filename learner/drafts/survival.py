@@ -6,6 +6,10 @@ the censored rows, and `since` the date on which follow-up starts.
 
 Which status is the event is never guessed from numbers other than 0 and 1: R writes 2 for it, and
 other programs 1.
+
+A *heading* is a column's name in the owner's table; its name in the job may be shorter. A `Draft`
+is a proposed column with a remark (`why`). `choices` holds the flags --censored-at, --since,
+--no-censoring and --column (`kinds`). `Unclear` asks the owner to correct or decide something.
 """
 
 from __future__ import annotations
@@ -61,8 +65,9 @@ def draft_with_time(
 ) -> dict[str, Draft]:
     """Draft all columns, by their names in the job. Raises Unclear.
 
-    `predict` has the heading of the status, and `events` those of its values that mean the
-    event."""
+    `time` is the heading of the time, and `predict` has that of the status. `events` are the values
+    of the status that mean the event, and `classes` further values that other owners may have. A
+    figure in the job must rest on at least `least` records."""
     time_parts = [heading for heading in (choices.censored_at, choices.since) if heading]
     if len(predict) > 1 or time in predict or not (predict or choices.no_censoring):
         raise Unclear(NEEDS_STATUS)
@@ -82,13 +87,15 @@ def draft_with_time(
 
     # The other columns are drafted as if the time were the only outcome.
     _check_times(table, time, choices)
-    others = {heading: cells for heading, cells in table.columns.items() if heading not in predict}
+    without_status = {
+        heading: cells for heading, cells in table.columns.items() if heading not in predict
+    }
     if time_parts:
-        others[time] = _combined_times(table, time, status, choices)
+        without_status[time] = _combined_times(table, time, status, choices)
     kinds = dict.fromkeys(time_parts, "left out")
     kinds.update(choices.kinds)
     kinds[time] = "number"
-    drafts = draft(replace(table, columns=others), [time], least=least, chosen=kinds)
+    drafts = draft(replace(table, columns=without_status), [time], least=least, chosen=kinds)
     drafts = by_job_names([*drafts.values(), status])
     _link_time_parts(drafts, table, time, choices)
     return drafts
@@ -108,6 +115,7 @@ def _link_time_parts(drafts: dict[str, Draft], table: Table, time: str, choices:
     for heading in (choices.since, choices.censored_at):
         if not heading or heading in choices.kinds:
             continue
+        # A number only for the moment, because `with_missing_code_warning` skips other kinds.
         part = Draft(Column("number"), Message("no input, but part of the time"))
         if time_draft.is_warning:  # of a code such as 9999, which may come from this column
             part = with_missing_code_warning(heading, part, table.columns[heading])
@@ -117,6 +125,7 @@ def _link_time_parts(drafts: dict[str, Draft], table: Table, time: str, choices:
 def _invent_status(table: Table) -> Draft:
     """Draft a status that the table does not have, because all its rows have the event."""
     name = "event"
+    # Find a name that no heading has, ignoring case and punctuation.
     while plain(name) in map(plain, table.columns):
         name += " seen"
     column = Column("yes/no", predict=True, events=("yes",), uncensored=True)
@@ -127,6 +136,7 @@ def _draft_status(
     table: Table, heading: str, events: Sequence[str], classes: Sequence[str], choices: Choices
 ) -> Draft:
     cells = table.columns[heading]
+    # `folded` ignores case and takes 1.0 for 1.
     values = {folded(text) for text in (*meanings.without_missing(cells.counts), *classes)}
     if len(values) == 1:
         advice = "If every row has the event, name the other owners' value for censored rows"
@@ -180,8 +190,8 @@ def _obvious_event(heading: str, status: Column) -> str:
     if not yes_may_mean_no_event:
         if status.kind == "yes/no":
             return "yes"
-        if (place := meanings.which_is_event(classes)) is not None:
-            return classes[place]
+        if (index := meanings.which_is_event(classes)) is not None:
+            return classes[index]
     remedy = Remedy(
         "add --event VALUE (all others count as followed until then without it)",
         page="choose that value",
@@ -226,8 +236,9 @@ def _check_times(table: Table, time: str, choices: Choices) -> None:
 
 
 def _has_dates(cells: Cells) -> bool:
-    """Return whether most texts are dates. Five digits are a number here, not a spreadsheet's
-    date."""
+    """Return whether most texts are dates.
+
+    Five digits (SERIAL), such as 45372, count as a number here, not as a spreadsheet's date."""
     texts = [text for text in cells.counts if not is_missing_word(text, "date")]
     dates = [text for text in texts if days(text) is not None and not SERIAL.fullmatch(text)]
     return len(dates) > len(texts) / 2
@@ -235,6 +246,7 @@ def _has_dates(cells: Cells) -> bool:
 
 def _combined_times(table: Table, time: str, status: Draft, choices: Choices) -> Cells:
     """Compute each row's time from its several columns, as training will."""
+    # `fit` converts the status to numbers, and `followed` computes the length of follow-up.
     fitted = fit(table.copy(), {status.heading: status.column}, is_split=False)
     has_event = happened(status.column, fitted.values[status.heading])
     column = Column(censored_at=choices.censored_at, since=choices.since)

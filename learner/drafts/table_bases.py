@@ -1,4 +1,9 @@
-"""Give a drafted table its base: the pretrained model that reads its pictures or its texts."""
+"""Give a drafted table its base: the pretrained model that reads its pictures or its texts.
+
+The *founder* is the data owner who drafts the job. A `Draft` is a proposed column, with its
+`heading` in the table and a remark (`why`). All members read the job, so a figure in it must rest
+on at least `least` patients. To *pin* a base is to record the hashes of its files in the job.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +41,7 @@ class TableInputs:
     """The drafted columns of a table, what they lose of it, and their base if they have one."""
 
     drafts: dict[str, Draft]
-    account: Account
+    account: Account  # the tally of the data that the model will not see
     base: Base | None = None
     base_reads_all: bool = False  # there is no input beside the base's features
     picture_settings: str = ""  # lines of [data]
@@ -66,11 +71,12 @@ def with_picture_base(
     if problem := pictures_report.first_unreadable(files):
         raise Unclear(problem.prefixed(f"{names[0]}: "))
 
+    # `draft_settings` knows patients only from DICOM headers, so check the table's ids here.
     min_pictures = options.least
     if _has_few_patients(table, inputs.drafts, options.least):
         min_pictures = len(files) + 1  # so that no figure of the pictures gets into the job
     settings = picture_settings.draft_settings(files, min_pictures, inputs.account)
-    pictures_report.add_unnamed(inputs.account, files)
+    pictures_report.add_unnamed(inputs.account, files)  # pictures that no row refers to
     base = bases.pin_named_base(options.base or bases.FOR_PICTURES.name, PICTURES, notify)
     return replace(_read_by_base(inputs, names, base), picture_settings=settings)
 
@@ -96,8 +102,7 @@ def with_text_base(
 
 
 def _has_few_patients(table: Table, drafts: Mapping[str, Draft], least: int) -> bool:
-    """Return whether the table has a column of patient ids with fewer than `least` different
-    ones."""
+    """Return whether a column of patient ids has fewer than `least` different ones."""
     id_columns = [
         table.columns[drafted.heading]
         for drafted in drafts.values()
@@ -107,7 +112,9 @@ def _has_few_patients(table: Table, drafts: Mapping[str, Draft], least: int) -> 
 
 
 def _read_by_base(inputs: TableInputs, names: Sequence[str], base: Base) -> TableInputs:
-    """Give each of the named columns as many inputs as the base has features."""
+    """Give each of the named columns as many inputs as the base has features.
+
+    `buckets` is a column's number of inputs. Without a base, words are hashed into them."""
     drafts = dict(inputs.drafts)
     for name in names:
         column = replace(drafts[name].column, buckets=base.width)

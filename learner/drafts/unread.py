@@ -1,8 +1,11 @@
 """Count what a pretrained base does not read: the ends of long texts, and the edges of pictures.
 
-From version WHOLE of the preparation on, a base gets whole pictures, and a frozen base reads a long
-text in several windows. Nothing is downloaded here: without the base, the account says what may be
-lost.
+A *base* is the model that turns texts or pictures into features. The `account` is the tally of the
+data that training will not see, for their owner.
+
+A job's `preparation` is the version of the rules by which files become inputs. From the version
+WHOLE on, a base gets whole pictures, and a frozen base reads up to TEXT_TOKENS of a text, in
+several windows. Nothing is downloaded here: without the base, the account says what may be lost.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
 
 NEWER_JOB = f"a job with data.preparation = {WHOLE}"
 MIN_WINDOW_TOKENS = 64  # the windows of published bases are longer
-PROBE_SIDE = 512  # pixels
+PROBE_SIDE = 512  # pixels: the longer side of the test pictures in `_seen_share`
 
 
 def add_cut_texts(
@@ -61,6 +64,7 @@ def add_cut_texts(
             continue
         from gossipd.bases.tuned import TOKENS  # imports PyTorch
 
+        # Count the texts that lose their end. Fine-tuning reads at most TOKENS of each.
         cut = encoder.cut(long_texts, length=TOKENS if is_tuned else None)
         if cut.texts:
             reason = Message(str(cut))

@@ -5,6 +5,9 @@ has a strong penalty. A step changes a row's output in proportion to the number 
 the rate falls with it. The constants are round numbers from a coarse grid (docs/measurements.md).
 
 Predicted numbers keep the usual draft, which is as good as ridge regression on wide tables.
+
+A *measurement* is an input that is a number or date with more than two values. The *rate* is the
+learning rate, and the *penalty* is L2.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ from gossipd.inputs.columns import Columns, continuous
 from gossipd.tasks import Task
 
 MIN_MEASUREMENTS = 200  # yes/no columns and categories vary far less, and do not count
-MAX_ROWS_PER_MEASUREMENT = 2  # in the founder's table
+MAX_ROWS_PER_MEASUREMENT = 2  # in the table from which the job is drafted
 MEASUREMENTS_AT_FULL_RATE = 50
 PENALTY_FACTOR = 20.0
+# Turns off the hidden layer and the piecewise linear features (bends) of the network `table`.
 LINEAR_OPTIONS = "options = {hidden = 0, bends = false}  # linear: few rows for so many columns\n"
 
 
@@ -31,11 +35,10 @@ class Adjustment:
 
 
 def adjust_for_width(columns: Columns, rows: int, task: Task) -> Adjustment:
-    """Return how the network `table` changes for these columns: not at all, unless they are
-    many."""
+    """Return the changes to the default network for these columns; none unless they are many."""
     measurements = len(continuous(columns))
     is_wide = measurements >= MIN_MEASUREMENTS and rows <= MAX_ROWS_PER_MEASUREMENT * measurements
-    has_logits = task.gives_probabilities or task.has_events
+    has_logits = task.gives_probabilities or task.has_events  # events: survival risk scores
     if not is_wide or not has_logits:
         return Adjustment()
     rate_factor = float(f"{MEASUREMENTS_AT_FULL_RATE / measurements:.2g}")

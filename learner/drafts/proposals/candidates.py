@@ -1,4 +1,9 @@
-"""An owner's column as a proposal sees it, and how the best of several candidates is chosen."""
+"""An owner's column as a proposal sees it, and how the best of several candidates is chosen.
+
+A *proposal* suggests which column of an owner's table is which column of the job. The job has no
+cells to compare with, only figures such as `typical` and `spread`: the rounded mean and standard
+deviation, or those of the logarithms if the column has `log_around`.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ class Candidate:
 
     heading: str
     cells: Cells
-    entry: Entry
+    entry: Entry  # from the codebook: description, unit, and the labels of codes
 
     @cached_property
     def unit(self) -> str:
@@ -66,8 +71,9 @@ class Candidate:
     def distance(self, column: Column, factor: float) -> float:
         """Measure how unlike a column of the job its numbers are, if multiplied by `factor`.
 
-        A mean that is one spread away gives 1, and so does twice or half the job's spread."""
-        values = logarithms(self.numbers * factor, column.log_around)  # only of a skewed column
+        A mean that is one spread away gives 1, and so does twice or half the job's spread.
+        The distance is infinite if there are too few numbers, or if either side has no spread."""
+        values = logarithms(self.numbers * factor, column.log_around)  # unchanged unless skewed
         if len(values) < suspicions.FEWEST or not column.spread:
             return math.inf
         spread = float(values.std())
@@ -91,7 +97,10 @@ def best_pairs(scores: Mapping[tuple[str, str], float], margin: float) -> dict[s
     """Pair left with right items one to one, the highest positive scores first.
 
     A pair is skipped if either item has another free partner whose score is less than `margin`
-    lower. Returns the right item of each paired left one."""
+    lower. Returns the right item of each paired left one.
+
+    With {("age", "age1"): 0.9, ("age", "age2"): 0.88} and a margin of 0.05, "age" stays
+    unpaired."""
     ranked = sorted((pair for pair in scores if scores[pair] > 0), key=lambda pair: -scores[pair])
     partners_of_left = defaultdict(list)
     partners_of_right = defaultdict(list)
@@ -100,13 +109,15 @@ def best_pairs(scores: Mapping[tuple[str, str], float], margin: float) -> dict[s
         partners_of_right[right].append(left)
 
     pairs: dict[str, str] = {}
-    taken: set[str] = set()
+    paired_rights: set[str] = set()
     for left, right in ranked:
-        if left in pairs or right in taken:
+        if left in pairs or right in paired_rights:
             continue
         close_score = scores[left, right] - margin
         other_rights = (
-            other for other in partners_of_left[left] if other != right and other not in taken
+            other
+            for other in partners_of_left[left]
+            if other != right and other not in paired_rights
         )
         if any(scores[left, other] > close_score for other in other_rights):
             continue
@@ -116,5 +127,5 @@ def best_pairs(scores: Mapping[tuple[str, str], float], margin: float) -> dict[s
         if any(scores[other, right] > close_score for other in other_lefts):
             continue
         pairs[left] = right
-        taken.add(right)
+        paired_rights.add(right)
     return pairs

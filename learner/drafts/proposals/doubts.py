@@ -1,5 +1,10 @@
 """Questions about a column that only its owner can answer: whether a number stands for a missing
-value, and whether two texts mean the same. Left open, both would spoil a study's statistics."""
+value, and whether two texts mean the same. Left open, both would spoil a study's statistics.
+
+A *value* is what the job calls a category's entry, such as "female". A *word* or *text* is what the
+owner's cells have, such as "F". They are compared as `folded` text, which ignores case and takes
+1.0 for 1.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ class Doubt:
     question: str
     cell: str  # the text in doubt
     value: str  # what it may mean; '' for a missing value
-    kinds: tuple[str, ...]  # of the columns in which the answer matters
+    kinds: tuple[str, ...]  # the kinds of column for which the answer matters, such as "number"
 
 
 def doubts_about(
@@ -33,7 +38,7 @@ def doubts_about(
 
     `column` is the job's, or None before there is a job. `own_words` has the owner's word for each
     value that is matched already."""
-    # The value of each text whose meaning is settled, by the text without capitals.
+    # The texts that need no question, with their values: {"female": "female", "f": "female"}.
     values = column.values if column else own_words.keys()
     settled = {folded(value): value for value in values}
     for value, word in own_words.items():
@@ -44,7 +49,7 @@ def doubts_about(
     doubts = [doubt for doubt in doubts if folded(doubt.cell) not in settled]
     if column is None:
         return doubts
-    # A column that the job leaves out is matched only as a part of its time, which is a number.
+    # A "left out" column gets here only if a time to an event is computed from it.
     kind = "number" if column.kind == "left out" else column.kind
     return [doubt for doubt in doubts if kind in doubt.kinds]
 
@@ -70,13 +75,14 @@ def _missing_code_doubts(heading: str, cells: Cells, column: Column | None) -> I
 
 def _spelling_doubts(cells: Cells, settled: Mapping[str, str], *, has_job: bool) -> Iterator[Doubt]:
     """Ask whether a text, such as F, is another spelling of a value, such as female."""
+    # `shares_in` has the different texts as its keys, or none if there are very many.
     texts = {folded(text): text for text in shares_in(cells) if number(text) is None}
     # The first spelling in this order stays: a settled one, or else the longest.
     preferred_first = sorted(texts, key=lambda key: (key not in settled, -len(key), key))
-    kept: list[str] = []
+    main_spellings: list[str] = []
     for key in preferred_first:
         text = texts[key]
-        alike = [other for other in kept if _may_mean_the_same(text, other)]
+        alike = [other for other in main_spellings if _may_mean_the_same(text, other)]
         if alike:
             value = settled.get(folded(alike[0]), alike[0])
             yield Doubt(
@@ -85,8 +91,8 @@ def _spelling_doubts(cells: Cells, settled: Mapping[str, str], *, has_job: bool)
                 value=value,
                 kinds=("category",),
             )
-        elif key in settled or not has_job:
-            kept.append(text)
+        elif key in settled or not has_job:  # with a job, only its values can be proposed
+            main_spellings.append(text)
 
 
 def _may_mean_the_same(first: str, second: str) -> bool:

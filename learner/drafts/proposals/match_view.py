@@ -1,6 +1,14 @@
 """How an owner's data fit a job, for the page: `match` in the result of steps.status.
 
 These are the findings of `gossipd data check`, by column and in the page's wording.
+
+The *page* is gossipd's interface in a browser. `own` is the owner's settings for reading the table.
+A `Match` pairs a job's column (by *name*) with the owner's (by *heading*). A *value* is the job's,
+such as "female", and a *word* is the owner's text for it, such as "F".
+
+`fit` converts the table as training does. Its result has each column as numbers (`values`, NaN if
+missing), `problems` that prevent training, `notes` that do not, and an `account`: the tally of the
+data that the model will not see.
 """
 
 from __future__ import annotations
@@ -66,9 +74,10 @@ def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: 
     """Show each column of the job beside the owner's. `own` has the proposal applied."""
     columns = read(job.data.columns)
     fitted = fit(table.copy(), columns, own, is_strict=refuses_biased_tables(job))
-    fitted.notes += far_shares(fitted)
+    fitted.notes += far_shares(fitted)  # values far more or less frequent than in the job
     fitted.notes += _regression_notes(fitted, job)
     matches = list(proposal.matches)
+    # Also show the columns that the owner has declared as not measured at this site.
     matches += [
         Match(name, meaning_of(columns[name])) for name in own.unmeasured if name in columns
     ]
@@ -83,7 +92,8 @@ def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: 
         usable_rows = len(table) - int(numpy.isnan(outcomes).any(axis=0).sum())
         summary = f"{usable_rows:,} of {len(table):,} rows can be used."
 
-    if usable_rows and job.base is not None:  # its pictures or texts have checks of their own
+    # Pictures or texts that a pretrained model (the base) reads have checks of their own.
+    if usable_rows and job.base is not None:
         view = check_view(source, job, own, summary)
     else:
         # A finding stands beside its column if that is shown, and else above all columns.
@@ -113,6 +123,7 @@ def _overview(
         "fits": fits,
         "summary": summary,
         "problems": page_texts(problems),
+        # The field of the page's form in which a problem can be corrected.
         "field": next((problem.field for problem in problems if problem.field), ""),
         "notes": page_texts(notes),
         "account": page_texts(account.messages()) if account else [],
@@ -123,8 +134,7 @@ def _overview(
 
 
 def _regression_notes(fitted: Fit, job: Job) -> list[Note]:
-    """Note the rows that the study's regression leaves out, because they lack one of its
-    columns."""
+    """Note the rows that the study's regression leaves out, because they lack a value."""
     if job.statistics.regression == "none":
         return []
     gaps = {
@@ -153,7 +163,8 @@ def _regression_notes(fitted: Fit, job: Job) -> list[Note]:
 
 def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View:
     name = match.column
-    # A list of labels is no column of the job, which has one for each label instead.
+    # The default stands in for a column of lists such as 'Edema|Mass'. The job does not have that
+    # column, but a yes/no for each label.
     column = fitted.columns.get(name, Column("text", predict=True))
     own_words = {**_words_as_read(match, fitted, table), **own.values.get(name, {})}
     values = listed_values(column)
@@ -221,6 +232,7 @@ def _converted_cell(fitted: Fit, name: str, row: int) -> str:
     if column.kind == "yes/no":
         return "yes" if value > 0 else "no"
     if column.kind == "category":
+        # The number is an index into the job's values.
         is_listed = 0 <= value < len(column.values)
         return column.values[int(value)] if is_listed else "(another value)"
     if column.kind == "date":

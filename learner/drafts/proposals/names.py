@@ -1,6 +1,11 @@
 """Propose which of an owner's columns is which of the job's, where their names do not tell.
 
 Equal meanings of names or descriptions count first, then similar names, then similar cells.
+
+A *name* is what the job calls a `Column`. A *heading* is what the owner's table calls its column, a
+`Candidate`, whose `entry` comes from the owner's codebook. `shares` maps each cell text to its
+share of the filled rows. `best_pairs` pairs names and headings one to one by their scores, and
+skips a pair that does not beat its rivals by a margin.
 """
 
 from __future__ import annotations
@@ -25,8 +30,7 @@ CELLS_MARGIN = 0.25  # by which the best column's cells must be more alike than 
 
 @dataclass(frozen=True, slots=True)
 class Renaming:
-    """The owner's heading for a column of the job. `guess` is the evidence if that is not
-    certain."""
+    """The owner's heading for a job's column. `guess` is the evidence, or '' if it is certain."""
 
     heading: str
     guess: str = ""
@@ -43,25 +47,27 @@ def propose_renamings(
 
     `namesakes` are the owner's columns that have a name of the job, by that name. `spare` are those
     that the job does not read, by heading."""
-    # Two forms may number their boxes differently. Then only the descriptions tell which is which.
+    # Two sites may number their checkboxes differently: illness___1 is COPD in the job, but asthma
+    # here. Then only the descriptions tell which is which.
     doubted = {
         name: column
         for name, column in columns.items()
         if name in namesakes and is_described_otherwise(column, namesakes[name])
     }
     candidates = [*spare.values(), *(namesakes[name] for name in doubted)]
-    moved = {
+    reassigned = {
         name: renaming
         for name, renaming in _match_descriptions(doubted, candidates).items()
         if renaming.heading != namesakes[name].heading
     }
 
-    free = dict(spare)
-    for name in moved:
-        free[namesakes[name].heading] = namesakes[name]
-    for renaming in moved.values():
-        free.pop(renaming.heading, None)
-    return moved | _match_absent(absent, free)
+    # A replaced namesake becomes spare, and the column that replaces it is no longer spare.
+    still_spare = dict(spare)
+    for name in reassigned:
+        still_spare[namesakes[name].heading] = namesakes[name]
+    for renaming in reassigned.values():
+        still_spare.pop(renaming.heading, None)
+    return reassigned | _match_absent(absent, still_spare)
 
 
 def is_described_otherwise(column: Column, candidate: Candidate) -> bool:
@@ -74,7 +80,7 @@ def is_described_otherwise(column: Column, candidate: Candidate) -> bool:
 def _match_descriptions(
     columns: Mapping[str, Column], candidates: Iterable[Candidate]
 ) -> dict[str, Renaming]:
-    """Pair columns whose descriptions have the same topic."""
+    """Pair columns whose descriptions have the same topic: the COPD of 'Comorbidity: COPD'."""
     by_topic = defaultdict(list)
     for candidate in candidates:
         by_topic[words.topic(candidate.entry.description)].append(candidate)
@@ -132,7 +138,7 @@ def _match_equal_meanings(
 
 def _name_similarity(name: str, column: Column, candidate: Candidate) -> float:
     """Score how alike the names and descriptions of two columns are, from 0 to 1."""
-    is_measurement = column.kind == "number" and not column.levels
+    is_measurement = column.kind == "number" and not column.levels  # levels: a few fixed numbers
     if is_measurement and not len(candidate.numbers):
         return 0.0
     job_topic = words.topic(column.description or name)
@@ -147,14 +153,16 @@ def _name_similarity(name: str, column: Column, candidate: Candidate) -> float:
 
 
 def _cell_similarity(name: str, column: Column, candidate: Candidate) -> float:
-    """Score the owner's cells: at most 1, and positive if they could be those of the job's
-    column."""
+    """Score the owner's cells: at most 1, and positive if they could be the job's column.
+
+    An outcome scores 0, because similar cells are too little evidence for it."""
     if column.predict or words.are_different(name, candidate.heading):
         return 0.0
     if column.kind == "yes/no":
         return _answer_similarity(column, candidate.shares)
     if listed_values(column):
         return _value_overlap(column, candidate.shares)
+    # One or two different values are no measurement. With very many, `shares` is empty.
     if column.kind != "number" or len(candidate.shares) in (1, 2):
         return 0.0
     factor = conversion(candidate.unit, column.unit) if candidate.unit and column.unit else 1.0
@@ -165,7 +173,7 @@ def _cell_similarity(name: str, column: Column, candidate: Candidate) -> float:
 
 def _answer_similarity(column: Column, shares: Mapping[str, float]) -> float:
     """Score a yes/no by how near its share of yes is to the job's."""
-    has_yes_and_no = {yes_or_no(text) for text in shares} == {1, -1}
+    has_yes_and_no = {yes_or_no(text) for text in shares} == {1, -1}  # 1 is yes, -1 is no
     if not has_yes_and_no or not column.shares:
         return 0.0
     yes_share = sum(share for text, share in shares.items() if yes_or_no(text) == 1)
@@ -173,8 +181,10 @@ def _answer_similarity(column: Column, shares: Mapping[str, float]) -> float:
 
 
 def _value_overlap(column: Column, shares: Mapping[str, float]) -> float:
-    """Return the Jaccard index of both sets of values; 0 if there are only two, or many rows have
-    others."""
+    """Return the Jaccard index of the job's and the owner's values, ignoring case.
+
+    It is 0 if many rows have values that the job does not list, or if the owner has at most two
+    values: unrelated columns often share a pair such as 0 and 1."""
     job_values = {folded(value) for value in listed_values(column)}
     own_values = {folded(text) for text in shares}
     known_share = sum(share for text, share in shares.items() if folded(text) in job_values)

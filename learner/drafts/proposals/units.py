@@ -1,4 +1,9 @@
-"""The factor from an owner's unit to the job's. Degrees Fahrenheit need more than a factor."""
+"""The factor from an owner's unit to the job's. Degrees Fahrenheit need more than a factor.
+
+`column` is the job's column, and `candidate` the owner's. The job describes its numbers by
+`typical` and `spread`, their rounded mean and standard deviation. `other_unit` tests whether
+numbers are so far from these that they probably have another unit.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +37,7 @@ NAMED_UNITS = {
     "mmhg torr": ("pa", 133.3224),
     "cmh2o": ("pa", 98.0665),
     "mbar": ("pa", 100),
+    # The base "u" is the enzyme or international unit.
     "iu ie": ("u", 1),
     "μkat ukat": ("u", 60),
     "sec second seconds": ("s", 1),
@@ -92,7 +98,8 @@ def propose_factor(name: str, column: Column, candidate: Candidate) -> tuple[flo
     if candidate.unit.casefold() == column.unit.casefold():
         return None, ""
     factor = conversion(candidate.unit, column.unit, molar_mass)
-    # With a factor, the check no longer asks about the unit. So the numbers must agree with it.
+    # Once a factor is set, `gossipd data check` no longer asks about the unit. So propose one only
+    # if the converted numbers look like the job's.
     if not factor or other_unit(candidate.numbers * factor, column):
         return None, ""
     return factor, ""
@@ -121,6 +128,7 @@ def _guess_factor(
     evidence_by_factor = {}
     for own_unit, job_unit in itertools.product(own_units, job_units):
         factor = conversion(own_unit, job_unit, molar_mass)
+        # Below 1, the mean is within one spread of the job's, and the spread within a factor of 2.
         if factor and candidate.distance(column, factor) < 1:
             evidence_by_factor[factor] = f"the numbers fit from {own_unit} to {job_unit}"
     if len(evidence_by_factor) != 1:
@@ -135,8 +143,9 @@ def unit_doubt(name: str, column: Column, candidate: Candidate) -> Message:
     if candidate.unit and column.unit:
         if conversion(candidate.unit, column.unit) == 1:
             return NO_MESSAGE
-        both = f"in {candidate.unit} here, in {column.unit}"
+        comparison = f"in {candidate.unit} here, in {column.unit}"
     else:
+        # An input with a known scale, neither logarithmic nor limited to a few fixed numbers.
         is_plain_input = column.spread > 0 and not (
             column.log_around or column.levels or column.predict
         )
@@ -146,13 +155,13 @@ def unit_doubt(name: str, column: Column, candidate: Candidate) -> Message:
         if abs(median - typical) <= NOTABLE_SPREADS * column.spread:
             return NO_MESSAGE
         own_median = f"{median:.3g} {candidate.unit}".strip()
-        both = f"about {own_median} here, {typical:g} ± {column.spread:g}"
+        comparison = f"about {own_median} here, {typical:g} ± {column.spread:g}"
     argument = shlex.quote(f"{name}=NUMBER")
     remedy = Remedy(
         f"for another unit give --factor {argument}, with 1 if yours is right",
         page="for another unit enter a factor, with 1 if yours is right",
     )
-    return Message(f"{both} in the job", remedy, page=f"{both} in the study")
+    return Message(f"{comparison} in the job", remedy, page=f"{comparison} in the study")
 
 
 def conversion(own_unit: str, job_unit: str, molar_mass: float = 0.0) -> float | None:
@@ -169,12 +178,12 @@ def _in_base_units(unit: str, molar_mass: float) -> tuple[float, Counter[str]]:
     total_size = 1.0
     dimensions = Counter[str]()
     parts = [part.strip() for part in unicodedata.normalize("NFKC", unit).casefold().split("/")]
-    for place, part in enumerate(parts):
+    for index, part in enumerate(parts):
         base, size = UNITS.get(part, (part, 1.0))
         if base == "mol" and molar_mass:
             base = "g"
             size *= molar_mass
-        power = 1 if place == 0 else -1
+        power = 1 if index == 0 else -1  # each part after a slash divides
         dimensions[base] += power
         total_size *= size**power
     return total_size, dimensions

@@ -2,6 +2,11 @@
 
 Words and labels count first, then equal codes. What is left may be guessed from the order of the
 codes or from the shares. Throughout, `pairs` has the owner's text for each value of the job.
+
+A *value* is the job's, and a *text* is what the owner's cells have: `pairs` may be {"female": "2",
+"male": "1"}. Either may be a numeric *code* that a codebook explains with a *label*. `shares` maps
+each text to its share of the filled rows. `column` is the job's column, and `candidate` the
+owner's.
 """
 
 from __future__ import annotations
@@ -23,28 +28,28 @@ from learner.job.columns import Column
 
 
 def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str], str]:
-    """Return the pairs, and the evidence if they are a guess. They are {} if nothing would
-    change."""
+    """Return the pairs ({} if nothing would change), and the evidence if they are a guess."""
     values = listed_values(column)
+    # `shares` is empty for very many texts. `exact` codes, such as diagnoses, count as written.
     if not values or not candidate.shares or column.exact:
         return {}, ""
     cells = _cells_to_match(column, candidate)
     if cells is None:
         return {}, ""
     shares = shares_in(cells)
-    codebook_labels = (
-        candidate.entry.labels if cells.coded is None else {}
-    )  # else the cells are labels
+    cells_are_labels = cells.coded is not None  # their codes have been replaced already
+    codebook_labels = {} if cells_are_labels else candidate.entry.labels
     job_labels = {value: column.labels.get(value, value) for value in values}
     own_labels = {text: codebook_labels.get(text, text) for text in shares}
     pairs, guess = _pair_by_words(job_labels, own_labels)
 
     # A text keeps the value as which it is read anyway, unless the whole coding seems to differ:
-    # the 1 beside a 2 need not be yes, nor the f beside an m be no.
+    # the 1 beside a 2 need not be yes, nor the f (false) beside an m be no.
+    # `read_as` has '' for a text that training reads as none of the job's values.
     read_as = {text: read_as_listed_value(text, column) for text in shares}
     are_shifted = _are_shifted_codes(list(shares), values)
-    is_half_an_answer = column.kind == "yes/no" and len(shares) == 2 and "" in read_as.values()
-    if not are_shifted and not is_half_an_answer:
+    is_other_than_yes_no = column.kind == "yes/no" and len(shares) == 2 and "" in read_as.values()
+    if not are_shifted and not is_other_than_yes_no:
         unchanged = {
             value: text for text, value in read_as.items() if value and text not in pairs.values()
         }
@@ -52,9 +57,10 @@ def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str]
 
     unpaired_shares = {text: share for text, share in shares.items() if text not in pairs.values()}
     unpaired_values = [value for value in values if value not in pairs]
-    are_many_unpaired = sum(unpaired_shares.values()) > 1 - MOSTLY
+    are_many_unpaired = sum(unpaired_shares.values()) > 1 - MOSTLY  # 10 % of the rows
     are_numbers = all(number(text) is not None for text in shares)
     are_counts = column.kind == "number" and are_numbers and not are_shifted
+    # Order and shares are too little evidence for an outcome, and a count of 3 just means 3.
     if are_many_unpaired and not column.predict and not are_counts:
         if are_shifted and len(values) > 2 and not pairs:
             pairs = dict(zip(_in_numeric_order(values), _in_numeric_order(shares), strict=True))
@@ -97,15 +103,15 @@ def _pair_by_words(
 ) -> tuple[dict[str, str], str]:
     """Pair values whose labels mean the same or, as a guess, are spelled alike."""
     # A bare number says nothing.
-    worded = [text for text, label in own_labels.items() if number(label) is None]
+    texts_with_words = [text for text, label in own_labels.items() if number(label) is None]
     equal_scores = {}
-    for value, text in itertools.product(job_labels, worded):
+    for value, text in itertools.product(job_labels, texts_with_words):
         if words.meaning(job_labels[value]) == words.meaning(own_labels[text]):
             equal_scores[value, text] = 1.0
     pairs = best_pairs(equal_scores, words.MARGIN)
 
     similar_scores = {}
-    for value, text in itertools.product(job_labels, worded):
+    for value, text in itertools.product(job_labels, texts_with_words):
         if value not in pairs and text not in pairs.values():
             similar_scores[value, text] = words.similarity(job_labels[value], own_labels[text])
     if similar := best_pairs(similar_scores, words.MARGIN):

@@ -31,7 +31,7 @@ SYNONYMS = (
     "left links gauche izquierda sinistra",
     "right rechts droite derecha destra",
 )
-# Each known word, with the first word of its line.
+# Maps each known word to the first word of its line: "gewicht" to "weight".
 MEANINGS = {
     **dict.fromkeys(YES, "yes"),
     **dict.fromkeys(NO, "no"),
@@ -57,13 +57,12 @@ def meaning(text: str) -> str:
 
 
 def topic(description: str) -> str:
-    """Return the `meaning` of a description. Of a checkbox's 'Comorbidity: COPD', only COPD
-    counts."""
+    """Return the `meaning` of a description's last part: the COPD of 'Comorbidity: COPD'."""
     return meaning(description.rpartition(": ")[2])
 
 
 def are_different(first: str, second: str) -> bool:
-    """Return whether both words are known, and do not mean the same."""
+    """Return whether both words are in MEANINGS and differ there, as weight and height do."""
     are_known = meaning(first) in MEANINGS and meaning(second) in MEANINGS
     return are_known and meaning(first) != meaning(second)
 
