@@ -46,7 +46,7 @@ def _relabel_term(term: Json, columns: dict[str, Json]) -> None:
         return  # the intercept, or a site
     value = key.removeprefix(name).removeprefix("=")
     if not value and term["reference"] == "no":
-        value = "yes"
+        value = "yes"  # the key of a yes/no column omits "=yes"
     term["term"] = _title(columns, name)
     if value:
         term["term"] += f"={_label(columns, name, value)}"

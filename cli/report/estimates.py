@@ -98,13 +98,13 @@ def survival_svg(plot: Survival) -> str:
     def text(left: float, top: float, words: str, anchor: str = "middle") -> str:
         return f'<text x="{left}" y="{top}" text-anchor="{anchor}">{escape(words)}</text>'
 
-    below = BOTTOM + 3 * LINE_HEIGHT
+    at_risk_top = BOTTOM + 3 * LINE_HEIGHT
     parts = [
-        f'<svg viewBox="0 0 {WIDTH} {below + LINE_HEIGHT * len(plot.lines) + 6}" role="img">',
+        f'<svg viewBox="0 0 {WIDTH} {at_risk_top + LINE_HEIGHT * len(plot.lines) + 6}" role="img">',
         f"<title>{escape(plot.title)}</title>",
         *(text(x(time), BOTTOM + LINE_HEIGHT, f"{time:g}") for time in plot.times),
         text((LEFT + RIGHT) / 2, BOTTOM + 2 * LINE_HEIGHT, plot.time),
-        text(0, below, "Number at risk", "start"),
+        text(0, at_risk_top, "Number at risk", "start"),
     ]
     for share in (0, 0.25, 0.5, 0.75, 1):
         parts.append(f'<path class="grid" d="M{LEFT} {y(share)}H{RIGHT}"/>')
@@ -121,7 +121,7 @@ def survival_svg(plot: Survival) -> str:
             dots.append(f'<circle cx="{x(time)}" cy="{y(survival)}" r="2"/>')
         band = lower_edge + upper_edge[::-1]
         at_risk = zip(plot.times, plot.at_risk[name], strict=True)
-        top = below + LINE_HEIGHT * (number + 1)
+        top = at_risk_top + LINE_HEIGHT * (number + 1)
         short_name = name if len(name) <= MAX_NAME_LENGTH else f"{name[: MAX_NAME_LENGTH - 1]}…"
         parts += [
             f'<g class="{line_style(number)}">',

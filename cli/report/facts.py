@@ -82,6 +82,7 @@ class Facts:
     @property
     def continues(self) -> bool:
         """Whether the run started from the model of an earlier run."""
+        # "taken_before" lists the differentially private steps of the runs that it continues.
         return bool(self.contributions.get("continues") or self.record.get("taken_before"))
 
     @property
@@ -91,7 +92,9 @@ class Facts:
 
     @property
     def has_scaled_targets(self) -> bool:
-        """Whether the loss is that of a column's numbers divided by their spread."""
+        """Whether the loss is that of a column's numbers divided by their spread.
+
+        The time of a survival task (`has_events`) is a predicted number too, but does not count."""
         for column in self.settings.get("data", {}).get("columns", {}).values():
             if column.get("predict") and column.get("kind") == "number":
                 return not self.task.has_events
@@ -138,8 +141,8 @@ def gather(target: Target, run: str = "") -> Facts:
     if job["job"] is None:
         message = "there is no job yet, so there is nothing to report: gossipctl job submit FILE"
         raise ControlError(REFUSED, message)
-    current = call(target, "train.status")
-    is_current = (current["job"] or {}).get("run") == job["run"]
+    train_status = call(target, "train.status")
+    is_current = (train_status["job"] or {}).get("run") == job["run"]
     record = _call_if_supported(target, "job.record", run_params)
     sites = _call_if_supported(target, "model.sites", {})
     evaluation = {}
@@ -165,7 +168,7 @@ def gather(target: Target, run: str = "") -> Facts:
         evaluation=evaluation,
         not_evaluated=reason,
         spent=_spent_epsilon(job["job"].get("privacy", {}), record),
-        status=current if is_current else {},
+        status=train_status if is_current else {},
         answer=_call_if_supported(target, "job.results", run_params)
         if _asks_for_answer(job["job"])
         else {},
@@ -194,10 +197,10 @@ def _fetch_rounds(target: Target, run_params: dict[str, Any]) -> list[dict[str, 
     newest: list[dict[str, Any]] = call(target, "metrics.get", {"limit": 1, **run_params})[
         "history"
     ]
-    spread = _call_if_supported(target, "metrics.get", {"points": POINTS, **run_params})
+    sampled = _call_if_supported(target, "metrics.get", {"points": POINTS, **run_params})
     # Daemons of the first release do not know `points`.
-    spread = spread or call(target, "metrics.get", {"limit": POINTS})
-    return [*spread["history"], *newest]
+    sampled = sampled or call(target, "metrics.get", {"limit": POINTS})
+    return [*sampled["history"], *newest]
 
 
 def _call_if_supported(target: Target, method: str, params: dict[str, Any]) -> dict[str, Any]:
@@ -217,8 +220,10 @@ def _spent_epsilon(privacy: dict[str, Any], record: dict[str, Any]) -> float | N
 
     It includes any ε that the owner has declared. Returns None if no private step was counted, or
     if the library that computes ε is missing."""
-    taken = [*record.get("taken_before", ()), *record.get("taken", ())]
-    steps = [(phase["noise"], phase["rate"], phase["steps"]) for phase in taken]
+    # A phase is a number of DP-SGD steps with one noise and sampling rate. The keys that end in
+    # "_before" are about the runs that this one continues.
+    phases = [*record.get("taken_before", ()), *record.get("taken", ())]
+    steps = [(phase["noise"], phase["rate"], phase["steps"]) for phase in phases]
     if not steps:
         return None
     try:

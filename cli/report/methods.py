@@ -6,6 +6,11 @@ appendix: changed settings, columns and versions.
 
 Training goes in rounds: each site takes some optimizer steps on its own records, and then mixes
 (averages) its model with those of other sites.
+
+`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
+job, `record` the run's history, and `contributions` says which sites have trained the model. With
+`is_script`, the sites ran their own training scripts, so gossipd does not know their optimizer or
+inputs.
 """
 
 from __future__ import annotations
@@ -147,9 +152,12 @@ def _missing_values(columns: dict[str, Any]) -> str:
     imputations = [phrase for kind, phrase in IMPUTATIONS.items() if kind in kinds]
     if imputations:
         sentences.append(f"The model read {'; '.join(imputations)}.")
-    flags = sum(bool(column.get("flag")) for column in inputs)
-    if flags:
-        sentences.append(f"It had a missing indicator for {flags} of {len(inputs)} input columns.")
+    indicator_count = sum(bool(column.get("flag")) for column in inputs)
+    if indicator_count:
+        sentences.append(
+            f"It had a missing indicator for {indicator_count} of {len(inputs)} input columns."
+        )
+    # "buckets" are extra inputs, into which the values that the job does not list are hashed.
     if any(column.get("kind") == "category" and not column.get("buckets") for column in inputs):
         sentences.append("A category that the job does not list had no input of its own.")
     return " ".join(sentences)
@@ -173,11 +181,11 @@ def _pretrained_model(model: dict[str, Any]) -> str:
 
 def _rounds(facts: Facts) -> str:
     """Say how many rounds were trained."""
-    wanted = facts.settings["training"]["rounds"]
+    planned_rounds = facts.settings["training"]["rounds"]
     done = facts.last_round
     if facts.contributions.get("own", {}).get("has_model") is False:
-        return f"The job has {wanted} rounds. This site has no model of this run."
-    planned = "" if done == wanted else f" of the {wanted} planned"
+        return f"The job has {planned_rounds} rounds. This site has no model of this run."
+    planned = "" if done == planned_rounds else f" of the {planned_rounds} planned"
     earlier = facts.status.get("earlier_rounds")
     after = f", after {earlier} earlier ones" if earlier else ""
     return f"Training had {done} rounds{planned}{after}."
@@ -245,9 +253,10 @@ def _privacy_guarantee(facts: Facts) -> str:
     limit = f"a limit of ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}"
     if record.get("failed_epsilon"):
         return f"The job asked for differential privacy with {limit}, but this limit did not hold."
-    causes = not_counted(record)
-    if causes:
-        return f"The job asked for differential privacy with {limit}; here it excludes {causes}."
+    excluded = not_counted(record)
+    if excluded:
+        return f"The job asked for differential privacy with {limit}; here it excludes {excluded}."
+    # With "gaps", some sites may be unknown, and so may their releases.
     if facts.settings.get("data", {}).get("augment") and facts.contributions.get("gaps"):
         older = "With augmentation, it does not hold at sites with gossipd before 0.3.0."
         return f"The job asked for differential privacy with {limit}. {older}"
@@ -268,8 +277,8 @@ def _final_merge(facts: Facts) -> str:
     """Say whether the sites averaged their models after the last round."""
     if all(row.get("merged") is None for row in facts.rounds):
         return ""
-    has_all = all(site["model_sha256"] for site in facts.contributions.get("sites", ()))
-    who = "all sites" if has_all else "the sites that were left"
+    have_all_finished = all(site["model_sha256"] for site in facts.contributions.get("sites", ()))
+    who = "all sites" if have_all_finished else "the sites that were left"
     return f"At the end, {who} took the average of their models."
 
 
@@ -286,10 +295,10 @@ def _times(facts: Facts) -> str:
         return ""
     began = moment(facts.rounds[0]["at"])
     ended = moment(facts.rounds[-1]["at"])
-    took = statistics.median(row["round_s"] for row in facts.rounds)
+    median_round_s = statistics.median(row["round_s"] for row in facts.rounds)
     return (
         f"This site's rounds are from {began} to {ended}; the median of a round is"
-        f" {number(took, 2)} s."
+        f" {number(median_round_s, 2)} s."
     )
 
 

@@ -4,6 +4,10 @@ The first has the study's question, its answer in a few sentences and figures, a
 no reader may miss. The answer comes from the results over all sites (`Facts.answer`) or, for a
 model without those, from this site's held-out records. `learner.metadata.in_short` words it, so
 that it reads the same in the terminal and on the page.
+
+`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
+job, `record` the run's history, `status` its present state, and `comparison` the models' figures on
+this site's held-out records. A *private* job uses differential privacy, with the budget ε.
 """
 
 from __future__ import annotations
@@ -95,7 +99,7 @@ def _local_summary(facts: Facts) -> InShort:
 
     # The comparison has intervals, and is also the source of the report's tables.
     comparison = facts.comparison
-    model = comparison.get("models", {}).get("last")
+    model = comparison.get("models", {}).get("last")  # the model after the last round
     if model:
         last = comparison | model["counts"]
         last["figures"] = _metric_values(model)
@@ -138,23 +142,23 @@ def _warnings(facts: Facts) -> Iterator[str]:
         yield no_results(facts.answer)
     for caution in cautions(facts.answer):
         yield str(caution)
-    listed = "; ".join(_suspected_codes(facts.data_notes))
-    if listed:
+    suspected_codes = "; ".join(_suspected_codes(facts.data_notes))
+    if suspected_codes:
         yield (
-            f"At this site, these numbers were used as real values: {listed}. If they stand for"
-            " missing values, the results are wrong."
+            f"At this site, these numbers were used as real values: {suspected_codes}. If they"
+            " stand for missing values, the results are wrong."
         )
     if not facts.trains:
         return
-    wanted = facts.settings["training"]["rounds"]
+    planned_rounds = facts.settings["training"]["rounds"]
     state = facts.status.get("state")
-    if facts.last_round < wanted and state != "finished":
-        yield f"This site's model has {facts.last_round} of the {wanted} planned rounds."
+    if facts.last_round < planned_rounds and state != "finished":
+        yield f"This site's model has {facts.last_round} of the {planned_rounds} planned rounds."
     if state == "finished alone":
         yield "This site has finished without the others, so their models may differ from its own."
     if facts.is_private:
         yield NOT_COVERED
-    failed = facts.record.get("failed_epsilon")
+    failed = facts.record.get("failed_epsilon")  # a sentence, if the promised ε did not hold
     if failed:
         yield f"{failed}."
     if not facts.record.get("versions"):

@@ -45,10 +45,10 @@ KINDS = {
 def privacy(facts: Facts) -> list[Block]:
     """Describe the run's protection, and how well an attack recognised this site's records."""
     blocks: list[Block] = []
-    failure = facts.record.get("failed_epsilon")
+    failure = facts.record.get("failed_epsilon")  # a sentence, if the promised ε did not hold
     if failure:
         blocks.append(Paragraph(f"{failure}. The figures below are no guarantee."))
-    secure_sums = facts.job.get("sums")
+    secure_sums = facts.job.get("sums")  # describes the secure aggregation, if the job has it
     if secure_sums:
         text = " ".join([*secure_sums["sentences"], secure_sums["whom"]]).strip()
         blocks.append(Paragraph(f"Secure aggregation, as this site's owner is told: {text}"))
@@ -78,6 +78,7 @@ def _differential_privacy(facts: Facts) -> Table:
     spent_title = "spent on this site's records"
     if facts.continues:
         spent_title += ", with earlier runs"
+    # "taken" lists the steps of DP-SGD, in phases with one noise and sampling rate.
     noises = [f"{phase['noise']:.3g}" for phase in facts.record.get("taken", ())]
     distinct_noises = dict.fromkeys(noises)
     rows = [
@@ -94,6 +95,7 @@ def _differential_privacy(facts: Facts) -> Table:
 
 def _attack_result(meter: dict[str, Any], *, is_masked: bool) -> Paragraph:
     """Say how often the membership inference attack was right."""
+    # In percent, ± two standard errors.
     successes = f"{100 * meter['right']:.0f} (± {200 * meter['error']:.0f})"
     if is_masked:
         measured = "unmasked updates measured what colluding sites could recognise"

@@ -95,7 +95,7 @@ def evaluation(facts: Facts) -> list[Block]:
     comparison = facts.comparison
     if "models" not in comparison:
         return []
-    picked = [
+    tuning_sentences = [
         f"The model '{name}' has seen no held-out record: {text}."
         for name, text in facts.picked.items()
     ]
@@ -104,7 +104,12 @@ def evaluation(facts: Facts) -> list[Block]:
         " show the uncertainty that is due to the held-out records, not that of another training"
         " run."
     )
-    sentences = [_describe_split(facts), _describe_model_choice(facts), *picked, intervals]
+    sentences = [
+        _describe_split(facts),
+        _describe_model_choice(facts),
+        *tuning_sentences,
+        intervals,
+    ]
     return [Paragraph(" ".join(filter(None, sentences)))]
 
 
@@ -146,7 +151,7 @@ def _describe_model_choice(facts: Facts) -> str:
     training = facts.settings["training"]
     metric = title_of(training.get("best_by") or "loss")
     text = "The model of the last round is reported on all held-out records."
-    if comparison.get("chosen_on"):
+    if comparison.get("chosen_on"):  # set with early stopping
         text = (
             f"The {metric} on about half of the held-out records decided when training ended, so"
             " all models are reported on the other half."

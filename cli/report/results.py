@@ -4,6 +4,10 @@ This site's results come from `gossipctl compare` if possible (see `comparison`)
 daemon's plain evaluation is shown, which has no intervals. The *joint* model is the one that the
 sites trained together. The *constant* answer is a baseline that predicts the same for every record.
 A *figure* is the value of a metric.
+
+`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `rounds` has the
+metrics by round, and `data_since` is the last round before this site's data changed, or 0. With
+`is_script`, the sites ran their own training scripts, which may report further figures.
 """
 
 from __future__ import annotations
@@ -177,6 +181,7 @@ def sites(facts: Facts) -> list[Block]:
     `results`."""
     sharing = facts.sites.get("sites", ())
     is_only_this_site = all(site["self"] for site in sharing)
+    # "alone" is the model that was trained on this site's records only.
     is_in_results = "alone" in facts.comparison.get("models", {})
     if not sharing or (is_only_this_site and is_in_results):
         return []

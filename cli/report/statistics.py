@@ -61,6 +61,7 @@ def _regression_blocks(terms: list[Json], fit: Json, sites: list[str]) -> Iterat
     _, effect_title = KINDS[fit["kind"]]  # such as "odds ratio"
     head = ["term", "comparison", f"{effect_title} (95 % interval)", "p", "coefficient (SE)"]
     is_linear = fit["kind"] == "linear"
+    # The terms of the data's columns. The others are the intercept and the sites' effects.
     column_terms = [term for term in terms if is_of_column(term["term"], fit, sites)]
     if column_terms:
         rows = [_term_row(term, is_linear=is_linear) for term in column_terms]
@@ -127,7 +128,7 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
             statistic = f"χ²({test['degrees_of_freedom']}) = {test['chi_square']:.2f}"
             p = f"p < {MIN_P}" if test["p"] < MIN_P else f"p = {format_p(test['p'])}"
             yield Paragraph(f"{title}: {statistic}, {p}.")
-    if survival["left_out"] != 0:
+    if survival["left_out"] != 0:  # also if it is withheld (None)
         left_out = format_count(survival["left_out"])
         yield Paragraph(f"Records left out for a missing value: {left_out}.")
     head = [grouping, survival["time"], "at risk", "event-free (95 % interval)"]
@@ -137,13 +138,13 @@ def _survival_blocks(survival: Json, min_records: int) -> Iterator[Block]:
 def _point_rows(curve: Json) -> Iterator[list[str]]:
     """Yield a row for each point of a curve that has an estimate or a number at risk."""
     # If the curve's size is withheld, more digits would reveal it.
-    digits = "#.2g" if curve["records"] is None else ".3f"
+    number_format = "#.2g" if curve["records"] is None else ".3f"
     for point in curve["points"]:
         share = point["survival"]
         low = point["low"]
         high = point["high"]
         if None not in (share, low, high):
-            estimate = f"{share:{digits}} ({low:{digits}} to {high:{digits}})"
+            estimate = f"{share:{number_format}} ({low:{number_format}} to {high:{number_format}})"
         elif point["at_risk"]:
             estimate = WITHHELD
         else:

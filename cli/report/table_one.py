@@ -50,7 +50,7 @@ def table_one(answer: Json) -> list[Block]:
         head += ["p", "test"]
 
     rows = [["records", *map(format_count, table["records"])]]
-    subjects = {}
+    subjects = {}  # the column's name by the index of its heading row, for the CSV export
     for column in columns:
         name = f"{column['column']} ({column['unit']})" if column["unit"] else column["column"]
         if column["summaries"]:
@@ -88,7 +88,7 @@ def _numeric_rows(name: str, column: Json) -> list[list[str]]:
             format_interval(summary["median"], summary["lower_quartile"], summary["upper_quartile"])
         )
     rows = [means, medians]
-    if column["missing"][0] != 0:
+    if column["missing"][0] != 0:  # in the group of all records; also if it is withheld (None)
         rows.append([f"{INDENT}missing", *map(format_count, column["missing"])])
     return rows
 

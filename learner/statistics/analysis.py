@@ -1,5 +1,7 @@
 """Runs all statistics that a job asks for: Table 1, a regression, survival curves.
 
+"Table 1" is the table of a clinical paper that describes the patients, column by column.
+
 Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
 sites (see `computation`), so all sites end with the same result. docs/statistics.md describes the
 methods.
@@ -30,7 +32,9 @@ from learner.statistics.table_one import table_one
 
 
 def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistics]:
-    """Compute the job's statistics over all sites. The result names what could not be computed."""
+    """Compute the job's statistics over all sites. The result names what could not be computed.
+
+    `rows` is this site's table, and `group` the sites that compute together."""
     analysis = Analysis.of(job)
     settings = job.statistics
 
@@ -42,7 +46,7 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
     min_records = max(limits)
 
     result = StudyStatistics(records, without_outcome, min_records)
-    needed = max(2, min_records)
+    needed = max(2, min_records)  # a standard deviation needs two
     if patients < needed:
         note = f"There are no statistics: under {needed} records have an outcome."
         return replace(result, notes=[note])
@@ -69,7 +73,10 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
         survival = yield from curves(rows, analysis, min_records, notes, is_grouped=is_grouped)
         result = replace(result, curves=survival)
     return replace(
-        result, notes=[str(note) for note in notes], page_wording=page_wording([*notes, failure])
+        # `notes` are worded for the terminal; `page_wording` has the web page's wording.
+        result,
+        notes=[str(note) for note in notes],
+        page_wording=page_wording([*notes, failure]),
     )
 
 

@@ -6,6 +6,10 @@ its patients have it, because a rare value could identify a patient. All values 
 proposes share the last level, OTHER.
 
 Each `yield` sends a vector and gets back its sum over all sites (see `computation`).
+
+`Rows` is this site's table, with a `Variable` for each column. A variable stores each row's index
+into its `levels`. Its `column` is the job's description, whose `values` are the levels that the job
+lists.
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ def _frequent_unlisted_values(rows: Rows, name: str, min_records: int) -> list[s
     have."""
     variable = rows.variables[name]
     levels = variable.levels  # the job's values come first, then this site's others
+    # Count the patients at each level. The extra cell is for missing values.
     _, patients = rows.count_by_cell(variable.level_indices(), len(levels) + 1)
     unlisted = range(len(variable.column.values), len(levels))
     by_frequency = sorted(unlisted, key=lambda index: -patients[index])

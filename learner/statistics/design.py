@@ -81,7 +81,7 @@ def regressors(
     rare_levels = []
     for name, patients in zip(columns, counts, strict=True):
         variable = complete.variables[name]
-        if not variable.levels:
+        if not variable.levels:  # a numeric column
             unit = "day" if variable.column.kind == "date" else variable.unit
             scale = columns[name].deviation or 1.0
             terms.append(Regressor(name, name, centre=columns[name].mean, scale=scale, unit=unit))
@@ -95,6 +95,7 @@ def regressors(
         rare_levels += [
             f"{name}={value}" for value, count in present.items() if count < min_records
         ]
+        # Take the job's reference level if any site has it, or else the first that occurs.
         reference = references[name] if references.get(name) in present else next(iter(present))
         terms += _indicator_terms(name, variable, list(present), reference, not_estimated)
 
@@ -131,7 +132,7 @@ def _indicator_terms(
         term_name = name if is_yes else f"{name}={value}"
         if value in present and value != reference:
             terms.append(Regressor(term_name, name, level, reference=reference))
-        elif value not in present and value != OTHER:
+        elif value not in present and value != OTHER:  # the catch-all level may well be empty
             not_estimated[term_name] = "no complete row has this value"
     return terms
 

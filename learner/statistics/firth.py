@@ -24,6 +24,10 @@ def penalized(
 ) -> Computation[State | None]:
     """Evaluate the corrected likelihood of all sites at `point`, and solve for the Newton step.
 
+    `model` is this site's logistic likelihood. `point` is the shared coefficients, followed by this
+    site's intercept. The *information* is the negative Hessian, and the product of its *pivots* in
+    Gaussian elimination is its determinant.
+
     `min_pivots` is infinite for the columns that were dropped as dependent before. Returns None if
     the sums are not finite at this point, or if a further column has become dependent."""
     log_likelihood, residuals, weights = model.fit_at(point)

@@ -9,6 +9,8 @@ sites (see `computation`). The sites:
 - count their rows at risk and their events on that grid only, so that the time of a censored row
   does not leave its site. `life_table` turns the sums into curves and tests.
 
+A row is *at risk* until its time. It is *censored* if its follow-up ends then without the event.
+
 A full curve would show the time of each patient's event. So the result has a curve only at round
 times, and withholds (as None) every figure from which a count below `min_records` would follow.
 """
@@ -67,13 +69,13 @@ def curves(
     """Compute a curve for each value of the column `statistics.curves_by`, or one for all rows.
 
     `is_grouped` says that some patients have several rows. Omissions are explained in `notes`."""
-    by = analysis.settings.curves_by
+    grouping_column = analysis.settings.curves_by
     times = rows.variables[analysis.time].values
     has_event = rows.variables[analysis.outcome].values == 1
     names: tuple[str, ...] = ("all",)
     level_of_row = np.zeros(len(rows), np.int64)
-    if by:
-        grouping = rows.variables[by].as_category()
+    if grouping_column:
+        grouping = rows.variables[grouping_column].as_category()
         names = grouping.levels
         level_of_row = grouping.level_indices()
 
@@ -87,7 +89,7 @@ def curves(
     levels = [level for level in levels if level.patients >= max(1, min_records)]
     if not any(level.events for level in levels):
         notes.append(Message("There are no curves, because none of their rows has the event."))
-        return Curves(analysis.time, analysis.time_step, by, left_out, [])
+        return Curves(analysis.time, analysis.time_step, grouping_column, left_out, [])
 
     # Sum the life tables, [curves, times].
     is_in_curve = np.isin(level_of_row, [level.index for level in levels])
@@ -116,7 +118,13 @@ def curves(
         excess, covariance = yield from totals_of_floats(*excess_events(own_at_risk, own_events))
         stratified_test = log_rank_test(excess, covariance)
     return Curves(
-        analysis.time, rounded(grid.step_length), by, left_out, shown, pooled_test, stratified_test
+        analysis.time,
+        rounded(grid.step_length),
+        grouping_column,
+        left_out,
+        shown,
+        pooled_test,
+        stratified_test,
     )
 
 
@@ -132,7 +140,7 @@ def _count_levels(
     total = yield from total_of_counts(
         rows.count_by_cell(2 * level_of_row + has_event, 2 * len(names))
     )
-    row_counts, patients = total.reshape(2, len(names), 2)
+    row_counts, patients = total.reshape(2, len(names), 2)  # each [levels, censored and event]
     hides_rows = withheld_lines(patients.sum(1, keepdims=True), min_records)
     hides_events = withheld_lines(patients, min_records, hides_rows)
     levels = []

@@ -85,7 +85,8 @@ Evaluate = Callable[[Floats], Computation[State | None]]  # gives the state at a
 def pooled_state(point: Floats, own: Derivatives, min_pivots: Floats) -> Computation[State | None]:
     """Sum the sites' derivatives and solve for the next step; return None if any is not finite.
 
-    A coefficient whose pivot is below its entry in `min_pivots` stays fixed."""
+    A coefficient's *pivot* is the information that its column adds to the columns before it. If
+    that is below its entry in `min_pivots`, it stays fixed, and is false in `solution.kept`."""
     upper = np.triu_indices(len(own.gradient))  # the information is symmetric, so send half
     own_decrement = own.intercept_step * own.intercept_step * own.intercept_information
     totals = yield from totals_of_floats(
@@ -125,6 +126,7 @@ def maximize(evaluate: Evaluate, state: State, max_step: float) -> Computation[t
             continue
         has_lost_column = (state.solution.kept & ~candidate.solution.kept).any()
         if has_lost_column:  # its variance has grown beyond the precision of float64
+            # The last state had all columns. Accept it if the likelihood was nearly flat there.
             if is_diverging.any() and state.decrement < np.sqrt(FLAT_DECREMENT):
                 return state, is_diverging
             fraction /= 2

@@ -12,6 +12,10 @@ Every site runs this on its own rows. Each `yield from` sums something over all 
 The sites either share one intercept, or each has its own ("site effects"); Cox regression has none.
 A `point` is the vector [shared intercept if any, the terms' coefficients, this site's own
 intercept].
+
+A *term* is one column of the design matrix. `Sample` holds this site's selected rows, and its `fit`
+is what the results say about the regression. A `State` is one iteration of Newton's method:
+`solution.x` is its next step, and `solution.kept` is false for constant or dependent columns.
 """
 
 from __future__ import annotations
@@ -111,26 +115,26 @@ def _fit(sample: Sample, model: Likelihood, start: Floats) -> Computation[tuple[
     """Maximise the likelihood; return the last state, and which coefficients are infinite."""
     # The first evaluation finds the constant and dependent columns. They stay dropped afterwards.
     min_information = np.full(len(start) - 1, MIN_INFORMATION_PER_ROW * sample.fit.records)
-    first = yield from _require_finite(
+    initial_state = yield from _require_finite(
         pooled_state(start, model.derivatives(start), min_information)
     )
-    if _degrees_of_freedom(sample, first) < 1:
+    if _degrees_of_freedom(sample, initial_state) < 1:
         raise NotEstimable(Message("it has no more complete rows than terms", FEWER_TERMS))
-    min_pivots = np.where(first.solution.kept, 0.0, np.inf)
+    min_pivots = np.where(initial_state.solution.kept, 0.0, np.inf)  # infinity drops a column
 
     def evaluate(point: Floats) -> Computation[State | None]:
         return pooled_state(point, model.derivatives(point), min_pivots)
 
     max_step = math.inf if sample.fit.kind == "linear" else MAX_STEP
-    state, is_infinite = yield from maximize(evaluate, first, max_step)
+    state, is_infinite = yield from maximize(evaluate, initial_state, max_step)
     if sample.fit.kind != "logistic" or not is_infinite.any():
         return state, is_infinite
 
     assert isinstance(model, Generalized)
     sample.fit = replace(sample.fit, is_firth=True)
     evaluate_firth = partial(firth.penalized, model, min_pivots, len(sample.group.sites))
-    first = yield from _require_finite(evaluate_firth(start))
-    state, is_infinite = yield from maximize(evaluate_firth, first, max_step)
+    initial_state = yield from _require_finite(evaluate_firth(start))
+    state, is_infinite = yield from maximize(evaluate_firth, initial_state, max_step)
 
     # The variances need the uncorrected information at Firth's estimate. The uncorrected step
     # would lead away from that estimate, so set it to zero.
@@ -195,7 +199,7 @@ def _covariance(
     """Estimate the coefficients' covariance: by the model, robust, or clustered by patient."""
     fit = sample.fit
     freedom = _degrees_of_freedom(sample, state)
-    if fit.errors != "model":
+    if fit.errors != "model":  # the standard errors are "robust" or "clustered"
         correction = 1.0
         if fit.errors == "clustered" and fit.kind != "cox":  # for small samples, as in statsmodels
             correction = sample.patients / (sample.patients - 1) * (fit.records - 1) / freedom

@@ -6,6 +6,10 @@ too few patients, or would expose a site that must be protected.
 
 Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
 sites (see `computation`). All decisions rest on such totals, so all sites decide alike.
+
+A *term* is one column of the design matrix. With *site effects*, each site has its own intercept.
+`group` is the sites, and its `least_records` the minimum of patients behind a published figure. A
+`Message` and its `Remedy` are worded for the terminal, and with `page=` for the web page.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ class Sample:
         settings = analysis.settings
         outcome = analysis.outcome
         if settings.regression == "logistic":
-            outcome += f"={rows.variables[outcome].levels[1]}"
+            outcome += f"={rows.variables[outcome].levels[1]}"  # level 1 is the event
         # What the results say about the regression, also if it fails halfway.
         self.fit = RegressionFit(
             kind=settings.regression,
@@ -126,7 +130,7 @@ class Sample:
         """Check that enough patients have the event, because the gradient has sums over just
         them."""
         has_event = (self.y > 0).astype(np.int64)
-        rows, patients = yield from total_of_counts(self.rows.count_by_cell(has_event, 2))
+        row_counts, patients = yield from total_of_counts(self.rows.count_by_cell(has_event, 2))
         without_event, with_event = patients.tolist()
         limit = self._min_records
         if with_event < limit or (self.fit.kind == "logistic" and without_event < limit):
@@ -136,7 +140,7 @@ class Sample:
         # Table 1 has the events of all rows, so subtraction would give those of the incomplete.
         would_expose_few = 0 < without_event < limit or 0 < self.fit.left_out < limit
         if self.fit.kind != "poisson" and not would_expose_few:
-            self.fit = replace(self.fit, events=int(rows[1]))
+            self.fit = replace(self.fit, events=int(row_counts[1]))
 
     def _check_dropouts(self, *, drops_out: bool) -> Computation[None]:
         """Refuse to go on if a protected site drops out; `drops_out` says whether this site does.

@@ -29,7 +29,7 @@ from learner.statistics.computation import Integers
 from learner.statistics.fixed_point import Floats
 
 Mask = NDArray[np.bool_]
-OTHER = "(other)"
+OTHER = "(other)"  # the level shared by all values that have none of their own
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +112,11 @@ def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
     `own` has the owner's settings for matching this table to the job."""
     analysis = Analysis.of(job)
     settings = job.statistics
+    # The version of the rules for reading data. From version WHOLE on, dropping cells or rows in a
+    # way that biases the results is an error, and not only a note.
     preparation = job.data.preparation
     table = opened(path, own, preparation=preparation)
+    # `fit` matches the table's columns to the job's; it fits no model.
     matched = fit(table, analysis.columns, own, is_strict=preparation >= WHOLE)
     if matched.problems:
         raise does_not_fit(path, matched.problems, own)
@@ -138,8 +141,8 @@ def _read_variable(matched: Fit, name: str) -> Variable:
     column = matched.columns[name]
     values = matched.values[name]
     if column.kind == "yes/no":
-        return Variable(column, np.maximum(values, 0), column.classes)  # "no" becomes level 0
-    if name not in matched.unlisted:
+        return Variable(column, np.maximum(values, 0), column.classes)  # "no" is −1, and becomes 0
+    if name not in matched.unlisted:  # numbers, or a category with only the job's values
         return Variable(column, values, column.values)
 
     # Give each value that the job does not list a level of its own.
@@ -161,7 +164,7 @@ def _read_variable(matched: Fit, name: str) -> Variable:
 def _read_outcome(matched: Fit, name: str, event: str) -> Variable:
     """Convert the outcome's column. If it has two levels, make the event the second."""
     column = matched.columns[name]
-    if column.events:
+    if column.events:  # a time to an event: these values of the column mean the event
         has_event = events.happened(column, matched.values[name])
         return Variable(column, has_event, ("censored", "event"))
     outcome = _read_variable(matched, name)
@@ -174,7 +177,7 @@ def _patient_numbers(matched: Fit) -> Integers | None:
     """Number the patients by the table's id column; return None if no id occurs twice."""
     if matched.group is None:
         return None
-    _, digests, has_id = matched.group
+    _, digests, has_id = matched.group  # each row's hashed id, and whether it has one
     distinct, numbers = np.unique(digests[has_id], return_inverse=True)
     if len(distinct) == len(numbers):
         return None

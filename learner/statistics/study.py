@@ -58,7 +58,7 @@ class StudyCommands:
                 group = Group(command.sites, command.own, command.least_records)
                 self._computation = self._answer(group)
                 terms = next(self._computation)
-            else:
+            else:  # the payload is the total of the last terms
                 assert self._computation is not None
                 assert not isinstance(payload, tuple)
                 terms = self._computation.send(np.frombuffer(payload, "<i8").copy())

@@ -8,6 +8,10 @@ Every site runs this on its own rows, and each `yield from` sums something over 
 `computation`). A figure is withheld (None) if it is about fewer than `min_records` patients, or if
 such a figure would follow from it. So the counts come first, and the sites then sum only those
 numbers whose summary may be shown.
+
+`Rows` is this site's table, with a `Variable` for each column. `variable.levels` are the values of
+a categorical column, and empty for a numeric one. `variable.column.levels` is something else: the
+few usual numbers, if any, that the job lists for a numeric column.
 """
 
 from __future__ import annotations
@@ -119,7 +123,7 @@ def _is_numeric(variable: Variable, counts: _Counts, min_records: int) -> bool:
     if len(variable.column.levels) not in (1, 2):
         return True
     # The mean of two distinct numbers reveals their counts, unless enough patients have others.
-    patients_with_other = counts.patients[-2, ALL_ROWS]
+    patients_with_other = counts.patients[-2, ALL_ROWS]  # the line OTHER, just before "missing"
     return bool(patients_with_other >= max(1, min_records))
 
 
@@ -219,7 +223,7 @@ def _describe_numbers(
     ]
     if ALL_ROWS in revealing_groups:
         summaries = {}
-    elif revealing_groups:
+    elif revealing_groups:  # drop all outcome groups, because one would follow from the others
         summaries = {ALL_ROWS: summaries[ALL_ROWS]}
 
     shown: list[Summary | None] = [None] * len(missing)
@@ -237,7 +241,7 @@ def _describe_numbers(
             outcome_groups.append(sample)
     test, p = compare_means(outcome_groups)
     if p and is_coarse:
-        p = rounded(p, 1)
+        p = rounded(p, 1)  # to one significant digit
     return Described(name, unit, missing, summaries=shown, test=test, p=p)
 
 

@@ -10,6 +10,10 @@ variance
 This needs the other site's means. Only one site, the reference, reveals them. Each other site then
 computes its own effect, and reveals only that and its variance. To reveal values, a site puts them
 into a sum over all sites (see `computation`) to which the others add zeros.
+
+`State` is the last iteration of Newton's method. Its `point` is β followed by this site's
+intercept, `own` has this site's derivatives, and `solution.inverse` is the inverse of all sites'
+information matrix (the negative Hessian).
 """
 
 from __future__ import annotations
@@ -49,7 +53,7 @@ def sandwich(
     """Return Huber and White's robust covariance, times `factor`.
 
     Rows with the same patient number in `ids` form one cluster; without `ids`, each row is one."""
-    scores = model.scores(state.point)
+    scores = model.scores(state.point)  # each row's share of the gradient and the level's step
     if ids is not None:
         scores = np.column_stack([np.bincount(ids, weights=column) for column in scores.T])
     # How far each cluster moves the estimates.

@@ -6,10 +6,13 @@ the job, and each sum must contain a minimum number of them: the job's "smallest
 keeps that list up to date in `LocalPeer.approvals` (`daemon.job.state.approved_members`).
 
 Terms:
-- an approval is *open* (its members are None) while members that arrive are still added to it;
+- a *run* is one submission of a job. The `JobBoard` holds the current one as `posted`;
+- `approvals.named` has the approved members. It is None while the approval is *open*: members that
+  arrive are then still added to it;
 - an approved member is set *aside* while it cannot take part. It then does not count;
 - an update *repeats* if training again gives the same values. Two sums whose groups differ by one
-  member would then reveal that member's update, so the group of the last sum is remembered.
+  member would then reveal that member's update, so the group of the last sum is remembered, as
+  `approvals.summed`.
 
 Rules kept here:
 - an approval names the members that were shown to the owner. Submitting a job approves the members
@@ -20,8 +23,8 @@ Rules kept here:
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
 - in a study (a job that lists its sites), only the members of the expected sites count. An approval
-  also names those that are offline, but no member that joins later: an issuer could certify anybody
-  for a site.
+  also names those that are offline, but no member that joins later: a member that issues
+  certificates could certify anybody for a site.
 """
 
 from __future__ import annotations
@@ -104,11 +107,11 @@ class ApprovalKeeper:
         Raises JobRejected if the job's settings do not suit that number."""
         if not job.privacy.secure_aggregation:
             return job
-        joined = len(self._local.able_to_sum())
+        joined_count = len(self._local.able_to_sum())
         if job.study.expected:
             member_count = len(job.study.expected)
-        elif joined >= LEAST_MEMBERS or job.training.min_peers > 1:
-            member_count = joined
+        elif joined_count >= LEAST_MEMBERS or job.training.min_peers > 1:
+            member_count = joined_count
         else:
             # Members join an added job after its submission, and its author has given no number.
             member_count = len(self.possible())
@@ -166,7 +169,7 @@ class ApprovalKeeper:
             inherited = approvals.stored(LAST_APPROVAL)
         approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=inherited)
         if inherited is not None and approvals.stored(posted.run) is None:
-            members, origin = inherited
+            members, origin = inherited  # `origin` says whether the owner was asked
             self._local.remember(record_of(posted.run, members, origin))
         self._update(posted)
 
@@ -199,7 +202,7 @@ class ApprovalKeeper:
         if smallest != board.smallest_before and not (posted.refused or board.unapproved):
             board.smallest_before = smallest
             local.remember({SMALLEST_GROUP_KEY: str(smallest)})
-        if not smallest:
+        if not smallest:  # no secure aggregation
             return
 
         # Gives a member's id after any change of its key, and '' if the member is revoked.

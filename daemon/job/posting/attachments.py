@@ -23,7 +23,7 @@ from learner.schema import Problem, SchemaError, as_table
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer, Want
 
-STREAM = "columns"
+STREAM = "columns"  # the name under which peers request any attachment, also code
 MAX_BYTES = 1 << 23
 MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
 RETRY_S = 5.0
@@ -119,11 +119,12 @@ class Attachments:
     async def provide(self, want: Want) -> Blob:
         """Return the attachment that a neighbour requests by its hash. Raises FetchFailed."""
         raw = None
+        # `scope` is the hash. It becomes a file name, so it must not contain a path.
         if len(want.scope) == 64 and want.scope.isalnum():
             raw = await trio.to_thread.run_sync(self._read, want.scope)
         if raw is None:
             raise FetchFailed("this peer does not have this attachment")
-        return Blob(0, "", 0, raw)
+        return Blob(0, "", 0, raw)  # an attachment has no version, tensor layout or weight
 
     async def _fetch_if_missing(self, digest: str) -> bool:
         """Fetch a missing attachment, asking one neighbour after the other. Returns whether this

@@ -4,6 +4,10 @@ A job's author is the peer at which it was submitted. Each member's certificate 
 owner sets the lowest role from which jobs are accepted (`learner.jobs_from`). An "objection" is the
 reason why an author is not accepted, or '' if there is none.
 
+A `Proof` is the time of signing, the author's certificate `Chain` and the signature. Without
+certificates the chain is empty. `signer.word` signs a tuple of fields, and `signer.author` verifies
+them and returns who signed, or None without certificates.
+
 Rules kept here:
 - an author's role is the one it had when it signed; its certificate may have expired since;
 - jobs of a revoked member are not accepted, whatever their time of signing. A peer that changed its
@@ -32,9 +36,9 @@ class Authors:
     """Signs this peer's jobs and checks the authors of others."""
 
     def __init__(self, lowest_role: str, overlay: Group, job: str = "") -> None:
-        """`lowest_role` is the lowest role from which jobs are accepted. `job` is the id of an
-        added job. It is part of what is signed, so a signature for another job is not valid for
-        this one."""
+        """`lowest_role` is the lowest role from which jobs are accepted. `job` is '' for the
+        network's first job, and otherwise the job's id. It is part of what is signed, so a
+        signature for another job is not valid for this one."""
         self._purpose = f"{PURPOSE} {job}" if job else PURPOSE
         self.take_from(lowest_role)
         self._overlay = overlay
@@ -68,6 +72,7 @@ class Authors:
 
     def own_objection(self) -> str:
         """Return why this peer may not give orders or submit jobs, or ''."""
+        # Sign an empty statement, only to get this peer's certificate chain.
         own_chain, _signature = self._overlay.signer.word(self._purpose, ())
         return self.objection_to(own_chain)
 

@@ -7,7 +7,9 @@ it waits for the owner's consent. Such checks return their reason as a sentence,
 none.
 
 A job is *private* if it uses differential privacy, with the budget ε. Its *base* is a pretrained
-model. Its *totals* are sums over the records of all sites, from which statistics are computed.
+model. Its *totals* are sums over the records of all sites, from which statistics are computed. With
+secure aggregation, updates are *masked*, so that others see only their sum. A `Message` and its
+`Remedy` are worded for the terminal, and with `page=` for the web page.
 
 Rules kept here:
 - the job with the highest (version, digest) wins at every peer, so all peers end with the same job.
@@ -136,10 +138,10 @@ def kind_of(job: Job) -> str:
 
     Jobs with the same hash are of the same "kind", and one approval can cover them all."""
     table = as_table(job)
-    decided = [table[key] for key in ("model", "data", "privacy")]
+    decisive_settings = [table[key] for key in ("model", "data", "privacy")]
     if has_totals(job):
-        decided += [table.get("statistics"), job.study.evaluation, job.study.expected]
-    return digest_of(json.dumps(decided))
+        decisive_settings += [table.get("statistics"), job.study.evaluation, job.study.expected]
+    return digest_of(json.dumps(decisive_settings))
 
 
 def smallest_group(job: Job) -> int:
@@ -173,12 +175,16 @@ class JobBoard:
         max_base_gb: float = math.inf,
         last_group: Callable[[], str] = str,
     ) -> None:
-        """`allowed`: the code, files and downloads of this machine that a job from the network may
-        use. `source`: this peer's own data source; if it has one, the job's is not checked.
-        `approve`: the setting learner.approve. `only_private`: the setting privacy.require.
-        `only_masked`: the setting privacy.secure_aggregation. `code`: the setting learner.code.
-        `file`: where the owner's settings are. `max_base_gb`: the setting bases.max_gb.
-        `last_group`: the sites of this peer's last totals, with commas."""
+        """Take the settings of this peer's owner, which are in the `file`.
+
+        - `allowed`: the code, files and downloads of this machine that others' jobs may use;
+        - `source`: this peer's own data source; if it has one, the job's is not checked;
+        - `approve`: when the owner is asked about a job (learner.approve);
+        - `only_private`: refuse jobs without differential privacy (privacy.require);
+        - `only_masked`: refuse jobs without secure aggregation (privacy.secure_aggregation);
+        - `code`: whether to ask about a job that brings code, or refuse it (learner.code);
+        - `max_base_gb`: the size of the largest allowed base (bases.max_gb);
+        - `last_group`: returns the sites of this peer's last totals, with commas; by default ''."""
         self._last_group = last_group
         self._allowed = frozenset(allowed)
         self._source = source
@@ -365,6 +371,7 @@ class JobBoard:
         now = smallest_group(job)
         if now >= before:
             return ""
+        # `asks` does not count the data of an owner's own training script as private.
         asks_about_script = job.trains_script and self.approve != "never"
         if not (self.asks(job) or asks_about_script):
             return ""
@@ -425,14 +432,14 @@ class JobBoard:
         limit = self.max_base_gb
         if base is None or base.size <= 1e9 * limit:
             return NO_MESSAGE
-        has_size = f"{base.name} has {megabytes(base.size)}"
+        size_phrase = f"{base.name} has {megabytes(base.size)}"
         return Message(
-            f"the job's base {has_size}, and this peer's owner allows {limit:g} GB",
+            f"the job's base {size_phrase}, and this peer's owner allows {limit:g} GB",
             Remedy(
                 f"to take part, raise bases.max_gb in {self.file}",
                 page=f"to take part, {ASK_OPERATOR} to allow more",
             ),
-            page=f"the pretrained model {has_size}, and your site allows {limit:g} GB",
+            page=f"the pretrained model {size_phrase}, and your site allows {limit:g} GB",
         )
 
     def refusal(self, job: Job) -> Message:

@@ -3,6 +3,9 @@
 A peer that does not train (it is paused, its data do not fit, …) sends its reason to all members as
 a notice on the topic REASON. A peer that slows the others down does so on the topic SLOW. A reason
 travels as a short code, which the receiver turns into a sentence (`learner.job.reasons`).
+
+A *notice* is a signed text that reaches all members. A *run* is one submission of a job; the
+`JobBoard` holds the current one as `posted`. `LocalPeer` is the state that this peer's tasks share.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ class LeftOut:
     def slow(self) -> dict[str, str]:
         """Return the live members that slow down the others, with the reason, by id. Empty unless
         this peer's owner submitted the job, and so can change it."""
+        # `author` is '' if this peer's owner submitted the job.
         return {} if self._local.progress.author else self._reasons_by_member(SLOW)
 
     def _reasons_by_member(self, topic: str) -> dict[str, str]:
@@ -104,6 +108,7 @@ class LeftOut:
             return reasons.PAUSED
         if progress.told:  # the training tasks have set a specific reason
             return progress.told
+        # `features` is set while a pretrained model (the "base") computes the records' features.
         is_starting = progress.state == "starting" or progress.start.features is not None
         if is_starting and posted is not None and posted.job.model.base:
             return reasons.PREPARING  # a pretrained model takes long to fetch and apply

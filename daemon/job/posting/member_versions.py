@@ -73,7 +73,7 @@ class MemberVersions:
         """Return the live members of unknown version, in a network that passes versions on. They
         run an earlier release, are linked only to such members, or have just joined."""
         members = self._local.overlay.members
-        if members.live_count > MAX_PROGRAMS:
+        if members.live_count > MAX_PROGRAMS:  # so large a network does not forward these notices
             return set()
         live = {record.peer_id for record in members.live()}
         return live - self.known().keys() - self._link_protocols().keys()
@@ -81,7 +81,7 @@ class MemberVersions:
     def _link_protocols(self) -> dict[str, int]:
         """Return the protocol versions of the neighbours, and of former ones that announce none."""
         overlay = self._local.overlay
-        announced = self._announced_releases() if self._linked else {}
+        announced = self._announced_releases() if self._linked else {}  # only to save work
         protocols = {}
         for peer, (incarnation, protocol) in self._linked.items():
             record = overlay.members.get(peer)
@@ -142,10 +142,10 @@ class MemberVersions:
             me = overlay.members.me
             last = self._notices.own(PROGRAM)
             text = f"{VERSION} {me.incarnation}"
-            is_new = last is None or last.text != text
+            has_changed = last is None or last.text != text
             # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
             # the notice would be dated outside that period, and neighbours would close the link.
-            if is_new and overlay.links and overlay.signer.knows(me):
+            if has_changed and overlay.links and overlay.signer.knows(me):
                 self._notices.post(PROGRAM, text)
             next_deadline = self._update_older()
             with trio.move_on_at(next_deadline):

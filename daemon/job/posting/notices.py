@@ -34,8 +34,8 @@ FIRST_VERSION = 13  # the first protocol version with notices
 STORE_KEY = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
-MAX_BYTES = 16 << 20
-MAX_TOPICS = 16
+MAX_BYTES = 16 << 20  # of all notices' texts
+MAX_TOPICS = 16  # of one member
 # Every member announces its version of gossipd on the topic PROGRAM, and each new link carries all
 # notices. So in a network with more members than this, only a member's neighbours get that notice.
 MAX_PROGRAMS = 200
@@ -49,9 +49,8 @@ class Notices:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self._known: dict[Key, Notice] = {}
-        self._to_forward: dict[
-            Key, str
-        ] = {}  # notices to forward, with the neighbour that sent each
+        # The notices to forward, with the neighbour that sent each; '' for this peer's own.
+        self._to_forward: dict[Key, str] = {}
         self._paused_until: dict[Key, float] = {}
         self._news = trio.Event()
         self.version = 0  # grows with every change
@@ -92,7 +91,9 @@ class Notices:
         """Send a notice to all members; an empty `text` withdraws the last one. Its timestamp is
         later than the Unix time `after`."""
         self.send(self.signed(topic, text, run=run, after=after))
-        if topic == PACE:  # before this round's announcement, because the next round needs it
+        if topic == PACE:
+            # It says how many steps this peer takes in a timed round. The next round needs that,
+            # so send it before this round is announced.
             self._forward()
 
     def signed(self, topic: str, text: str, *, run: str = "", after: int = 0) -> Notice:
@@ -145,7 +146,7 @@ class Notices:
 
     async def run(self) -> None:
         """Forward new notices, until cancelled. A notice never waits for one on another topic: a
-        short job would end before its order to merge arrives."""
+        short job would end before the notice arrives that orders the final average of models."""
         while True:
             self._news = trio.Event()
             self._forward()
@@ -178,10 +179,10 @@ class Notices:
     def _accept(self, notice: Notice, *, sender: str) -> None:
         """Keep a notice and pass it on, unless it is about an earlier run or there are too many."""
         key = notice.peer, notice.topic
-        topics = sum(peer == notice.peer for peer, _ in self._known)
+        topic_count = sum(peer == notice.peer for peer, _ in self._known)
         size = sum(len(known.text) for known in self._known.values())
         is_superseded = _is_superseded(notice.run, self._local.progress.run)
-        if is_superseded or topics > MAX_TOPICS or size + len(notice.text) > MAX_BYTES:
+        if is_superseded or topic_count > MAX_TOPICS or size + len(notice.text) > MAX_BYTES:
             return
         self._known[key] = notice
         self._to_forward[key] = sender

@@ -69,6 +69,7 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
         unknown.append("training.delay without a training script")
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
         unknown.append(f"training.best_by={job.training.best_by}")  # they do not compute it
+    # Both list the settings of the job that those versions refuse in combination.
     if version < 13:
         unknown += added_in_13(job)
     elif version <= 17:

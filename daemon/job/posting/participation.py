@@ -3,7 +3,8 @@
 A network can run several jobs at once, and each owner chooses which added jobs to join.
 
 Each member lists its added jobs in a signed notice, so that all members of a job compute the same
-mixing graph. In the first job every member with a learner takes part, as its record says.
+mixing graph (who averages models with whom). In the first job every member with a learner (a
+training process) takes part, as its `Record` in the member table says.
 """
 
 from __future__ import annotations
@@ -81,8 +82,8 @@ class Participation:
         if part is not None:
             own_jobs[job] = part
         if own_jobs != before:
-            text = {name: astuple(entry) for name, entry in sorted(own_jobs.items())}
-            self._notices.post(JOBS, json.dumps(text) if text else "")
+            entries = {name: astuple(entry) for name, entry in sorted(own_jobs.items())}
+            self._notices.post(JOBS, json.dumps(entries) if entries else "")
 
 
 def _parse_notice(text: str) -> dict[str, Part]:
@@ -148,5 +149,6 @@ def _record_in_job(record: Record, parts: Parts) -> Record:
     part = parts.get(record.peer_id)
     if part is None:
         return msgspec.structs.replace(record, learner=False, part=-1)
+    # An incarnation rises when a member restarts. So a restart of only this job looks the same.
     incarnation = record.incarnation + part.restarts
     return msgspec.structs.replace(record, learner=True, part=part.number, incarnation=incarnation)

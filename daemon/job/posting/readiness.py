@@ -7,6 +7,9 @@ site with its standing (ready, away, not approved, …), which owners see while 
 Neighbours report their states over their links. For all other members, each peer of such a job
 sends a notice on the topic READY, whose text is a list of flags.
 
+A *run* is one submission of a job. A *ticket* invites a site to join. `overlay.graph.wanted` is the
+members that this peer should have links to.
+
 Rules kept here:
 - a member without a link and without that notice is not ready. `_presumed_ready` has the
   exceptions;
@@ -77,8 +80,8 @@ class Readiness:
             posted = self._board.posted
             if posted is not None and (posted.job.study.sites or posted.job.peers_needed > 1):
                 self._update(posted)
-            waits = local.progress.start.roster and not local.progress.start.has_begun
-            with trio.move_on_after(POLL_S if waits else math.inf):
+            is_study_waiting = local.progress.start.roster and not local.progress.start.has_begun
+            with trio.move_on_after(POLL_S if is_study_waiting else math.inf):
                 await local.news()
 
     def _update(self, posted: PostedJob) -> None:
@@ -207,11 +210,11 @@ class Readiness:
         sites = self._local.sites
         if not self._local.overlay.members.me.chain:  # a network without certificates
             return Standing.NOT_JOINED, "no member has this name"
-        if sites.invited.get(name, 0) > time.time():
+        if sites.invited.get(name, 0) > time.time():  # its ticket is still valid
             return Standing.NOT_JOINED, ""
         if sites.is_excluded(name):
             return Standing.WITHDRAWN, "its member was revoked"
-        if name in sites.enrolled:
+        if name in sites.enrolled:  # it has used its ticket
             return Standing.AWAY, ""
         return Standing.NOT_INVITED, "its ticket has expired" if name in sites.invited else ""
 
@@ -229,7 +232,8 @@ class Readiness:
             return Standing.AWAY, ""
         if peer in self._first_job.older and peer not in flags and not reason:
             return Standing.TOO_OLD, "its gossipd cannot read a job with a roster"
-        if not record.learner and local is not self._first_job:  # joining is its first approval
+        # In a job that was added later, a member is a learner only once its owner has joined it.
+        if not record.learner and local is not self._first_job:
             return Standing.NOT_APPROVED, Message(
                 "it has not joined this job (gossipctl job join)",
                 page="it has not joined this study",

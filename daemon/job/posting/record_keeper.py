@@ -12,14 +12,18 @@ before it first shares its trained model, again whenever its rounds have doubled
 *final* one when the run ends. Only a final statement has a `model_sha256`, and lists the members
 that contributed to that model.
 
+A run that continues an earlier run's model *inherits* that model's sites. A *gap* is a reason why a
+record may omit sites, such as MANY: there are more than MOST_SITES.
+
 Rules kept here:
 - until this peer's model is final, its record accepts every site that has shared a model, if this
   peer has received any. That includes blocked and revoked members, whose training arrives through
   other members;
 - after that the record is frozen. It accepts only the final statements of the sites that it has,
   and sites that end with the same model;
-- a peer may end with a model that it has *adopted*: copied from others in place of its own. It then
-  adopts their list of contributors too, and drops all other sites from its record;
+- a peer may end with a model that it has *adopted*: copied from others in place of its own
+  (`Tally.is_taken`). It then adopts their list of contributors too, and drops all other sites from
+  its record;
 - records are stored by run, and outlive the notices.
 """
 
@@ -84,6 +88,7 @@ class RecordKeeper:
     def on_model_leaves(self) -> None:
         """Send a statement just before another member first gets this peer's trained model."""
         tally = self._local.contribution.tally
+        # `is_replaced`: the owner has imported another model since the run ended.
         if tally is None or tally.is_shared or tally.is_replaced:
             return
         has_contribution = tally.rounds or tally.inherited or tally.gaps
@@ -119,7 +124,7 @@ class RecordKeeper:
         if posted is None or tally is None:
             return
         if len(self._record.signed) >= MOST_SITES and local.others() >= MOST_SITES:
-            local.contribution.add_gaps(MANY)  # a "gap" says why a record may omit sites
+            local.contribution.add_gaps(MANY)
 
         inputs = (self._notices.version, tally.has_received, tally.is_taken, tally.model_sha256)
         if inputs != self._last_inputs:
@@ -170,7 +175,7 @@ class RecordKeeper:
         statements = [statement for _, statement in received]
         # If sites ended with different models, any fixed choice among them will do.
         final_hash = max((statement.model_sha256 for statement in statements), default="")
-        contributors = makers(statements, final_hash)  # empty until a site has ended
+        contributors = makers(statements, final_hash)  # short ids; none until a site has ended
         included = []
         for signed, _ in received:
             if not contributors or short(signed.peer) in contributors:

@@ -4,6 +4,8 @@ A job needs them, for example, to weight each site's model by its records. Each 
 number in a notice on the topic RECORDS. `learner.job.sizes` decides how a claim is rounded, and how
 much of it counts.
 
+A *notice* is a signed text that reaches all members. A *run* is one submission of a job.
+
 Rules kept here:
 - a site counts from its first notice to the end of the run, also while it is away and after a
   restart of this peer. So what follows from the total does not jump when a site crashes;
@@ -42,7 +44,7 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
     if not (progress.is_ready and progress.data.samples):
         return
     records = progress.data.samples
-    tally = local.contribution.tally
+    tally = local.contribution.tally  # this peer's training so far; it gets a hash at the end
     if tally is not None and tally.model_sha256 and tally.records:
         # The run has ended. Keep the number that it trained on, even if the data change.
         records = tally.records

@@ -5,6 +5,10 @@ with the lower rank replies with a `JobRequest`, and gets the signed job in a `J
 that submits or accepts a new job offers it to its other neighbours at once. `board.JobBoard` holds
 the current job and judges it; this module does the storing and sending.
 
+Each submission starts a new *run*. A job is *void* if its author is no longer accepted; any other
+job then replaces it. Of `LocalPeer`, `report` emits an event for the owner, and `remember` writes
+to the store on disk.
+
 Rules kept here:
 - a job is stored before it becomes the current one, and is current before it is sent on;
 - a job whose author may not submit jobs here is reported, and neither accepted nor sent on;
@@ -34,7 +38,9 @@ from overlay.identity.ids import short
 # Keys in the store: the owner's last approval, and what jobs may use besides learner.allow.
 APPROVAL_KEYS = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
 PERMITTED = "permitted"
-SECRET_AUGMENTATION_SINCE = 19  # the protocol version; see `daemon.job.training.failed_epsilon`
+# Before this protocol version, data augmentation broke the guarantee ε of differential privacy
+# (`daemon.job.training.failed_epsilon`).
+SECRET_AUGMENTATION_SINCE = 19
 
 
 class JobSpreader:
@@ -82,8 +88,8 @@ class JobSpreader:
         current job has the same model and a speed was measured."""
         posted = self.board.posted
         size_bytes = self._local.progress.model.size_bytes
-        sent = [link.speeds.sent for link in self._local.overlay.links.values()]
-        speeds = [speed for speed in sent if speed]
+        upload_speeds = [link.speeds.sent for link in self._local.overlay.links.values()]
+        speeds = [speed for speed in upload_speeds if speed]
         if posted is None or posted.job.model != job.model or not (speeds and size_bytes):
             return None
         return size_bytes / min(speeds)
@@ -168,11 +174,11 @@ class JobSpreader:
     async def permit(self, names: Iterable[str], *, allowed: bool) -> list[str]:
         """Allow or forbid the network's jobs to use this code or data of this machine. Returns all
         names that they may use now. Raises StoreFailed."""
-        wanted = self._permitted | {*names} if allowed else self._permitted - {*names}
-        await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(wanted))})
-        self._permitted = wanted
+        new_permitted = self._permitted | {*names} if allowed else self._permitted - {*names}
+        await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(new_permitted))})
+        self._permitted = new_permitted
         self._apply_allowed_names()
-        return sorted({*self._configured, *wanted})
+        return sorted({*self._configured, *new_permitted})
 
     def defer(self, job: Job) -> None:
         """Keep a job, to post it later if the network has none."""
@@ -207,11 +213,11 @@ class JobSpreader:
     async def restore(self) -> None:
         """Restore the current job after a restart."""
         keys = ("job_offer", "job_own", *APPROVAL_KEYS)
-        offer, own, *approved = await self._store.in_thread(
+        offer, own, *approval_fields = await self._store.in_thread(
             lambda: [self._store.get(key) for key in keys]
         )
         permitted = await self._store.in_thread(self._store.get, PERMITTED, "[]")
-        self.board.approval = Approval(*approved)
+        self.board.approval = Approval(*approval_fields)
         self._permitted = {*json.loads(permitted)}
         self.board.allow((*self._configured, *self._permitted))
         if not offer:

@@ -87,7 +87,7 @@ def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Compu
 
 def _is_same_at_all_sites(model: nn.Module, group: Group) -> Computation[bool]:
     """Whether all sites have the same weights: then each site's hash is the mean of all hashes."""
-    own_hash = int(sha256(model)[:12], 16)
+    own_hash = int(sha256(model)[:12], 16)  # 48 bits, so that the sum fits an int64
     total = yield np.array([own_hash])
     return (yield from all_agree(int(total[0]) == own_hash * len(group.sites)))
 
@@ -100,13 +100,14 @@ def cross_validated(
 ) -> Computation[Answers | str]:
     """Train models for each fold and return their answers, or the reason why that has failed.
 
-    `job` is `plan.together`."""
+    `job` is `plan.together`: the study's job with the rounds that the sites can afford."""
     data = _with_held_out_in_training(data)
     x = _in_memory(data.x_train)
     y = data.y_train
     task = job.data.task
     groups = _group_numbers(data.train_groups, len(y))
-    # Each site rotates its folds, so that small sites do not all leave the same folds empty.
+    # Each site rotates its folds by its index, `group.own`, so that small sites do not all leave
+    # the same folds empty.
     folds = (folds_of(groups, job.seed) + group.own) % FOLDS
     training_sets = [(folds != fold).nonzero().flatten() for fold in range(FOLDS)]
     can_train = yield from all_agree(all(len(indices) > 0 for indices in training_sets))
@@ -154,7 +155,9 @@ def _fold_predictors(models: Models) -> list[Predict]:
 def _outputs_by_fold(predictors: list[Predict], x: Tensor, task: Task) -> Tensor:
     """Let the model of each fold predict all records: [FOLDS, n, k]."""
     outputs = torch.stack([predict(x) for predict in predictors])
-    if task.has_events:  # Cox's loss leaves a constant open, which must not differ between folds
+    if task.has_events:
+        # A survival model. Cox's loss ignores a shift of all outputs, so each fold's model has an
+        # arbitrary one. Remove it, to make the folds comparable.
         return outputs - outputs.mean(1, keepdim=True)
     return outputs
 
@@ -185,7 +188,7 @@ def instability_of(outputs: Tensor, y: Tensor, folds: Tensor, task: Task) -> Com
     noise = (seen - seen.mean(0)) * (FOLDS - 1) / (FOLDS - 2) ** 0.5
 
     own_squares = [_sums_of_squares(noise, unseen)]
-    if task.has_own_losses:
+    if task.has_own_losses:  # a record's loss does not depend on other records, unlike Cox's
         losses = task.losses(unseen, y)
         changes = torch.stack([task.losses(unseen + draw, y) - losses for draw in noise])
         own_squares.append(_sums_of_squares(changes - changes.mean(), losses))
@@ -214,7 +217,7 @@ def _with_held_out_in_training(data: Dataset) -> Dataset:
 
 
 def _predict_held_out(job: Job, data: Dataset, model: nn.Module, plan: Plan) -> Answers:
-    """Return the answers of the final joint model and its rivals for the held-out records."""
+    """Predict the held-out records with the final joint model, CONSTANT and ALONE."""
     y = data.y_test
     notes = plan.notes
     outputs = {
@@ -228,7 +231,7 @@ def _predict_held_out(job: Job, data: Dataset, model: nn.Module, plan: Plan) -> 
 
     is_used = torch.ones(len(y), dtype=torch.bool)
     if job.training.patience:  # early stopping
-        is_used = ~data.choosing
+        is_used = ~data.choosing  # `choosing` marks the records that decided when to stop
         notes += ("The held-out records that decided when training ends are left out.",)
     used_groups = _group_numbers(data.test_groups, len(y))[is_used]
     groups = _group_numbers(used_groups, len(used_groups))  # again without gaps
@@ -244,6 +247,7 @@ def _predict_held_out_alone(job: Job, data: Dataset, plan: Plan) -> Tensor:
     x = _in_memory(data.x_train)
     all_indices = torch.arange(len(data.y_train))
     is_validation = folds_of(_group_numbers(data.train_groups, len(x)), job.seed) == 0
+    # A site with a single group has only fold 0, and must train on that too.
     without_validation = all_indices if is_validation.all() else all_indices[~is_validation]
     candidates = _train_candidates(
         plan, replace(data, x_train=x), [all_indices, without_validation]

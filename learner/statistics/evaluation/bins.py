@@ -29,7 +29,7 @@ from learner.statistics.rows import Mask
 TOLERANCE = 0.0019
 FIRST_BINS = 512  # one for each sign and exponent of a float32
 MAX_PARTS = 64  # into which one pass splits a bin
-MAX_PASSES = 7  # five reach single float32 numbers
+MAX_PASSES = 7  # five can narrow a bin to a single float32 number
 MAX_BINS = 1 << 19  # of all questions; no pass begins beyond it
 CALIBRATION_POINTS = 10
 
@@ -57,6 +57,7 @@ class Bins:
         point = 0
         size = 0
         for count in self.sizes.tolist():
+            # Close a full point only if enough records remain for another.
             if size >= target_size and remaining >= max(min_records, target_size / 2):
                 point += 1
                 size = 0
@@ -119,12 +120,12 @@ def _refine(scores: Floats, is_event: Mask, rule: SplitRule) -> Computation[list
             parts[bins.sizes == 0] = 0  # drops the empty bins
             all_parts.append(parts)
 
-        occupied = sum(np.count_nonzero(parts) for parts in all_parts)
-        wanted = sum(parts.sum() for parts in all_parts)
-        if wanted == occupied or occupied >= MAX_BINS:
+        occupied_bins = sum(np.count_nonzero(parts) for parts in all_parts)
+        wanted_bins = sum(parts.sum() for parts in all_parts)
+        if wanted_bins == occupied_bins or occupied_bins >= MAX_BINS:
             break
-        if wanted > MAX_BINS:  # scale all wishes down, rounding up
-            all_parts = [(parts * MAX_BINS + wanted - 1) // wanted for parts in all_parts]
+        if wanted_bins > MAX_BINS:  # scale all numbers of parts down, rounding up
+            all_parts = [(parts * MAX_BINS + wanted_bins - 1) // wanted_bins for parts in all_parts]
         all_edges = [edges.split(parts) for edges, parts in zip(all_edges, all_parts, strict=True)]
     return histograms
 

@@ -10,7 +10,8 @@ Rules kept here:
   same at every site;
 - a metric that too few sites contribute to is dropped before it is summed, because the sum would
   reveal their own figures;
-- a figure that rests on too few groups for any of the owners is withheld.
+- each site's owner sets the minimum of groups behind a figure. A figure that misses the highest of
+  these limits is withheld.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ ROUNDING = 1e-5  # rounding can put a loss of zero this far below zero
 def figures_of(
     answers: Answers, scoring: Scoring, job: Job, group: Group
 ) -> Computation[StudyEvaluation]:
-    """Compute the evaluation over all sites. Each site's `answers` need at least one record."""
+    """Compute the evaluation over all sites.
+
+    `answers` holds the models' predictions for this site's records, of which there must be at least
+    one. `scoring` has the task, the class that counts as the event, and the targets' unit."""
     cohort = yield from _count_cohort(answers, scoring, group)
     evaluation = StudyEvaluation(
         answers.method, cohort.records, cohort.groups, event=scoring.event_name, unit=scoring.unit
@@ -60,8 +64,10 @@ def figures_of(
         notes.append(
             f"There are no figures for {TITLES[model]}: training has diverged; lower optimizer.lr."
         )
-    counted = "records or groups with an event" if scoring.task.has_events else "records or groups"
-    too_few = f"fewer than {cohort.min_groups} {counted} ({SETTING})"
+    counted_items = (
+        "records or groups with an event" if scoring.task.has_events else "records or groups"
+    )
+    too_few = f"fewer than {cohort.min_groups} {counted_items} ({SETTING})"
     if cohort.withholds("loss"):  # the metric that needs the fewest records
         notes.append(f"All figures are withheld: they would rest on {too_few}.")
     if cohort.withholds("loss") or JOINT in cohort.failed_models:
@@ -69,13 +75,14 @@ def figures_of(
 
     # The metrics within sites.
     joint_outputs = answers.outputs[JOINT]
-    main = scoring.task.main_figure(joint_outputs.shape[1])
+    main_metric = scoring.task.main_figure(joint_outputs.shape[1])
+    # Of two sites, each can subtract its own terms from a sum. Secure aggregation forbids that.
     min_sites = min(len(group.sites), 3 if job.privacy.secure_aggregation else 2)
     ratios = _ratios_within_site(answers, scoring, cohort)
     ratios = yield from _drop_if_few_sites(ratios, min_sites)
-    if Key(JOINT, main) not in ratios and not cohort.withholds(main):
+    if Key(JOINT, main_metric) not in ratios and not cohort.withholds(main_metric):
         notes.append(
-            f"There is no {title_of(main)} within sites: fewer than {min_sites} sites have"
+            f"There is no {title_of(main_metric)} within sites: fewer than {min_sites} sites have"
             " different outcomes to compare."
         )
         if scoring.task.has_events:  # Cox's loss compares records too, so nothing is left
@@ -83,7 +90,7 @@ def figures_of(
 
     # The pooled metrics and the plots.
     across_sites = Pooled()
-    if cohort.withholds("auroc"):
+    if cohort.withholds("auroc"):  # stands for all metrics that need enough groups in each class
         notes.append(f"Figures that treat the classes apart are withheld: a class has {too_few}.")
     else:
         min_records = cohort.records_in(cohort.min_groups)
@@ -102,7 +109,7 @@ def figures_of(
         overall["calibration_error"] = Figure(rounded(across_sites.calibration_error, DIGITS))
     return replace(
         evaluation,
-        main=main if main in overall else "loss",
+        main=main_metric if main_metric in overall else "loss",
         figures=overall,
         within_sites={model: values[model] for model in TITLES if model in values},
         joint_minus={model: differences[model] for model in TITLES if model in differences},
@@ -149,7 +156,8 @@ def _class_sizes(answers: Answers, scoring: Scoring, group_count: int) -> list[i
     task = scoring.task
     if not (task.has_classes or task.has_events):
         return []
-    class_of_record = task.strata(answers.y)
+    class_of_record = task.strata(answers.y)  # for a time to an event: 0 censored, 1 event
+    # Encode (class, group) as one integer, so that a group counts once in each of its classes.
     distinct_pairs = torch.unique(class_of_record * group_count + answers.groups)
     class_count = max(2, answers.outputs[JOINT].shape[1])
     sizes: list[int] = (distinct_pairs // group_count).bincount(minlength=class_count).tolist()
@@ -178,11 +186,13 @@ def _drop_if_few_sites(
     site_counts = yield from totals_of_floats(*contributes)
     kept = {}
     for (key, ratio), sites in zip(ratios.items(), site_counts, strict=True):
-        stays = sites >= min_sites
-        if stays.all():
+        has_enough_sites = sites >= min_sites
+        if has_enough_sites.all():
             kept[key] = ratio
-        elif stays.any():
+        elif has_enough_sites.any():
             kept[key] = replace(
-                ratio, numerator=ratio.numerator[stays], denominator=ratio.denominator[stays]
+                ratio,
+                numerator=ratio.numerator[has_enough_sites],
+                denominator=ratio.denominator[has_enough_sites],
             )
     return kept

@@ -11,6 +11,9 @@ cross-validation, and the models of each site alone.
 
 The folds take all of the job's steps, and its rounds if they can. A network can begin to overfit
 late, also with a penalty. After fewer steps or rounds, its loss can be far better than at the end.
+
+In a *round*, each site takes some optimizer steps, and the sites then average their models. A
+`Length` is a round's steps and batch size. A *penalty* is the strength of L2 regularisation.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from learner.sums.repeats import why_repeated
 FOLDS = 5
 # The algorithms whose round is local steps and then a mean, so that fewer, longer rounds will do.
 AVERAGING = ("dpsgd", "qg-dsgdm")
-# Each round is a total, which costs round trips and is stored.
+# Each round needs a sum over all sites, which costs round trips and is stored.
 MAX_ROUNDS = 100
 MIN_ROUNDS = 10
 MAX_VALUES = 64_000_000  # weights that are summed in all rounds: 256 MB
@@ -71,6 +74,7 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     sites = len(group.sites)
     total = yield np.array([len(data.y_train)])
     all_records = int(total[0])
+    # `training.rows` is the job's own figure for the records of all sites, or 0 if it has none.
     length = _steps_and_batch(job, job.training.rows or all_records, sites)
     alone = _jobs_alone(job, len(data.y_train))
     own_vetoes = _own_vetoes(job, data, alone, length, weights=weights, sites=sites)
@@ -94,14 +98,14 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     # Spread the job's steps over the rounds that the sites can afford.
     rounds = _affordable_rounds(job, FOLDS + sites if leaves_out else FOLDS, weights)
     steps = job.training.rounds * length.steps
-    longer = Length(math.ceil(steps / rounds), length.batch)
-    if rounds != job.training.rounds or longer != length:
+    planned_length = Length(math.ceil(steps / rounds), length.batch)
+    if rounds != job.training.rounds or planned_length != length:
         notes.append(
-            f"To cost less, these models had {rounds} rounds of {longer.steps:,} steps instead of"
-            f" the job's {job.training.rounds:,} of {length.steps:,}. So the final model can be"
-            " better or worse than the intervals say, above all in its loss."
+            f"To cost less, these models had {rounds} rounds of {planned_length.steps:,} steps"
+            f" instead of the job's {job.training.rounds:,} of {length.steps:,}. So the final model"
+            " can be better or worse than the intervals say, above all in its loss."
         )
-    together = _with_rounds(job, rounds, longer)
+    together = _with_rounds(job, rounds, planned_length)
     if job.training.rows:
         # The job divides its penalty by its guess of the records, and the copy by their true
         # number. Keep the effect the same.
@@ -123,6 +127,8 @@ def _own_vetoes(
         work = models * work_per_model + FOLDS * work_alone
         return exceeds_memory or not _affordable_rounds(job, models, weights) or work > MAX_WORK
 
+    # If a round draws most of a site's records, its update is about the same in every training. The
+    # sums with and without that site would then differ by just this update.
     reveals_update = False
     if job.privacy.secure_aggregation:
         rounds = max(1, _affordable_rounds(job, FOLDS + sites, weights))
@@ -130,6 +136,7 @@ def _own_vetoes(
         reveals_update = bool(why_repeated(job, records=records, drawn=records_per_round))
     has_flat_inputs = len(data.input_shape) == 1
     return _Vetoes(
+        # A pretrained model (a "base") is suitable only if it is not fine-tuned.
         unsuitable_model=not has_flat_inputs or job.model.tunes_base or job.model.freezes,
         # For held-out records, each variant is trained twice: to choose, and to predict.
         alone_too_costly=exceeds_memory or 2 * work_alone > MAX_WORK,
@@ -147,9 +154,9 @@ def _affordable_rounds(job: Job, models: int, weights: int) -> int:
 
 def _why_no_site_left_out(job: Job, sites: int, vetoes: _Vetoes) -> str:
     """Return why no models are trained without each site, or ''."""
-    forbidden = why_none_left_out(job, sites)
-    if forbidden:
-        return forbidden
+    why_forbidden = why_none_left_out(job, sites)
+    if why_forbidden:
+        return why_forbidden
     if vetoes.leaving_out_reveals_update:
         return "a round covers most records of a site, so sums without it would reveal its update"
     if vetoes.leaving_out_too_costly:
@@ -189,7 +196,7 @@ def _steps_and_batch(job: Job, records: int, sites: int) -> Length:
     """Return the steps and the batch size of a round, if so many `sites` share the `records`."""
     length = round_length(job.training, records, sites)
     steps = job.training.local_epochs * math.ceil(records / sites / length.batch)
-    return Length(steps or length.steps, length.batch)
+    return Length(steps or length.steps, length.batch)  # `steps` is 0 without `local_epochs`
 
 
 def _may_shorten(job: Job) -> bool:

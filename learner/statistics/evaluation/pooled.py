@@ -56,13 +56,14 @@ def pooled(
 
     No point of a plot rests on fewer than `min_records` records."""
     task = scoring.task
+    # This makes the event class 1 of two, and undoes the scaling of numeric targets.
     predicted, truth = task.for_metrics(outputs, y, scoring)
     if task.gives_probabilities:
         risks = Risks.of(predicted, truth)
         return (
             yield from _evaluate_probabilities(risks, min_records, has_classes=task.has_classes)
         )
-    if task.has_events:
+    if task.has_events:  # a time to an event
         return (yield from _evaluate_survival(predicted[:, 0], y, min_records))
     if task.main_figure(outputs.shape[1]) != "r2":
         return Pooled()
@@ -73,7 +74,8 @@ def pooled(
     ratios = {"r2": r_squared(predicted, truth, overall_means)}
     if outputs.shape[1] > 1:  # several targets have no common unit for a plot
         return Pooled(ratios)
-    # The plot shows the numbers as the table has them. The errors are in that unit already.
+    # The plot shows the numbers as the table has them, which `task.answers` restores. `truth` and
+    # `predicted` may still be centred, but their difference is in the table's unit.
     columns = [column for column in job.data.columns.values() if column.get("predict")]
     predicted_values = task.answers(outputs, columns)[:, 0].numpy()
     observed_values = predicted_values + (truth - predicted)[:, 0].numpy()
@@ -84,6 +86,7 @@ def pooled(
 
 def _evaluate_survival(log_risks: Tensor, y: Tensor, min_records: int) -> Computation[Pooled]:
     """Compare expected and observed events, by rising risk. `y` is [records, time and event]."""
+    # A record's expected number of events is its cumulative hazard at its own time.
     expected = log_expected(log_risks, y).exp().numpy()
     observed = y[:, 1].numpy()
     bins = yield from calibration_bins((log_risks - log_risks.mean()).numpy())
@@ -103,11 +106,11 @@ def _evaluate_probabilities(
     ratios |= decision_metrics(risks, has_classes=has_classes)
 
     if risks.are_classes:  # among many classes, only the predicted one is checked for calibration
-        is_checked = risks.said
+        is_checked = risks.said  # true where the model decides for yes
         min_predictions = min_records
     else:
         is_checked = np.ones_like(risks.said)
-        min_predictions = min_records * len(histograms)
+        min_predictions = min_records * len(histograms)  # a record has one for each question
     probabilities = risks.probabilities[is_checked]
     truth = risks.truth[is_checked]
     error = yield from _calibration_error(probabilities, truth)

@@ -8,6 +8,10 @@ influences give the variance (the delta method; for the AUROC it is DeLong's).
 Most arrays are [questions, records]. A *question* is one yes/no prediction, such as "is it of class
 3?", or one predicted number. A metric is the mean over its questions (a macro average). The
 definitions are those of `gossipd.tasks.metrics`.
+
+`Risks` holds a classifier's scores, probabilities, decisions (`said`) and true answers in that
+shape. Its questions `are_classes` if there are more than two classes, of which exactly one is true.
+Two classes are a single question, and a multi-label task has one for each *label*.
 """
 
 from __future__ import annotations
@@ -82,13 +86,13 @@ def within_site(outputs: Tensor, y: Tensor, folds: Array, scoring: Scoring) -> d
         metrics["log_loss"] = metrics["loss"]
         if not risks.are_classes:  # a binary outcome, or several labels
             metrics["auroc"] = _pairs_within_folds(partial(_auroc_pairs, risks), folds, len(errors))
-    elif task.has_events:
+    elif task.has_events:  # a time to an event
         log_risks = predicted[:, 0]
         metrics["c_index"] = _pairs_within_folds(partial(_survival_pairs, log_risks, y), folds, 1)
         # In Cox's loss, a record also raises the losses of the events at which it is at risk.
         expected = log_expected(log_risks, y).exp().numpy()
         metrics["loss"] = replace(metrics["loss"], indirect=expected - expected.mean())
-    elif task.main_figure(outputs.shape[1]) == "r2":
+    elif task.main_figure(outputs.shape[1]) == "r2":  # the model predicts numbers
         absolute_errors = (predicted - truth).double().abs().mean(1)
         metrics["mean_absolute_error"] = Ratio.mean(absolute_errors.numpy())
         metrics["r2"] = r_squared(predicted, truth, truth.double().mean(0).numpy())

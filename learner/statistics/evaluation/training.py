@@ -67,8 +67,8 @@ class Models:
         try:
             for trainer, algorithm in zip(self.trainers, self._algorithms, strict=True):
                 trainer.begin(round_number)
-                messages.append(algorithm.message(round_number))
-                trainer.take_progress()
+                messages.append(algorithm.message(round_number))  # takes the steps
+                trainer.take_progress()  # discards the training losses, which would pile up
                 trainer.check()
         except LearnerError as error:
             if error.kind != "model":
@@ -78,7 +78,7 @@ class Models:
         return torch.cat(messages)
 
     def receive(self, mixed: Tensor) -> None:
-        """End the round with the mixed messages."""
+        """End the round with the mean over the sites of what `local_steps` has returned."""
         for algorithm, rows in zip(self._algorithms, self.split(mixed), strict=True):
             algorithm.receive(rows)
 
@@ -87,7 +87,7 @@ class Models:
 
         With `is_new_site`, the model does not use this site's own intercept."""
         trainer, row = self._rows[model]
-        module = trainer.compute.module(trainer.x[row][None])
+        module = trainer.compute.module(trainer.x[row][None])  # `trainer.x` has the flat weights
         at_site(module, "" if is_new_site else self._data.site)
         return predictions(module, x, torch.empty(0), objective=Objective.of(self._job)).outputs
 
@@ -121,15 +121,18 @@ def trained_together(
     own_records = np.array([len(part) for part in parts])
     if leaves_out:  # this site follows the model that leaves it out, but adds nothing to it
         own_records[len(folds) + group.own] = 0
+    # Sites weigh by their records, or else equally: one vote for each site that has any.
     own_votes = own_records if job.algorithm.weighting == "samples" else np.sign(own_records)
     all_records, all_votes = yield from totals_of_counts(own_records, own_votes)
     shares = torch.from_numpy(own_votes / all_votes)
 
     models = Models(replace(job, seed=_secret_seed(job, data, group)), data, parts)
-    purposes = [f"start of {group.sites} without {site}" for site in left_out_sites]
-    starts = torch.stack([_initial_weights(job, data, models, purpose) for purpose in purposes])
-    counts = models.split(torch.tensor(all_records))
-    for trainer, start, count in zip(models.trainers, models.split(starts), counts, strict=True):
+    seed_labels = [f"start of {group.sites} without {site}" for site in left_out_sites]
+    starts = torch.stack([_initial_weights(job, data, models, label) for label in seed_labels])
+    records_by_trainer = models.split(torch.tensor(all_records))
+    for trainer, start, count in zip(
+        models.trainers, models.split(starts), records_by_trainer, strict=True
+    ):
         trainer.put(start)
         trainer.samples = tuple(count.tolist())  # a model's L2 penalty is divided by its records
         trainer.use_sites(min(trainer.samples), len(group.sites))
