@@ -94,27 +94,31 @@ def _explanation(facts: Facts, summary: InShort) -> str:
 def _local_summary(facts: Facts) -> InShort:
     """Summarise the final model on this site's records, from the best source that there is.
 
-    Each source is brought into the form of `last` in train.status, which `of_one_site` reads."""
+    The sources are `facts.comparison`, the latest scores in `facts.status` (under "last"), and
+    `facts.evaluation`. `of_one_site` reads the form of the second, so the others are converted."""
     standing = facts.status.get("standing", "")  # whether the model beats a constant prediction
 
     # The comparison has intervals, and is also the source of the report's tables.
     comparison = facts.comparison
     model = comparison.get("models", {}).get("last")  # the model after the last round
     if model:
-        last = comparison | model["counts"]
-        last["figures"] = _metric_values(model)
-        last["constant"] = _metric_values(comparison["models"]["constant"])
-        return of_one_site(last, standing, interval=model["figures"].get(comparison["main"]))
+        scores = comparison | model["counts"]
+        scores["figures"] = _metric_values(model)
+        scores["constant"] = _metric_values(comparison["models"]["constant"])
+        return of_one_site(scores, standing, interval=model["figures"].get(comparison["main"]))
 
     # With early stopping, the evaluation below would include the records that chose the model.
     if facts.status.get("last") or facts.settings["training"].get("patience"):
         return of_one_site(facts.status.get("last") or {}, standing)
 
     evaluation = facts.evaluation
-    last = {"main": "accuracy", **(evaluation.get("scores") or {})}
-    last["figures"] = {"accuracy": evaluation.get("accuracy"), **(evaluation.get("figures") or {})}
-    last["records"] = evaluation.get("samples")
-    return of_one_site(last, standing)
+    scores = {"main": "accuracy", **(evaluation.get("scores") or {})}
+    scores["figures"] = {
+        "accuracy": evaluation.get("accuracy"),
+        **(evaluation.get("figures") or {}),
+    }
+    scores["records"] = evaluation.get("samples")
+    return of_one_site(scores, standing)
 
 
 def _metric_values(model: dict[str, Any]) -> dict[str, float]:

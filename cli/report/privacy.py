@@ -94,15 +94,21 @@ def _differential_privacy(facts: Facts) -> Table:
 
 
 def _attack_result(meter: dict[str, Any], *, is_masked: bool) -> Paragraph:
-    """Say how often the membership inference attack was right."""
+    """Say how often the membership inference attack was right.
+
+    `meter["right"]` is its success rate, and "error" the standard error of that. "members" counts
+    the training records that it tried, not members of the network."""
     # In percent, ± two standard errors.
     successes = f"{100 * meter['right']:.0f} (± {200 * meter['error']:.0f})"
     if is_masked:
-        measured = "unmasked updates measured what colluding sites could recognise"
+        target = "unmasked updates"
+        exposure = "what colluding sites could recognise"
     else:
-        measured = "own messages measured what other sites can recognise"
+        target = "own messages"
+        exposure = "what other sites can recognise"
     return Paragraph(
-        f"An attack on this site's {measured}: of a training record and another one, it found the"
+        f"An attack on this site's {target} measured {exposure}:"
+        " of a training record and another one, it found the"
         f" training record in {successes} of 100 pairs; 50 is blind guessing. This is from"
         f" {meter['members']} training records and {meter['others']} others, up to round"
         f" {meter['round']}. A better attack may find more."

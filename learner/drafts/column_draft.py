@@ -74,8 +74,8 @@ def job_columns(drafts: Mapping[str, Draft]) -> dict[str, Column]:
 def kind_remedy(purpose: str, terminal: str, kind: str) -> Remedy:
     """Return the advice to choose another kind, as in 'to use it, give --column NAME=date'.
 
-    There, 'to use it' is the `purpose` and the rest is `terminal`. The web page has its own
-    wording, and points to the `field` of its form."""
+    'to use it' is the `purpose`, and the rest is the advice for the `terminal`. The web page says
+    'to use it, set its kind to “date”' instead, and points to the field "kinds" of its form."""
     return Remedy(
         f"{purpose}, {terminal}", page=f"{purpose}, set its kind to “{kind}”", field="kinds"
     )

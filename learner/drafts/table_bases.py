@@ -38,7 +38,7 @@ NOTHING_FOR_A_BASE = Message(
 
 @dataclass(frozen=True, slots=True)
 class TableInputs:
-    """The drafted columns of a table, what they lose of it, and their base if they have one."""
+    """The drafted columns of a table, the data that they omit, and their base if they have one."""
 
     drafts: dict[str, Draft]
     account: Account  # the tally of the data that the model will not see
@@ -74,7 +74,7 @@ def with_picture_base(
     # `draft_settings` knows patients only from DICOM headers, so check the table's ids here.
     min_pictures = options.least
     if _has_few_patients(table, inputs.drafts, options.least):
-        min_pictures = len(files) + 1  # so that no figure of the pictures gets into the job
+        min_pictures = len(files) + 1  # unreachable, so the job gets no statistic of the pictures
     settings = picture_settings.draft_settings(files, min_pictures, inputs.account)
     pictures_report.add_unnamed(inputs.account, files)  # pictures that no row refers to
     base = bases.pin_named_base(options.base or bases.FOR_PICTURES.name, PICTURES, notify)
@@ -86,7 +86,8 @@ def with_text_base(
 ) -> TableInputs:
     """Add a base for the columns of free text, if there are any and a base suits them.
 
-    Raises Unclear or LearnerError if the founder has named a base that cannot be used."""
+    The caller has ruled out --base none. Raises Unclear or LearnerError if the founder has named a
+    base that cannot be used."""
     names = inputs.names_of_kind("text")
     if not names and options.base != DEFAULT_BASE:
         for name, drafted in inputs.drafts.items():

@@ -28,7 +28,7 @@ from learner.statistics.rows import Mask
 MAX_STEPS = 200
 # Limits for the Newton decrement: the squared length of the next step, in standard errors.
 CONVERGED_DECREMENT = 1e-13
-FLAT_DECREMENT = 1e-7
+FLAT_DECREMENT = 1e-7  # the looser limit that applies while a coefficient diverges
 # If the likelihood is flat and a step still raises a coefficient's variance by this share, its
 # estimate is infinite. Each full step then multiplies the variance by e.
 DIVERGING_GROWTH = 0.5
@@ -108,9 +108,10 @@ def pooled_state(point: Floats, own: Derivatives, min_pivots: Floats) -> Computa
 def maximize(evaluate: Evaluate, state: State, max_step: float) -> Computation[tuple[State, Mask]]:
     """Iterate from `state` to the maximum, halving each step that fails. Raises NotEstimable.
 
-    Returns the last state, and which coefficients are infinite; the others have then reached their
-    limits. A step changes no coefficient by more than `max_step` or the largest coefficient,
-    whichever is greater."""
+    Returns the last state, and which coefficients are infinite; the others have converged. An
+    estimate is infinite if, for example, its column separates the outcomes perfectly.
+
+    A step changes each coefficient by at most max(`max_step`, largest absolute coefficient)."""
     fraction = 1.0  # of the full Newton step
     is_diverging = np.zeros_like(state.solution.kept)
     for _ in range(MAX_STEPS):

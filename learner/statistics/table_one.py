@@ -111,7 +111,8 @@ def _for_counting(variable: Variable) -> Variable:
 
     If the job lists only one or two usual numbers for a numeric column, such as 0 and 1, these
     become levels. All other numbers share the last level, OTHER."""
-    if len(variable.column.levels) > 2:
+    usual_numbers = variable.column.levels
+    if len(usual_numbers) > 2:  # count all numbers as OTHER
         variable = replace(variable, column=replace(variable.column, levels=()))
     return variable.as_category()
 
@@ -120,7 +121,8 @@ def _is_numeric(variable: Variable, counts: _Counts, min_records: int) -> bool:
     """Whether to describe a column by its mean and quartiles, rather than by counts."""
     if variable.levels:
         return False
-    if len(variable.column.levels) not in (1, 2):
+    usual_numbers = variable.column.levels
+    if len(usual_numbers) not in (1, 2):
         return True
     # The mean of two distinct numbers reveals their counts, unless enough patients have others.
     patients_with_other = counts.patients[-2, ALL_ROWS]  # the line OTHER, just before "missing"
@@ -180,7 +182,7 @@ def _summarize(
 def _shown_counts(counts: _Counts, min_records: int) -> list[list[int | None]]:
     """Return the row counts [lines, groups], with None for those that are withheld."""
     hides_overall = withheld_lines(counts.patients[:, :1], min_records)
-    hides_by_outcome = withheld_lines(counts.patients[:, 1:], min_records, hides_overall)
+    hides_by_outcome = withheld_lines(counts.patients[:, 1:], min_records, already=hides_overall)
     lines = []
     for index, (overall, *by_outcome) in enumerate(counts.rows.tolist()):
         if hides_overall[index]:

@@ -4,11 +4,20 @@ A notice is a short text on a topic, such as "ready" on the topic READY, and usu
 run of a job. Each peer keeps the newest notice for each (member, topic), floods new ones to its
 neighbours, and sends all of them over each new link. An empty text withdraws a notice.
 
+A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
+choice of this peer's owner. Four methods list the notices on a topic:
+
+    method       runs   members                       withdrawn notices
+    about        one    neither blocked nor revoked   left out
+    newest       all    not revoked                   left out
+    of_all       one    all                           included
+    of_revoked   all    only revoked                  included
+
 Rules kept here:
 - only a member's newest notice on each topic counts;
 - a notice that its member did not sign ends the link to the neighbour that sent it;
 - a newer notice replaces one that waits to be forwarded, so a member cannot make other peers send
-  more than one notice per topic every PASS_S;
+  more than one notice per topic every PASS_S seconds;
 - a notice about a run is forgotten when a later run begins. `daemon.job.state.topics` says which
   notices survive a restart of the daemon.
 """
@@ -52,8 +61,8 @@ class Notices:
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
         self._to_forward: dict[Key, str] = {}
         self._paused_until: dict[Key, float] = {}
-        self._news = trio.Event()
-        self.version = 0  # grows with every change
+        self._has_new_notice = trio.Event()
+        self.version = 0  # counts changes, so that callers can tell when to read the notices again
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
         """Return the notices on a topic for one run, without those of blocked or revoked
@@ -92,8 +101,8 @@ class Notices:
         later than the Unix time `after`."""
         self.send(self.signed(topic, text, run=run, after=after))
         if topic == PACE:
-            # It says how many steps this peer takes in a timed round. The next round needs that,
-            # so send it before this round is announced.
+            # This notice has the steps that this peer takes in a round of fixed duration. The next
+            # round needs it, so it must go out before this round is announced.
             self._forward()
 
     def signed(self, topic: str, text: str, *, run: str = "", after: int = 0) -> Notice:
@@ -103,11 +112,13 @@ class Notices:
         last = self.own(topic)
         if last is not None:
             signed_at = max(signed_at, last.proof.at + 1)  # it must replace the last one
-        chain, signature = overlay.signer.word(NOTICE, (overlay.my_id, topic, run, text, signed_at))
+        signed_fields = (overlay.my_id, topic, run, text, signed_at)
+        chain, signature = overlay.signer.word(NOTICE, signed_fields)  # `word` signs them
         return Notice(overlay.my_id, topic, run, text, Proof(signed_at, chain, signature))
 
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
-        """Send this peer's `signed` notice to all members; `at_once`: before any other message."""
+        """Queue a notice from `signed` for all members. With `at_once`, send it now, even during
+        its topic's pause."""
         self._accept(notice, sender="")
         if at_once:
             self._paused_until.pop((notice.peer, notice.topic), None)
@@ -126,6 +137,7 @@ class Notices:
             )
         except Forged as error:
             raise WireError(str(error)) from None
+        # `author` is None in a network without certificates, where nothing is signed.
         if author is not None and author.peer_id != notice.peer:
             raise WireError("a notice in the name of another member")
         self._accept(notice, sender=sender)
@@ -145,14 +157,16 @@ class Notices:
         }
 
     async def run(self) -> None:
-        """Forward new notices, until cancelled. A notice never waits for one on another topic: a
-        short job would end before the notice arrives that orders the final average of models."""
+        """Forward new notices, until cancelled.
+
+        Each (member, topic) has a pause of its own. A shared pause could delay the notice that
+        orders the final average of the models until a short job has ended."""
         while True:
-            self._news = trio.Event()
+            self._has_new_notice = trio.Event()
             self._forward()
             due = min((self._paused_until[key] for key in self._to_forward), default=math.inf)
             with trio.move_on_at(due):
-                await self._news.wait()
+                await self._has_new_notice.wait()
 
     def _forward(self) -> None:
         """Send the neighbours the new notices whose pause is over."""
@@ -187,12 +201,12 @@ class Notices:
         self._known[key] = notice
         self._to_forward[key] = sender
         self.version += 1
-        self._news.set()
+        self._has_new_notice.set()
         if topic_named(notice.topic).is_stored:
             self._store()
         if notice.topic == RESULTS:
             self._local.report("site.results", {"peer": notice.peer})
-        self._local.touch()
+        self._local.touch()  # wakes the tasks that wait for a change
 
     def _store(self) -> None:
         """Write the notices that must survive a restart to the store."""
@@ -203,10 +217,12 @@ class Notices:
         self._local.remember({STORE_KEY: json.dumps(encoded)})
 
     def _send(self, peer: str, notice: Notice) -> None:
-        """Send a notice to one neighbour, unless that is too old or MAX_PROGRAMS applies."""
+        """Send a notice to one neighbour, if its protocol version has notices.
+
+        A large network does not relay other members' PROGRAM notices; see MAX_PROGRAMS."""
         overlay = self._local.overlay
-        is_passed_on = notice.topic == PROGRAM and notice.peer != overlay.my_id
-        if is_passed_on and overlay.members.live_count > MAX_PROGRAMS:
+        is_relayed_program = notice.topic == PROGRAM and notice.peer != overlay.my_id
+        if is_relayed_program and overlay.members.live_count > MAX_PROGRAMS:
             return
         if overlay.version_of(peer) >= FIRST_VERSION:
             self._local.send(peer, notice)
@@ -223,6 +239,6 @@ def _is_superseded(run: str, current: str) -> bool:
 
 
 def _run_rank(run: str) -> tuple[int, str]:
-    """Return the rank of a run's job by the run's name (`board.run_name`)."""
+    """Split a run's name, 'VERSION-DIGEST', into a key by which the later job is the greater."""
     version, _, digest = run.partition("-")
     return int(version) if version.isdecimal() else 0, digest

@@ -9,6 +9,12 @@ Each submission starts a new *run*. A job is *void* if its author is no longer a
 job then replaces it. Of `LocalPeer`, `report` emits an event for the owner, and `remember` writes
 to the store on disk.
 
+This peer's *owner* makes three kinds of decision:
+- whether a job may train here (`approve`);
+- which members count as partners in secure aggregation, or "secure sums" (`approve_members`);
+- which code and data of this machine jobs may use. That is the union of two lists of names: the
+  setting learner.allow (`allow`), and a stored list that the owner edits by command (`permit`).
+
 Rules kept here:
 - a job is stored before it becomes the current one, and is current before it is sent on;
 - a job whose author may not submit jobs here is reported, and neither accepted nor sent on;
@@ -35,9 +41,9 @@ from learner.job.settings import Job
 from learner.job.wires import Choice, chosen, with_wire
 from overlay.identity.ids import short
 
-# Keys in the store: the owner's last approval, and what jobs may use besides learner.allow.
+# The store's keys for the fields of the owner's last `Approval`, in the order of these fields.
 APPROVAL_KEYS = ("job_approved", "job_approved_text", "job_approved_kind", "job_approved_moved")
-PERMITTED = "permitted"
+PERMITTED = "permitted"  # the store's key for the names from `permit`
 # Before this protocol version, data augmentation broke the guarantee ε of differential privacy
 # (`daemon.job.training.failed_epsilon`).
 SECRET_AUGMENTATION_SINCE = 19
@@ -56,8 +62,10 @@ class JobSpreader:
         allowed: tuple[str, ...] = (),
         first: LocalPeer | None = None,
     ) -> None:
-        """`allowed` is the setting learner.allow. If this job was added to a network later, `first`
-        is this peer's state in the network's first job."""
+        """`allowed` is the setting learner.allow.
+
+        A network can have several jobs, each with its own spreader and `LocalPeer`. For an added
+        job, `first` is the `LocalPeer` of the first job, which knows all members that can train."""
         self.board = board
         self.approval_keeper = ApprovalKeeper(local, board, first or local)
         self._attachments = attachments
@@ -67,8 +75,8 @@ class JobSpreader:
         self._on_posted = on_posted
         self._deferred: Job | None = None
         # The local code and files that jobs may use: from the settings, and from `permit`.
-        self._configured = allowed
-        self._permitted: set[str] = set()
+        self._allowed_by_settings = allowed
+        self._allowed_by_command: set[str] = set()
 
     # The owner's commands.
 
@@ -79,6 +87,7 @@ class JobSpreader:
         choice = chosen(job, self._transfer_s(job))
         overlay = self._local.overlay
         with_choice = with_wire(job, choice.wire)
+        # `unknown_to` lists the job's settings that a protocol version does not have.
         if any(unknown_to(overlay.version_of(peer), with_choice) for peer in overlay.links):
             return Choice("fp32", "a neighbour speaks an older protocol version")
         return choice
@@ -100,12 +109,14 @@ class JobSpreader:
         Raises NotAnAuthor, JobRejected or StoreFailed; the current job then does not change.
         """
         try:
+            # If the job is too long, store its columns or code apart, and keep only their hashes.
             job = await self._attachments.detached(job)
         except OSError as error:
             reason = f"the columns cannot be stored: {error.strerror or error}"
             raise StoreFailed(reason) from None
-        self.check_author()
+        self.check_author()  # of the job that is being replaced
         self._check_neighbours(job)
+        # Fill in the minimum number of members in a secure sum.
         job = self.approval_keeper.with_smallest_group(job)
         posted = await self._sign_and_store(job)
         while not self.board.post(posted):  # a neighbour's job arrived meanwhile
@@ -141,10 +152,9 @@ class JobSpreader:
         unsigned = self.board.proposal(job)
         proof = self._authors.sign(unsigned.version, unsigned.text)
         posted = replace(unsigned, proof=proof)
-        values = _job_entries(posted, own=True) | self.approval_keeper.entries_for_submission(
-            posted
-        )
-        await self._store.in_thread(self._store.put, values)
+        entries = _job_entries(posted, own=True)
+        entries |= self.approval_keeper.entries_for_submission(posted)
+        await self._store.in_thread(self._store.put, entries)
         return posted
 
     async def approve(
@@ -153,12 +163,12 @@ class JobSpreader:
         """Store the owner's approval of a job. Raises StoreFailed.
 
         With `later`, it also covers later jobs with the same model, data and privacy. `members` are
-        the approved partners in secure sums; None also admits those that have yet to arrive."""
+        the peer ids of the approved partners in secure sums. None leaves that list open, so that
+        members are added as they arrive."""
         approval = Approval(posted.run, posted.text, kind_of(posted.job) if later else "")
-        values = _approval_entries(approval) | self.approval_keeper.entries_for_approval(
-            posted, members
-        )
-        await self._store.in_thread(self._store.put, values)
+        entries = _approval_entries(approval)
+        entries |= self.approval_keeper.entries_for_approval(posted, members)
+        await self._store.in_thread(self._store.put, entries)
         self.board.approval = approval
         self.approval_keeper.load()
         self._local.report("job.approved", {"run": posted.run, "later": later})
@@ -174,14 +184,16 @@ class JobSpreader:
     async def permit(self, names: Iterable[str], *, allowed: bool) -> list[str]:
         """Allow or forbid the network's jobs to use this code or data of this machine. Returns all
         names that they may use now. Raises StoreFailed."""
-        new_permitted = self._permitted | {*names} if allowed else self._permitted - {*names}
+        new_permitted = (
+            self._allowed_by_command | {*names} if allowed else self._allowed_by_command - {*names}
+        )
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(new_permitted))})
-        self._permitted = new_permitted
+        self._allowed_by_command = new_permitted
         self._apply_allowed_names()
-        return sorted({*self._configured, *new_permitted})
+        return sorted({*self._allowed_by_settings, *new_permitted})
 
     def defer(self, job: Job) -> None:
-        """Keep a job, to post it later if the network has none."""
+        """Keep the command line's job for later: this peer has yet to join, or its store failed."""
         self._deferred = job
 
     def take_deferred(self) -> Job | None:
@@ -194,7 +206,7 @@ class JobSpreader:
         return deferred
 
     def report_ignored(self, job: Job) -> None:
-        """Report that the command line's job is not posted, unless it is the current one."""
+        """Tell the owner that the command line's job is ignored, if the network has another."""
         posted = self.board.posted
         if posted is None:
             return
@@ -218,8 +230,8 @@ class JobSpreader:
         )
         permitted = await self._store.in_thread(self._store.get, PERMITTED, "[]")
         self.board.approval = Approval(*approval_fields)
-        self._permitted = {*json.loads(permitted)}
-        self.board.allow((*self._configured, *self._permitted))
+        self._allowed_by_command = {*json.loads(permitted)}
+        self.board.allow((*self._allowed_by_settings, *self._allowed_by_command))
         if not offer:
             return
         self.board.restore(read_offer(offer), own=own == "yes")
@@ -240,8 +252,9 @@ class JobSpreader:
         await self._store.in_thread(self._store.put, _job_entries(posted, own=True))
 
     def check_author(self) -> None:
-        """Check whether the author of the current job was revoked; if so, ask the neighbours for
-        another job."""
+        """Update `board.is_void`: whether the current job's author is no longer accepted.
+
+        If the job has just become void, ask the neighbours for theirs."""
         board = self.board
         if board.posted is None:
             return
@@ -255,8 +268,8 @@ class JobSpreader:
             self._local.send(peer, JobRequest())
 
     def allow(self, names: tuple[str, ...], jobs_from: str) -> None:
-        """Change what jobs may use here, and from which roles they are accepted."""
-        self._configured = names
+        """Apply new settings: the `names` of learner.allow, and which roles may submit jobs."""
+        self._allowed_by_settings = names
         self._apply_allowed_names()
         self._authors.take_from(jobs_from)
         self.check_author()
@@ -266,7 +279,7 @@ class JobSpreader:
         """Give the board the names that jobs may use, which may permit or forbid the current
         job."""
         before = self.board.posted
-        self.board.allow((*self._configured, *self._permitted))
+        self.board.allow((*self._allowed_by_settings, *self._allowed_by_command))
         if self.board.posted != before:
             self._on_posted()
 
@@ -307,7 +320,7 @@ class JobSpreader:
         previous = self.board.posted
         self.board.post(posted)
         if previous is not None and previous.run == posted.run:
-            # The same job, signed with another key.
+            # The current job was void, and has come back signed with another key. Its run goes on.
             self.board.posted = replace(posted, refused=previous.refused)
             self._local.remember({"job_offer": _encode_offer(posted.offer)})
             self._send_on(posted, but=peer)
@@ -321,14 +334,16 @@ class JobSpreader:
     def _move_approval(self, posted: PostedJob) -> dict[str, str]:
         """Carry an approval over to a resubmitted job with differential privacy, if no ε was spent.
 
-        Returns the entries to write to the store."""
+        An approval grants the privacy budget ε once, so a new run may inherit it only while it is
+        unused. Returns the entries to write to the store."""
         board = self.board
-        last = self.board.approval
+        approval = board.approval
         if not (posted.job.privacy.active and board.is_approved_job(posted)):
             return {}
-        if has_spent(self._store, (last.run, last.moved_to or last.run)):
+        approved_runs = (approval.run, approval.moved_to or approval.run)
+        if has_spent(self._store, approved_runs):
             return {}
-        board.approval = replace(last, moved_to=posted.run)
+        board.approval = replace(approval, moved_to=posted.run)
         return _approval_entries(board.approval)
 
     def _send_on(self, posted: PostedJob, *, but: str) -> None:

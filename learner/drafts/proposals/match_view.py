@@ -72,7 +72,7 @@ def check_view(source: str, job: Job, own: OwnTable, summary: str) -> View:
 
 def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: Proposal) -> View:
     """Show each column of the job beside the owner's. `own` has the proposal applied."""
-    columns = read(job.data.columns)
+    columns = read(job.data.columns)  # parses them into a `Column` for each name
     fitted = fit(table.copy(), columns, own, is_strict=refuses_biased_tables(job))
     fitted.notes += far_shares(fitted)  # values far more or less frequent than in the job
     fitted.notes += _regression_notes(fitted, job)
@@ -163,8 +163,8 @@ def _regression_notes(fitted: Fit, job: Job) -> list[Note]:
 
 def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View:
     name = match.column
-    # The default stands in for a column of lists such as 'Edema|Mass'. The job does not have that
-    # column, but a yes/no for each label.
+    # An owner's column of label lists, such as 'Edema|Mass', is not in `fitted.columns`: the job
+    # has a yes/no column for each label instead. Show it as an outcome of the kind "text".
     column = fitted.columns.get(name, Column("text", predict=True))
     own_words = {**_words_as_read(match, fitted, table), **own.values.get(name, {})}
     values = listed_values(column)
@@ -223,18 +223,18 @@ def _converted_row(fitted: Fit, row: int) -> list[str]:
 def _converted_cell(fitted: Fit, name: str, row: int) -> str:
     """Write a cell in the job's values and units; '' if it is missing."""
     column = fitted.columns[name]
-    value = float(fitted.values[name][row])
-    if not math.isfinite(value):
+    number = float(fitted.values[name][row])
+    if not math.isfinite(number):
         return ""
     if name in fitted.texts:
         (text,) = fitted.texts[name].only([row])
         return Path(text).name if column.kind == "picture" else text
     if column.kind == "yes/no":
-        return "yes" if value > 0 else "no"
+        return "yes" if number > 0 else "no"
     if column.kind == "category":
         # The number is an index into the job's values.
-        is_listed = 0 <= value < len(column.values)
-        return column.values[int(value)] if is_listed else "(another value)"
+        is_listed = 0 <= number < len(column.values)
+        return column.values[int(number)] if is_listed else "(another value)"
     if column.kind == "date":
-        return str(ORIGIN + datetime.timedelta(days=value))
-    return number_text(value if value.is_integer() else float(f"{value:.5g}"))
+        return str(ORIGIN + datetime.timedelta(days=number))
+    return number_text(number if number.is_integer() else float(f"{number:.5g}"))

@@ -5,15 +5,16 @@ without each site in turn, and at each site alone. The plan describes each train
 copy of the job. A site can veto what it cannot afford: each `yield` sums a vector over all sites
 (`learner.statistics.computation`), so all sites learn of every veto.
 
-Costs are counted, not timed, so that a site that starts again after a crash decides the same. What
-is too costly is given up in this order: rounds (the steps stay), the models that leave out a site,
-cross-validation, and the models of each site alone.
-
-The folds take all of the job's steps, and its rounds if they can. A network can begin to overfit
-late, also with a penalty. After fewer steps or rounds, its loss can be far better than at the end.
-
 In a *round*, each site takes some optimizer steps, and the sites then average their models. A
 `Length` is a round's steps and batch size. A *penalty* is the strength of L2 regularisation.
+
+Costs are counted, not timed, so that a site that starts again after a crash decides the same. To
+save costs, the plan first puts the same steps into fewer, longer rounds. Then it drops the models
+that leave out a site, then cross-validation, and last the models of each site alone.
+
+A fold's model never gets fewer steps than the job's final model, and fewer rounds only if it must.
+A neural network can begin to overfit late, even with a penalty, so a shorter training could report
+a far better loss than the final model has.
 """
 
 from __future__ import annotations
@@ -33,16 +34,16 @@ from learner.sums.repeats import why_repeated
 
 FOLDS = 5
 # The algorithms whose round is local steps and then a mean, so that fewer, longer rounds will do.
-AVERAGING = ("dpsgd", "qg-dsgdm")
+AVERAGING_ALGORITHMS = ("dpsgd", "qg-dsgdm")  # "dpsgd" is decentralized SGD, not DP-SGD
 # Each round needs a sum over all sites, which costs round trips and is stored.
 MAX_ROUNDS = 100
 MIN_ROUNDS = 10
-MAX_VALUES = 64_000_000  # weights that are summed in all rounds: 256 MB
-MAX_INPUTS = 1 << 27  # input numbers of a site, which are copied: 512 MB
+MAX_VALUES = 64_000_000  # limits rounds × models × weights of a model: 256 MB
+MAX_INPUTS = 1 << 27  # limits a site's records × features, which are copied: 512 MB
 MAX_WORK = 3e11  # in the unit of `_work`: about two CPU minutes
 # The fixed costs of a step, as if its batch and the model were so much larger.
-STEP_RECORDS = 32
-STEP_WEIGHTS = 4000
+OVERHEAD_RECORDS = 32
+OVERHEAD_WEIGHTS = 4000
 # The L2 penalties that a site tries alone: multiples of the job's or, without one, of the default.
 FACTORS_WITH_PENALTY = (0.25, 1.0, 4.0)
 FACTORS_WITHOUT_PENALTY = (0.0, 0.25, 1.0)
@@ -70,11 +71,13 @@ class _Vetoes(NamedTuple):
 
 
 def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation[Plan]:
-    """Agree on the plan for a model with so many `weights`. Only `alone` differs between sites."""
+    """Agree on a plan with the other sites of `group`. Only `Plan.alone` differs between them.
+
+    `weights` is the number of the model's parameters."""
     sites = len(group.sites)
     total = yield np.array([len(data.y_train)])
     all_records = int(total[0])
-    # `training.rows` is the job's own figure for the records of all sites, or 0 if it has none.
+    # `training.rows` is the job's estimate of `all_records`, or 0 if it has none.
     length = _steps_and_batch(job, job.training.rows or all_records, sites)
     alone = _jobs_alone(job, len(data.y_train))
     own_vetoes = _own_vetoes(job, data, alone, length, weights=weights, sites=sites)
@@ -116,16 +119,20 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
 def _own_vetoes(
     job: Job, data: Dataset, alone: tuple[Job, ...], length: Length, *, weights: int, sites: int
 ) -> _Vetoes:
-    """Decide which parts of the evaluation this site cannot do."""
+    """Decide which parts of the evaluation this site cannot do.
+
+    `alone` has the jobs that it would train by itself, and `length` is one round of `job`."""
     records = len(data.y_train)
     steps = job.training.rounds * length.steps
     work_per_model = _work(_with_rounds(job, 1, Length(steps, length.batch)), weights)
     work_alone = sum(_work(variant, weights) for variant in alone)
     exceeds_memory = (records + len(data.y_test)) * math.prod(data.input_shape) > MAX_INPUTS
 
-    def is_too_costly(models: int) -> bool:
-        work = models * work_per_model + FOLDS * work_alone
-        return exceeds_memory or not _affordable_rounds(job, models, weights) or work > MAX_WORK
+    def is_too_costly(model_count: int) -> bool:
+        # In a cross-validation, the site also trains its own variants once for each fold.
+        work = model_count * work_per_model + FOLDS * work_alone
+        exceeds_traffic = _affordable_rounds(job, model_count, weights) == 0
+        return exceeds_memory or exceeds_traffic or work > MAX_WORK
 
     # If a round draws most of a site's records, its update is about the same in every training. The
     # sums with and without that site would then differ by just this update.
@@ -138,7 +145,7 @@ def _own_vetoes(
     return _Vetoes(
         # A pretrained model (a "base") is suitable only if it is not fine-tuned.
         unsuitable_model=not has_flat_inputs or job.model.tunes_base or job.model.freezes,
-        # For held-out records, each variant is trained twice: to choose, and to predict.
+        # Even without folds, a variant is trained twice: to choose the penalty, and to predict.
         alone_too_costly=exceeds_memory or 2 * work_alone > MAX_WORK,
         folds_too_costly=is_too_costly(FOLDS),
         leaving_out_too_costly=is_too_costly(FOLDS + sites),
@@ -146,9 +153,9 @@ def _own_vetoes(
     )
 
 
-def _affordable_rounds(job: Job, models: int, weights: int) -> int:
-    """Return in how many rounds so many `models` can be summed; 0 if that is too few to train."""
-    rounds = min(job.training.rounds, MAX_ROUNDS, MAX_VALUES // (models * weights))
+def _affordable_rounds(job: Job, model_count: int, weights: int) -> int:
+    """Return the rounds that the limits allow for joint models; 0 if they are too few to train."""
+    rounds = min(job.training.rounds, MAX_ROUNDS, MAX_VALUES // (model_count * weights))
     return rounds if rounds >= min(job.training.rounds, MIN_ROUNDS) else 0
 
 
@@ -175,7 +182,7 @@ def _why_no_cross_validation(job: Job, vetoes: _Vetoes) -> str:
         return "it is for tables and frozen bases"
     training = job.training
     unsupported = {
-        "algorithm.name": job.algorithm.name not in AVERAGING,
+        "algorithm.name": job.algorithm.name not in AVERAGING_ALGORITHMS,
         "algorithm.weighting": job.algorithm.weighting == "quality",
         "robust rule": job.robust.active,
         "model.personal": job.model.personal,
@@ -195,18 +202,19 @@ def _why_no_cross_validation(job: Job, vetoes: _Vetoes) -> str:
 def _steps_and_batch(job: Job, records: int, sites: int) -> Length:
     """Return the steps and the batch size of a round, if so many `sites` share the `records`."""
     length = round_length(job.training, records, sites)
-    steps = job.training.local_epochs * math.ceil(records / sites / length.batch)
-    return Length(steps or length.steps, length.batch)  # `steps` is 0 without `local_epochs`
+    steps_per_epoch = math.ceil(records / sites / length.batch)
+    steps = job.training.local_epochs * steps_per_epoch  # 0 if the job sets no `local_epochs`
+    return Length(steps or length.steps, length.batch)
 
 
 def _may_shorten(job: Job) -> bool:
-    """Whether a site alone may stop after `training.passes` over its own records.
+    """Whether a site alone may stop after `training.passes` epochs over its own records.
 
     That needs a penalty to control the fit, and a learning rate that is not tied to step
     numbers."""
     optimizer = job.optimizer
-    counts_steps = optimizer.warmup_steps or optimizer.schedule == "step"
-    return bool(job.training.passes and optimizer.penalty and not counts_steps)
+    is_lr_tied_to_steps = optimizer.warmup_steps or optimizer.schedule == "step"
+    return bool(job.training.passes and optimizer.penalty and not is_lr_tied_to_steps)
 
 
 def _jobs_alone(job: Job, records: int) -> tuple[Job, ...]:
@@ -236,7 +244,9 @@ def _with_rounds(job: Job, rounds: int, length: Length) -> Job:
         rounds=rounds,
         local_steps=length.steps,
         batch_size=length.batch,
-        passes=min(1, job.training.passes),  # if set, the batches of an epoch have equal sizes
+        # Many passes (epochs) would raise the steps above `length`. But keep 1 rather than 0: the
+        # trainer gives an epoch's batches equal sizes only if `passes` is set.
+        passes=min(1, job.training.passes),
         rows=0,
         local_epochs=0,
         round_s=0.0,
@@ -248,4 +258,4 @@ def _with_rounds(job: Job, rounds: int, length: Length) -> Job:
 def _work(job: Job, weights: int) -> int:
     """Estimate the cost of a training as steps × records in a batch × weights."""
     steps = job.training.rounds * job.training.local_steps
-    return steps * (job.training.batch_size + STEP_RECORDS) * (weights + STEP_WEIGHTS)
+    return steps * (job.training.batch_size + OVERHEAD_RECORDS) * (weights + OVERHEAD_WEIGHTS)
