@@ -48,7 +48,7 @@ def test_a_joining_owner_allows_what_the_job_names(job):
 
     config = load_config(EXAMPLE / "gossipd.toml", flags={}, environ={})
     assert not JobBoard(config.learner.allow, source=config.data.source).refusal(job)
-    assert JobBoard((), source=config.data.source).refusal(job) != ""
+    assert JobBoard((), source=config.data.source).refusal(job)
 
 
 def test_every_image_is_trained_on_by_one_owner_and_the_held_out_ones_by_nobody(owners):

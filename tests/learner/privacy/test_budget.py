@@ -68,7 +68,7 @@ def test_a_site_that_has_spent_nothing_reads_why_it_takes_no_step(
     job = Job(privacy=Privacy("records", epsilon=limit))
     found = choose_noise(small_site, job, PlanPrivacy(1, taken, owner, 1e-5))
     assert not found.rounds
-    assert said in str(found.reason if said else not found.reason)
+    assert said in str(found.reason) if said else not found.reason
 
 
 def test_without_opacus_the_error_says_what_to_install(monkeypatch):
