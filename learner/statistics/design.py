@@ -6,8 +6,8 @@ except the reference level. All sites need the same terms, so the choice rests o
 if it has a value in every column of the regression.
 
 Numbers are centred and scaled, so that a column near a million loses no digits. The scale is that
-of all rows: sums over only the complete rows could be subtracted from those of Table 1, and would
-then reveal the few incomplete rows.
+of all rows: sums over only the complete rows could be subtracted from those of Table 1 (the
+study's summary of each column), and would then reveal the few incomplete rows.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Regressor:
 def usable_columns(
     rows: Rows, names: Sequence[str], min_records: int, not_estimated: dict[str, str]
 ) -> Computation[dict[str, Moments]]:
-    """Return the mean and deviation over all sites of each column that a regression can use.
+    """Return the mean and standard deviation, over all sites, of each usable column.
 
     The other columns are added to `not_estimated`, with the reason."""
     value_counts = yield np.array([len(rows.variables[name].known_values()) for name in names])
@@ -75,11 +75,11 @@ def regressors(
     `references` are the job's reference levels by column. Omitted terms are added to
     `not_estimated`, and a warning about rare levels to `notes`."""
     own_counts = [_capped_patients_by_level(complete, name, min_records) for name in columns]
-    counts = yield from totals_of_counts(*own_counts)
+    capped_totals = yield from totals_of_counts(*own_counts)
 
     terms = []
     rare_levels = []
-    for name, patients in zip(columns, counts, strict=True):
+    for name, patients in zip(columns, capped_totals, strict=True):
         variable = complete.variables[name]
         if not variable.levels:  # a numeric column
             unit = "day" if variable.column.kind == "date" else variable.unit

@@ -5,14 +5,15 @@ sites (see `computation`). The sites:
 
 - count their rows at each level of the grouping column. A level with enough patients gets a curve;
 - round times up to whole *steps*, and agree on a *grid*: the steps in which any site has an event,
-  and a few round times, the *ticks*;
+  and a few evenly spaced times, the *ticks* (such as 0, 50, 100, … steps);
 - count their rows at risk and their events on that grid only, so that the time of a censored row
   does not leave its site. `life_table` turns the sums into curves and tests.
 
 A row is *at risk* until its time. It is *censored* if its follow-up ends then without the event.
 
-A full curve would show the time of each patient's event. So the result has a curve only at round
-times, and withholds (as None) every figure from which a count below `min_records` would follow.
+A full curve would show the time of each patient's event. So the result has a curve only at the
+ticks and at some regular times between them. It withholds (as None) every figure from which a count
+below `min_records` would follow.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ from learner.statistics.rows import Mask, Rows
 
 MAX_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
 MAX_TICKS = 12
-POINTS_PER_TICK = 10  # of the finer points, which are only for drawing
-ROUNDING = 1e-12  # 1.1 / 0.1 is a little more than 11
+POINTS_PER_TICK = 10  # into how many parts the points for drawing divide the gap between two ticks
+ROUNDING = 1e-12  # relative tolerance, so that a float error does not round a time up by a step
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ class _Grid:
 
     step_length: float  # in the unit of the time column
     steps: Integers  # the times as rising numbers of steps
-    ticks: Integers  # the indices of the round times in `steps`
+    ticks: Integers  # the indices of the ticks in `steps`
 
     def time(self, index: int) -> float:
         """Return a time of the grid in the unit of the time column."""
@@ -163,14 +164,14 @@ def _agree_on_grid(event_times: Floats, step_length: float, curve_count: int) ->
     """Find the steps in which any site has an event, and add the ticks."""
     # A histogram of the events needs a common size. Count the events beyond each power of two,
     # and lengthen the step until the largest allowed size holds them all.
-    sizes = 2 ** np.arange((MAX_CELLS // curve_count).bit_length())
+    histogram_sizes = 2 ** np.arange((MAX_CELLS // curve_count).bit_length())
     while True:
         own_steps = np.sort(_in_steps(event_times, step_length))
-        events_beyond = yield len(own_steps) - np.searchsorted(own_steps, sizes)
+        events_beyond = yield len(own_steps) - np.searchsorted(own_steps, histogram_sizes)
         if events_beyond[-1] == 0:
             break
         step_length *= 10
-    size = sizes[events_beyond == 0][0]
+    size = histogram_sizes[events_beyond == 0][0]
 
     histogram = yield np.bincount(own_steps.astype(np.int64), minlength=size)
     event_steps = np.flatnonzero(histogram)
@@ -214,7 +215,7 @@ def _shown_curve(
     level: _Level, table: LifeTable, grid: _Grid, min_records: int, notes: list[Message]
 ) -> Curve:
     """Turn the life table of all sites into the curve that the results may show."""
-    # The limit counts patients, and the table counts rows. Convert by the average rows a patient.
+    # The limit counts patients, and the table counts rows. Scale by the mean rows per patient.
     min_rows = math.ceil(min_records * level.rows / level.patients)
 
     is_median_withheld = 0 < int(table.events.sum()) < min_rows
@@ -282,16 +283,16 @@ def _points_between_ticks(table: LifeTable, grid: _Grid, min_rows: int) -> list[
     estimates = table.survival_with_interval()
     events_so_far = np.cumsum(table.events)
     event_count = int(events_so_far[-1])
-    at_ticks = events_so_far[grid.ticks]
-    shown_counts = [0, event_count, *at_ticks[_safe_to_show(at_ticks, event_count, min_rows)]]
+    tick_counts = events_so_far[grid.ticks]
+    shown_counts = [0, event_count, *tick_counts[_safe_to_show(tick_counts, event_count, min_rows)]]
 
     last_step = int(grid.steps[-1])
     spacing = max(1, _tick_spacing(last_step) // POINTS_PER_TICK)
     points = []
     for step in range(spacing, last_step, spacing):
         index = np.searchsorted(grid.steps, step, "right") - 1  # the last grid time up to `step`
-        distance = min(abs(count - events_so_far[index]) for count in shown_counts)
-        if distance >= min_rows and table.at_risk[index + 1] >= min_rows:
+        event_gap = min(abs(count - events_so_far[index]) for count in shown_counts)
+        if event_gap >= min_rows and table.at_risk[index + 1] >= min_rows:
             shown_counts.append(events_so_far[index])
             survival, low, high = map(rounded, estimates[:, index])
             points.append(Point(rounded(step * grid.step_length), None, survival, low, high))

@@ -42,11 +42,12 @@ from learner.statistics.regression_sample import FEWER_TERMS, Sample
 from learner.statistics.rows import Mask, Rows
 from learner.statistics.summaries import Moments
 
-MAX_STEP = 5.0  # in log odds or log rates for one deviation, as in R's logistf
+# The limit of a Newton step, in log odds or log rates per standard deviation, as in R's logistf.
+MAX_STEP = 5.0
 MIN_INFORMATION_PER_ROW = 1e-13  # a standardised column with less is constant, apart from rounding
 MAX_LAST_STEP = 0.01  # an intercept that the last step changes by more is infinite
 OVERDISPERSED = 1.5  # times Poisson's variance: the errors are then a fifth too small
-MAX_EXPONENT = 700  # of e in a float64
+MAX_EXPONENT = 700  # exp() overflows a float64 a little above this
 INTERCEPT = "intercept"
 INTERCEPT_TERM = Regressor(INTERCEPT, column="")
 INFINITE = "its estimate is infinite, as when no row with some value has an event"
@@ -165,8 +166,8 @@ def _finite_estimates(
     intercepts = yield from _intercepts(sample, state, covariance)
     variances = covariance.coefficients.diagonal()
     if sample.fit.is_firth and sample.fit.errors != "model":
-        # Separated rows have hardly any residuals, so robust variances are far too small. Take the
-        # model's where they are larger.
+        # Rows that the terms predict perfectly (separation) have hardly any residuals, so robust
+        # variances are far too small. Take the model-based ones where they are larger.
         model_covariance = uncertainty.by_model(state, 1.0)
         variances = np.maximum(variances, model_covariance.coefficients.diagonal())
         model_intercepts = yield from _intercepts(sample, state, model_covariance)
@@ -198,11 +199,13 @@ def _covariance(
 ) -> Computation[uncertainty.Covariance]:
     """Estimate the coefficients' covariance: by the model, robust, or clustered by patient."""
     fit = sample.fit
-    freedom = _degrees_of_freedom(sample, state)
+    degrees_of_freedom = _degrees_of_freedom(sample, state)
     if fit.errors != "model":  # the standard errors are "robust" or "clustered"
         correction = 1.0
         if fit.errors == "clustered" and fit.kind != "cox":  # for small samples, as in statsmodels
-            correction = sample.patients / (sample.patients - 1) * (fit.records - 1) / freedom
+            correction = (
+                sample.patients / (sample.patients - 1) * (fit.records - 1) / degrees_of_freedom
+            )
         return (yield from uncertainty.sandwich(model, state, sample.rows.ids, correction))
     if fit.kind == "poisson":
         assert isinstance(model, Generalized)
@@ -210,7 +213,7 @@ def _covariance(
     dispersion = 1.0
     if fit.kind == "linear":
         residual_squares = -2 * state.log_likelihood
-        dispersion = residual_squares / freedom
+        dispersion = residual_squares / degrees_of_freedom
     return uncertainty.by_model(state, dispersion)
 
 
@@ -266,16 +269,16 @@ def _reported_term(estimate: _Estimate, sample: Sample, state: State, outcome: M
     term = estimate.term
     is_linear = sample.fit.kind == "linear"  # then the outcome was standardised too
     is_intercept = term == INTERCEPT_TERM
-    factor = (outcome.deviation if is_linear else 1.0) / term.scale
+    unit_factor = (outcome.deviation if is_linear else 1.0) / term.scale
     offset = outcome.mean if is_linear and is_intercept else 0.0
-    value = estimate.value * factor + offset
-    error = math.sqrt(estimate.variance) * factor
+    value = estimate.value * unit_factor + offset
+    error = math.sqrt(estimate.variance) * unit_factor
 
     statistic = abs(value / error)
     if is_linear and sample.fit.errors == "model":  # Student's t distribution
-        freedom = _degrees_of_freedom(sample, state)
-        margin = error * special.stdtrit(freedom, 0.975)
-        p = 2 * special.stdtr(freedom, -statistic)
+        degrees_of_freedom = _degrees_of_freedom(sample, state)
+        margin = error * special.stdtrit(degrees_of_freedom, 0.975)
+        p = 2 * special.stdtr(degrees_of_freedom, -statistic)
     else:  # the normal distribution
         margin = error * NORMAL_95
         p = 2 * special.ndtr(-statistic)

@@ -28,7 +28,9 @@ from learner.statistics.newton import NotEstimable
 from learner.statistics.rows import Mask, Rows
 from learner.statistics.summaries import Moments
 
-ROWS_PER_TERM = 3  # at a site whose sums another can work out; DataSHIELD's default
+# The complete rows that a site needs for each coefficient if at most two sites contribute, because
+# the totals then show each site's sums. The value is DataSHIELD's default.
+ROWS_PER_TERM = 3
 FEWER_TERMS = Remedy("name fewer statistics.terms", page="plan a study with fewer columns")
 
 
@@ -137,7 +139,8 @@ class Sample:
             verb = "have" if with_event < limit else "lack"
             problem = f"under {limit} complete records {verb} the event"
             raise NotEstimable(Message(problem, "it needs more"))
-        # Table 1 has the events of all rows, so subtraction would give those of the incomplete.
+        # Publish the number of events only if no small count follows from it. The study's summary
+        # (Table 1) has the events of all rows, so subtraction gives those of the incomplete rows.
         would_expose_few = 0 < without_event < limit or 0 < self.fit.left_out < limit
         if self.fit.kind != "poisson" and not would_expose_few:
             self.fit = replace(self.fit, events=int(row_counts[1]))
@@ -153,10 +156,10 @@ class Sample:
         if not is_exposed.any():
             return
         problem = f"totals without {' and '.join(self._names(is_exposed))} would reveal sums"
-        otherwise = "if a column is missing there, or repeat the study"
+        remedy_middle = "if a column is missing there, or repeat the study"
         remedy = Remedy(
-            f"{FEWER_TERMS.terminal} {otherwise} --without that site",
-            page=f"{FEWER_TERMS.page} {otherwise} without that site",
+            f"{FEWER_TERMS.terminal} {remedy_middle} --without that site",
+            page=f"{FEWER_TERMS.page} {remedy_middle} without that site",
         )
         if is_secure:
             raise NotEstimable(Message(f"{problem} that secure aggregation protects", remedy))
@@ -171,8 +174,8 @@ class Sample:
     def _choose_sites(self) -> Computation[None]:
         """Leave out the sites that add no information, and check that the others are large
         enough."""
-        coefficients = len(self.terms) if self.fit.kind == "cox" else len(self.terms) + 1
-        rows_needed = ROWS_PER_TERM * coefficients
+        coefficient_count = len(self.terms) if self.fit.kind == "cox" else len(self.terms) + 1
+        rows_needed = ROWS_PER_TERM * coefficient_count
         has_rows, contributes, has_enough_rows, has_enough_patients = yield from self._gather_flags(
             len(self.rows) > 0,
             self._is_informative(),

@@ -97,11 +97,14 @@ class Rows:
         return len(self) if self.ids is None else len(np.unique(self.ids))
 
     def count_by_cell(self, cell_of_row: Integers, cell_count: int) -> Integers:
-        """Count the rows, and the distinct patients, in each cell of a table: [2, cell_count]."""
+        """Count the rows, and the distinct patients, in each cell of a contingency table.
+
+        `cell_of_row` [rows] is each row's cell. Returns [2, cell_count]: rows, then patients."""
         rows = np.bincount(cell_of_row, minlength=cell_count)
         if self.ids is None:
             return np.stack([rows, rows])
-        distinct_pairs = np.unique(self.ids * cell_count + cell_of_row)  # of patient and cell
+        # Encode (patient, cell) as one integer, so that a patient counts once in each cell.
+        distinct_pairs = np.unique(self.ids * cell_count + cell_of_row)
         patients = np.bincount(distinct_pairs % cell_count, minlength=cell_count)
         return np.stack([rows, patients])
 
@@ -147,16 +150,16 @@ def _read_variable(matched: Fit, name: str) -> Variable:
 
     # Give each value that the job does not list a level of its own.
     is_unlisted = (values < 0) | (values >= len(column.values))
-    cells = matched.unlisted[name].only(is_unlisted)
+    unlisted_cells = matched.unlisted[name].only(is_unlisted)
     levels = list(column.values)
-    index_of: dict[str, int] = {}  # by normalised spelling
-    for text in sorted(cells.counts):
+    level_of: dict[str, int] = {}  # by normalised spelling
+    for text in sorted(unlisted_cells.counts):
         spelling = folded(text, exact=column.exact)
-        if spelling not in index_of:
-            index_of[spelling] = len(levels)
+        if spelling not in level_of:
+            level_of[spelling] = len(levels)
             levels.append(text)
-    values[is_unlisted] = cells.converted(
-        lambda text: index_of.get(folded(text, exact=column.exact))
+    values[is_unlisted] = unlisted_cells.converted(
+        lambda text: level_of.get(folded(text, exact=column.exact))
     )
     return Variable(column, values, tuple(levels))
 

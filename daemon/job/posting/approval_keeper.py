@@ -9,6 +9,8 @@ Terms:
 - a *run* is one submission of a job. The `JobBoard` holds the current one as `posted`;
 - `approvals.named` has the approved members. It is None while the approval is *open*: members that
   arrive are then still added to it;
+- a member is *able to sum* if it is live, trains the job, and its release is not known to lack
+  secure aggregation;
 - an approved member is set *aside* while it cannot take part. It then does not count;
 - an update *repeats* if training again gives the same values. Two sums whose groups differ by one
   member would then reveal that member's update, so the group of the last sum is remembered, as
@@ -69,11 +71,11 @@ class ApprovalKeeper:
         """Return the members that are shown to the owner, and that an approval would name now."""
         posted = self._board.posted
         if posted is not None and posted.job.study.sites:
-            return self._candidates(posted.job) | {self._local.overlay.my_id}
+            return self._approvable_members(posted.job) | {self._local.overlay.my_id}
         approved = self._local.approvals.named or frozenset()
         return approved | self.possible()
 
-    def _candidates(self, job: Job) -> frozenset[str]:
+    def _approvable_members(self, job: Job) -> frozenset[str]:
         """Return the members that a new approval of a job names."""
         if not job.study.sites:
             return self.possible()
@@ -84,7 +86,7 @@ class ApprovalKeeper:
         study."""
         if not job.study.sites:
             return frozenset()
-        return members - self._candidates(job) - {self._local.overlay.my_id}
+        return members - self._approvable_members(job) - {self._local.overlay.my_id}
 
     def _ineligible(self, job: Job, members: frozenset[str]) -> frozenset[str]:
         """Return those of `members` that could not take part in a sum even if they were online."""
@@ -94,7 +96,7 @@ class ApprovalKeeper:
         for peer in members:
             record = table.get(peer)
             has_left_job = record is not None and not record.learner
-            is_revoked = not table.revocations.successor(peer)
+            is_revoked = not table.revocations.successor(peer)  # its current id, '' if revoked
             if has_left_job or is_revoked or peer in too_old:
                 ineligible.add(peer)
         return frozenset(ineligible)
@@ -126,7 +128,7 @@ class ApprovalKeeper:
         job = posted.job
         if not job.privacy.secure_aggregation:
             return {}
-        members = self._candidates(job)
+        members = self._approvable_members(job)
         needed = len(job.study.expected) or job.peers_needed
         stays_open = len(members) < needed and not self._board.asks(job)
         return self._member_entries(posted, None if stays_open else members)
@@ -137,13 +139,13 @@ class ApprovalKeeper:
         """Return the entries to write to the store when the owner approves a job with `members`."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        # If updates repeat, the owner hereby consents to one new group in place of the last sum's.
-        # A submission does not do that.
-        group = frozenset[str]()
+        # Unlike a submission, an approval replaces the remembered group of the last sum, so a peer
+        # whose updates repeat may sum in one new group. `group_of` builds that store entry.
+        new_group = frozenset[str]()
         if members is not None and self._local.approvals.summed:
-            group = frozenset({*members, self._local.overlay.my_id})
-        group -= self._ineligible(posted.job, group)
-        return self._member_entries(posted, members) | group_of(group)
+            new_group = frozenset({*members, self._local.overlay.my_id})
+        new_group -= self._ineligible(posted.job, new_group)
+        return self._member_entries(posted, members) | group_of(new_group)
 
     def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
         """Return store entries that approve `members` and this peer; None leaves the approval
@@ -171,7 +173,7 @@ class ApprovalKeeper:
         if inherited is not None and approvals.stored(posted.run) is None:
             members, origin = inherited  # `origin` says whether the owner was asked
             self._local.remember(record_of(posted.run, members, origin))
-        self._update(posted)
+        self._update_approval(posted)
 
     async def keep(self) -> None:
         """Update the approval whenever members change, until cancelled.
@@ -180,7 +182,7 @@ class ApprovalKeeper:
         reported = frozenset[str]()
         while True:
             if self._board.posted is not None:
-                self._update(self._board.posted)
+                self._update_approval(self._board.posted)
             needed = self.needed()
             if needed - reported:
                 names = ", ".join(sorted(map(self._local.name_of, needed)))
@@ -191,7 +193,7 @@ class ApprovalKeeper:
             reported = needed
             await self._local.news()
 
-    def _update(self, posted: PostedJob) -> None:
+    def _update_approval(self, posted: PostedJob) -> None:
         """Apply key changes, revocations and departures to the approval."""
         local = self._local
         board = self._board
@@ -206,8 +208,8 @@ class ApprovalKeeper:
             return
 
         # Gives a member's id after any change of its key, and '' if the member is revoked.
-        current_id = local.overlay.members.revocations.successor
-        last_group = frozenset(current_id(peer) or peer for peer in approvals.summed)
+        current_id_of = local.overlay.members.revocations.successor
+        last_group = frozenset(current_id_of(peer) or peer for peer in approvals.summed)
         if last_group != approvals.summed:
             approvals.summed = last_group
             local.remember(group_of(last_group))
@@ -215,7 +217,7 @@ class ApprovalKeeper:
         if approvals.named is None:  # the approval is open
             approvals.aside = self._outside_study(posted.job, local.able_to_sum())
             return
-        approved = frozenset(current_id(peer) for peer in approvals.named if current_id(peer))
+        approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
         aside = self._ineligible(posted.job, approved)
         if approved != approvals.named:  # revocations expire, so the new ids must be stored
             local.remember(record_of(posted.run, approved, approvals.origin))
@@ -228,7 +230,7 @@ class ApprovalKeeper:
 
     def summed(self) -> frozenset[str]:
         """Return the group of this peer's last sum, if a sum in another group would reveal an
-        update."""
+        update. Otherwise the set is empty."""
         posted = self._secure_job()
         if posted is None:
             return frozenset()

@@ -1,8 +1,8 @@
 """Attachments: the description of a job's columns and its code, if they are too long for a message.
 
-The job's text then contains only their SHA-256 hashes (`data.attached`, `model.attached`), and its
-signature covers them too. Each peer keeps them in files, fetches them from a neighbour before it
-needs them, and serves them to other peers.
+The job's text then contains only their SHA-256 hashes (`data.attached`, `model.attached`), so the
+job's signature covers the attachments too. Each peer keeps attachments in files, fetches them from
+a neighbour before it needs them, and serves them to other peers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer, Want
 
 STREAM = "columns"  # the name under which peers request any attachment, also code
-MAX_BYTES = 1 << 23
+MAX_BYTES = 1 << 23  # 8 MiB; a larger attachment is not fetched
 MAX_KEPT = 20  # files; overflow rule: the oldest is deleted
 RETRY_S = 5.0
 FIRST_VERSION = 13  # the first protocol version with attachments
@@ -84,7 +84,7 @@ class Attachments:
         yet."""
         if job.model.attached and not await self._fetch_if_missing(job.model.attached):
             return None
-        attached_code = await trio.to_thread.run_sync(self._load, job.model.attached)
+        attached_code = await trio.to_thread.run_sync(self._load_json, job.model.attached)
         return attached_code if isinstance(attached_code, str) else job.model.code
 
     def _reattach(self, job: Job) -> Job | None:
@@ -96,15 +96,15 @@ class Attachments:
             digest = table[section]["attached"]
             if not digest:
                 continue
-            content = self._load(digest)
+            content = self._load_json(digest)
             if content is None:
                 return None
             table[section] |= {key: content, "attached": ""}
         return job_from_table(table, source="the job with its attachments", is_posted=True)
 
-    def _load(self, digest: str) -> Any:
+    def _load_json(self, digest: str) -> Any:
         """Return the content of an attachment, None if it is not here. Raises SchemaError."""
-        raw = self._read(digest) if digest else None
+        raw = self._read_verified(digest) if digest else None
         if raw is None:
             return None
         try:
@@ -121,7 +121,7 @@ class Attachments:
         raw = None
         # `scope` is the hash. It becomes a file name, so it must not contain a path.
         if len(want.scope) == 64 and want.scope.isalnum():
-            raw = await trio.to_thread.run_sync(self._read, want.scope)
+            raw = await trio.to_thread.run_sync(self._read_verified, want.scope)
         if raw is None:
             raise FetchFailed("this peer does not have this attachment")
         return Blob(0, "", 0, raw)  # an attachment has no version, tensor layout or weight
@@ -129,7 +129,7 @@ class Attachments:
     async def _fetch_if_missing(self, digest: str) -> bool:
         """Fetch a missing attachment, asking one neighbour after the other. Returns whether this
         peer has it now."""
-        if await trio.to_thread.run_sync(self._read, digest) is not None:
+        if await trio.to_thread.run_sync(self._read_verified, digest) is not None:
             return True
         overlay = self._local.overlay
         for peer in sorted(overlay.links):
@@ -145,7 +145,7 @@ class Attachments:
                 return True
         return False
 
-    def _read(self, digest: str) -> bytes | None:
+    def _read_verified(self, digest: str) -> bytes | None:
         """Return an attachment's bytes; None if its file is missing or damaged."""
         try:
             raw = (self._folder / f"{digest}.json").read_bytes()

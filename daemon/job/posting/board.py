@@ -24,8 +24,8 @@ Rules kept here:
 - another member's job that would train on this owner's private data waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a pretrained model;
 - the same job again needs no second approval, unless it is private and has spent some of its ε;
-- a job that hides this owner's updates among fewer members than the one before waits, too, also for
-  a training script and after an approval of later versions.
+- a job also waits if its secure sums need fewer members than those of the previous job. This holds
+  even if the owner runs a training script, or has approved later versions in advance.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from learner.schema import SchemaError, as_table, flat, toml_value
 from overlay.identity.certificates import read_chain
 
 CODE_KEYS = ("model.code", "model.attached")  # not shown as settings: owners read the code
-MAX_SHOWN = 60  # characters of a setting
+MAX_SHOWN = 60  # a list of changes shows at most this many characters of a value
 BASE_KEY_PREFIX = "model.pinned."  # of the settings that identify the base's files
 
 
@@ -179,7 +179,8 @@ class JobBoard:
 
         - `allowed`: the code, files and downloads of this machine that others' jobs may use;
         - `source`: this peer's own data source; if it has one, the job's is not checked;
-        - `approve`: when the owner is asked about a job (learner.approve);
+        - `approve`: when the owner is asked about a job (learner.approve): "never", "always", or
+          otherwise if it uses private data or a base. A job that brings code is always asked about;
         - `only_private`: refuse jobs without differential privacy (privacy.require);
         - `only_masked`: refuse jobs without secure aggregation (privacy.secure_aggregation);
         - `code`: whether to ask about a job that brings code, or refuse it (learner.code);
@@ -382,8 +383,8 @@ class JobBoard:
     def private_data(self, job: Job) -> str:
         """Return the source of the private data on which a job trains here, or ''."""
         source = self._source or job.data.source
-        has_none = source == OWN  # the job leaves the data to each peer, and this one has none
-        return "" if job.trains_script or has_none or is_public(source) else source
+        has_no_data = source == OWN  # the job leaves the data to each peer; this one names none
+        return "" if job.trains_script or has_no_data or is_public(source) else source
 
     def allow(self, names: tuple[str, ...]) -> None:
         """Set which local code and files jobs may use, and check the current job again."""
@@ -448,21 +449,21 @@ class JobBoard:
         Such a job can only use code and files that this peer's owner has allowed."""
         if reason := self._privacy_refusal(job) or self._size_refusal(job):
             return reason
-        if_trusted = f"if you trust it, {ASK_OPERATOR} to allow it"
+        page_remedy = f"if you trust it, {ASK_OPERATOR} to allow it"
         if job.brings_code and self.code == "refuse":
             file_name = job.model.name.partition(":")[0]
             return Message(
                 f"the job brings code along ({file_name}), which this peer's owner refuses"
                 f" (learner.code in {self.file})",
-                Remedy("", page=if_trusted),
+                Remedy("", page=page_remedy),
                 page=f"the study brings its own program ({file_name}), which your site refuses",
             )
         not_allowed = self.not_allowed(job.local_names(own_data=bool(self._source)))
         if not not_allowed:
             return NO_MESSAGE
-        wants = f"wants to use {', '.join(not_allowed)} of this machine"
+        wants_phrase = f"wants to use {', '.join(not_allowed)} of this machine"
         return Message(
-            f"the network's job {wants}, which this peer's owner has not allowed",
-            Remedy(f"if you trust it: gossipctl allow {shlex.join(not_allowed)}", page=if_trusted),
-            page=f"the study {wants}, which your site has not allowed",
+            f"the network's job {wants_phrase}, which this peer's owner has not allowed",
+            Remedy(f"if you trust it: gossipctl allow {shlex.join(not_allowed)}", page=page_remedy),
+            page=f"the study {wants_phrase}, which your site has not allowed",
         )

@@ -10,7 +10,7 @@ Rules kept here:
   version;
 - the releases before protocol version 18 do not send their version, and were all called 0.1.0.
   Only a link shows their protocol version, which is remembered for the member's incarnation;
-- the text of a member is shown only if it has the form of a version.
+- a notice is ignored unless its text is a release and an incarnation, such as "0.3.0 7".
 """
 
 from __future__ import annotations
@@ -47,8 +47,10 @@ class MemberVersions:
         self._local = local
         self._notices = notices
         self._touch = touch or local.touch
-        self._silent_until: dict[str, float] = {}  # by member, in Trio's time
-        self._linked: dict[str, tuple[int, int]] = {}  # incarnation and protocol at the last link
+        # By member id: the Trio time from which a silent member counts as an earlier release.
+        self._silent_until: dict[str, float] = {}
+        # By member id: (incarnation, protocol version) at the last link, if below TOLD_SINCE.
+        self._linked: dict[str, tuple[int, int]] = {}
 
     def known(self) -> dict[str, str]:
         """Return the releases by member id, as far as they are known."""
@@ -135,14 +137,16 @@ class MemberVersions:
         return next_deadline
 
     async def tell(self) -> None:
-        """Tell the others this peer's version in each incarnation, until cancelled."""
+        """Tell the others this peer's version in each incarnation, until cancelled.
+
+        Also keeps `LocalPeer.older` up to date."""
         overlay = self._local.overlay
         while True:
             self._remember_links()
             me = overlay.members.me
-            last = self._notices.own(PROGRAM)
+            last_notice = self._notices.own(PROGRAM)
             text = f"{VERSION} {me.incarnation}"
-            has_changed = last is None or last.text != text
+            has_changed = last_notice is None or last_notice.text != text
             # Post only while this peer's certificate is valid by its own clock. With a wrong clock,
             # the notice would be dated outside that period, and neighbours would close the link.
             if has_changed and overlay.links and overlay.signer.knows(me):

@@ -27,8 +27,10 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A member's entry for a job that it trains. `number` is its part of a shared data set, −1 for
-    none. `restarts` counts its restarts in this job, so that sums over all peers restart too."""
+    """A member's entry for a job that it trains.
+
+    `number` is the index of its shard of a shared data set, −1 for none. `restarts` counts its
+    restarts in this job, so that sums over all peers restart too."""
 
     number: int = -1
     restarts: int = 0
@@ -75,8 +77,8 @@ class Participation:
 
     def tell(self, job: str, part: Part | None) -> None:
         """Announce that this peer trains a job or, if `part` is None, that it does not."""
-        last = self._notices.own(JOBS)
-        own_jobs = {} if last is None else _parse_notice(last.text)
+        last_notice = self._notices.own(JOBS)
+        own_jobs = {} if last_notice is None else _parse_notice(last_notice.text)
         before = dict(own_jobs)
         own_jobs.pop(job, None)
         if part is not None:
@@ -87,7 +89,9 @@ class Participation:
 
 
 def _parse_notice(text: str) -> dict[str, Part]:
-    """Parse a notice. Empty if it is unreadable: another version may use another format."""
+    """Parse a notice, the JSON {job: [number, restarts]}, into one member's entries by job.
+
+    The result is empty if the text is unreadable: another release may use another format."""
     try:
         entries = msgspec.json.decode(text or "{}", type=dict[str, tuple[Number, Number]])
     except (msgspec.DecodeError, RecursionError):
@@ -149,6 +153,6 @@ def _record_in_job(record: Record, parts: Parts) -> Record:
     part = parts.get(record.peer_id)
     if part is None:
         return msgspec.structs.replace(record, learner=False, part=-1)
-    # An incarnation rises when a member restarts. So a restart of only this job looks the same.
+    # An incarnation rises when a member restarts. Raise it too when only this job restarts there.
     incarnation = record.incarnation + part.restarts
     return msgspec.structs.replace(record, learner=True, part=part.number, incarnation=incarnation)

@@ -60,7 +60,7 @@ FlagsByPeer = dict[str, list[str]]  # the flags of each member's notice, by peer
 
 
 class Readiness:
-    """Keeps `LocalPeer.ready`, `Progress.start` and `Progress.start.has_begun` of one job."""
+    """Updates one job's `LocalPeer.ready`, and `roster` and `has_begun` in `Progress.start`."""
 
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
@@ -76,7 +76,7 @@ class Readiness:
         """Tell whether this peer is ready, and follow the others, until cancelled."""
         local = self._local
         while True:
-            local.sites.follow()
+            local.sites.follow()  # applies the changes of the member table
             posted = self._board.posted
             if posted is not None and (posted.job.study.sites or posted.job.peers_needed > 1):
                 self._update(posted)
@@ -129,9 +129,13 @@ class Readiness:
     def _own_flags(self, job: Job, run: str) -> list[str]:
         """Return the flags that say whether this peer is ready for a run."""
         local = self._local
-        # Right after a new version has arrived, the state is still that of the last one.
-        is_current = local.progress.run == run and local.progress.is_ready
-        if not is_current or local.progress.state not in READY_STATES or self._board.unapproved:
+        # Right after a new version of the job has arrived, `progress` is still that of the old run.
+        is_ready_for_run = local.progress.run == run and local.progress.is_ready
+        if (
+            not is_ready_for_run
+            or local.progress.state not in READY_STATES
+            or self._board.unapproved
+        ):
             return []
         if job.privacy.secure_aggregation and local.approvals.named is not None:
             unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named
@@ -142,8 +146,10 @@ class Readiness:
     def _announce(self, posted: PostedJob, text: str) -> None:
         """Post this peer's flags if they have changed. In a large network, only sites do so."""
         overlay = self._local.overlay
-        last = self._notices.own(READY)
-        last_text = last.text if last is not None and last.run == posted.run else ""
+        last_notice = self._notices.own(READY)
+        last_text = (
+            last_notice.text if last_notice is not None and last_notice.run == posted.run else ""
+        )
         if text == last_text:
             return
         is_site = posted.job.study.sites and self._local.sites.of(overlay.my_id)
@@ -242,15 +248,16 @@ class Readiness:
             return Standing.WITHDRAWN, "its member does not take part in this job"
         if local.trust.blocks(peer):
             return Standing.NOT_READY, "this peer's owner has blocked it"
-        # Its owner is asked once, when all sites have a member (`ApprovalKeeper.needed`).
+        # LACKS_MEMBERS counts only when every expected site has a member, because the owner of
+        # `peer` is not asked before that (`ApprovalKeeper.needed`).
         if LACKS_MEMBERS in member_flags and all(
             map(local.sites.members_of, posted.job.study.expected)
         ):
             return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
         if IS_READY in member_flags:
             # A round that begins before its links are up goes on without these partners.
-            is_wanted = overlay.members.me.learner and peer in overlay.graph.wanted
-            if is_wanted and self._begun_run != posted.run and not local.reports_ready(peer):
+            needs_link = overlay.members.me.learner and peer in overlay.graph.wanted
+            if needs_link and self._begun_run != posted.run and not local.reports_ready(peer):
                 return Standing.NOT_LINKED, "it is ready, but has no link to this peer yet"
             return Standing.READY, ""
         if reason == reasons.APPROVAL:
@@ -261,5 +268,5 @@ class Readiness:
             return Standing.NOT_READY, "it is loading the job and its data"
         codes = [entry.partition(":")[0] for entry in reason.split("|")]  # "code:detail|code"
         is_misfit = any(code in MISFIT_CODES for code in codes)
-        state = Standing.MISFIT if is_misfit else Standing.NOT_READY
-        return state, reasons.text_of(reason, posted.job.data.columns)
+        site_standing = Standing.MISFIT if is_misfit else Standing.NOT_READY
+        return site_standing, reasons.text_of(reason, posted.job.data.columns)

@@ -19,8 +19,8 @@ Rules kept here:
 - until this peer's model is final, its record accepts every site that has shared a model, if this
   peer has received any. That includes blocked and revoked members, whose training arrives through
   other members;
-- after that the record is frozen. It accepts only the final statements of the sites that it has,
-  and sites that end with the same model;
+- after that the record is frozen. It still updates the statements of its sites until they are
+  final, and adds sites that end with the same model;
 - a peer may end with a model that it has *adopted*: copied from others in place of its own
   (`Tally.is_taken`). It then adopts their list of contributors too, and drops all other sites from
   its record;
@@ -55,7 +55,7 @@ from daemon.version import VERSION
 from learner.job import sizes
 from overlay.identity.ids import short
 
-LAST_STATEMENTS_S = 5.0  # how long a reader waits for sites that are about to end
+LAST_STATEMENTS_S = 5.0  # how long `of_run` waits for the other sites' final statements
 
 
 class RecordKeeper:
@@ -123,6 +123,7 @@ class RecordKeeper:
         tally = local.contribution.tally
         if posted is None or tally is None:
             return
+        # The record is full, and there are more training peers (the others and this one) than fit.
         if len(self._record.signed) >= MOST_SITES and local.others() >= MOST_SITES:
             local.contribution.add_gaps(MANY)
 
@@ -132,9 +133,9 @@ class RecordKeeper:
             self._collect_statements(tally)
         is_training = local.progress.state == "training"
         self._renew_own_statement(tally, posted, at_once=at_once or not is_training)
-        self._store({tally_key(posted.run): tally, kept_key(posted.run): self._record})
+        self._store_changed({tally_key(posted.run): tally, kept_key(posted.run): self._record})
 
-    def _store(self, values: dict[str, Tally | Kept]) -> None:
+    def _store_changed(self, values: dict[str, Tally | Kept]) -> None:
         """Write the values that have changed to the store. This blocks for about 1 ms."""
         changed = {}
         for key, value in values.items():
@@ -246,6 +247,7 @@ class RecordKeeper:
         has_same_model = _is_final(statement) and statement.model_sha256 == record.model_sha256
         previous = record.signed.get(peer)
         if previous is not None:
+            # A frozen record replaces a final statement only by one about the record's own model.
             return not is_frozen or has_same_model or not _is_final(previous.read())
         if len(record.signed) >= MOST_SITES:
             return False
@@ -323,7 +325,8 @@ class RecordKeeper:
         job = posted.job
         me = self._local.overlay.members.me
 
-        # The job decides whether the number of training records is exact, rounded or withheld.
+        # The job decides whether the number of training records is exact, rounded to a power of two
+        # (`sizes.about`), or withheld.
         # A training script that does not report its number has the placeholder 1.
         is_count_known = tally.records > (1 if job.trains_script else 0)
         records = None

@@ -14,8 +14,9 @@ Rules kept here:
 - records that belong together, such as those of one patient, are a group, and stay in one fold.
   (The class `Group` is something else: the sites that compute together);
 - folds are not stratified. Otherwise a site's intercept would know the outcomes of the fold that it
-  predicts, and with many small sites coin tosses would look predictable;
-- for ALONE, a site tries several L2 penalties, and chooses on other records than those it predicts.
+  predicts, and with many small sites even random outcomes would look predictable;
+- for ALONE, a site tries several L2 penalties, and picks the one with the lowest loss on records
+  other than those that it then predicts.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Compu
     `model`."""
     weight_count = sum(weight.numel() for weight in model.parameters())
     plan = yield from plan_for(job, data, weight_count, group)
-    if plan.together is not None:
+    if plan.together is not None:  # the job with which the sites train the folds
         answers_or_reason = yield from cross_validated(plan.together, data, plan, group)
         if isinstance(answers_or_reason, Answers):
             return answers_or_reason
@@ -180,6 +181,8 @@ def instability_of(outputs: Tensor, y: Tensor, folds: Tensor, task: Task) -> Com
     share counts."""
     if task.has_classes:  # adding a constant to all logits changes nothing
         outputs = outputs - outputs.mean(2, keepdim=True)
+    # For each record: `unseen` [n, k] is from the model that has not trained on it, and `seen`
+    # [FOLDS − 1, n, k] from the models that have.
     unseen = _pick_by_record(outputs, folds)
     seen = torch.stack(
         [_pick_by_record(outputs, (folds + offset) % FOLDS) for offset in range(1, FOLDS)]
@@ -190,10 +193,13 @@ def instability_of(outputs: Tensor, y: Tensor, folds: Tensor, task: Task) -> Com
     own_squares = [_sums_of_squares(noise, unseen)]
     if task.has_own_losses:  # a record's loss does not depend on other records, unlike Cox's
         losses = task.losses(unseen, y)
-        changes = torch.stack([task.losses(unseen + draw, y) - losses for draw in noise])
-        own_squares.append(_sums_of_squares(changes - changes.mean(), losses))
+        loss_changes = torch.stack([task.losses(unseen + draw, y) - losses for draw in noise])
+        own_squares.append(_sums_of_squares(loss_changes - loss_changes.mean(), losses))
     totals = yield from total_of_floats(own_squares)
-    shares = [float(of_noise / of_all) if of_noise < of_all else 1.0 for of_noise, of_all in totals]
+    shares = [
+        float(noise_squares / all_squares) if noise_squares < all_squares else 1.0
+        for noise_squares, all_squares in totals
+    ]
     return max(shares)
 
 
@@ -270,7 +276,7 @@ def _train_candidates(plan: Plan, data: Dataset, training_sets: list[Tensor]) ->
 
 def _lowest_loss(outputs: Tensor, y: Tensor, task: Task) -> int:
     """Return the index of the model with the lowest loss, given outputs [models, n, k]."""
-    return int(torch.stack([task.loss(of_model, y) for of_model in outputs]).argmin())
+    return int(torch.stack([task.loss(model_outputs, y) for model_outputs in outputs]).argmin())
 
 
 def folds_of(groups: Tensor, seed: int) -> Tensor:

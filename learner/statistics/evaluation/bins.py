@@ -26,11 +26,11 @@ from learner.statistics.computation import Computation, Integers, totals_of_coun
 from learner.statistics.fixed_point import Floats
 from learner.statistics.rows import Mask
 
-TOLERANCE = 0.0019
+TOLERANCE = 0.0019  # the absolute error that binning may cause in AUROC or average precision
 FIRST_BINS = 512  # one for each sign and exponent of a float32
 MAX_PARTS = 64  # into which one pass splits a bin
 MAX_PASSES = 7  # five can narrow a bin to a single float32 number
-MAX_BINS = 1 << 19  # of all questions; no pass begins beyond it
+MAX_BINS = 1 << 19  # splitting stops at this many occupied bins, over all questions
 CALIBRATION_POINTS = 10
 
 
@@ -48,7 +48,7 @@ class Bins:
         return self.events + self.others
 
     def merge_into_points(self, points: int, min_records: int) -> Integers:
-        """Merge neighbouring bins into about so many `points` of a plot; return each bin's point.
+        """Merge neighbouring bins into roughly `points` points of a plot; return each bin's point.
 
         The points have similar numbers of records, and each at least `min_records`."""
         remaining = int(self.sizes.sum())
@@ -139,7 +139,7 @@ def _ordered_keys(scores: Floats) -> Integers:
 def _count(keys: Integers, is_event: Mask, all_edges: list[_Edges]) -> Computation[list[Bins]]:
     """Count the records of all sites into each question's bins."""
     record_bins = []
-    own_counts = []  # each is [bins, others and events]
+    own_counts = []  # each is [bins, 2]: non-events, then events
     for question, edges in enumerate(all_edges):
         of_record = edges.lows.searchsorted(keys[question], "right") - 1
         counts = np.bincount(2 * of_record + is_event[question], minlength=2 * len(edges.lows))

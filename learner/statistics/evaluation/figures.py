@@ -3,7 +3,8 @@
 A *figure* is a metric's value with its confidence interval. There are two kinds. Figures *within
 sites* compare a record only with others of its site; each model of `answers` gets them. *Pooled*
 figures, such as the AUROC of all records together, exist only for the joint model. A *group* of
-records is those of one patient; the class `Group` is the sites that compute together.
+records is those of one patient; the class `Group` is the sites that compute together. The *joint*
+model is the one that all sites have trained together.
 
 Rules kept here:
 - the result follows only from sums over the sites (`learner.statistics.computation`), so it is the
@@ -67,16 +68,17 @@ def figures_of(
     counted_items = (
         "records or groups with an event" if scoring.task.has_events else "records or groups"
     )
-    too_few = f"fewer than {cohort.min_groups} {counted_items} ({SETTING})"
+    too_few_phrase = f"fewer than {cohort.min_groups} {counted_items} ({SETTING})"
     if cohort.withholds("loss"):  # the metric that needs the fewest records
-        notes.append(f"All figures are withheld: they would rest on {too_few}.")
+        notes.append(f"All figures are withheld: they would rest on {too_few_phrase}.")
     if cohort.withholds("loss") or JOINT in cohort.failed_models:
         return replace(evaluation, notes=tuple(notes))
 
     # The metrics within sites.
     joint_outputs = answers.outputs[JOINT]
     main_metric = scoring.task.main_figure(joint_outputs.shape[1])
-    # Of two sites, each can subtract its own terms from a sum. Secure aggregation forbids that.
+    # In a sum of two sites, each can subtract its own terms and get the other's. So with secure
+    # aggregation, a metric needs three sites.
     min_sites = min(len(group.sites), 3 if job.privacy.secure_aggregation else 2)
     ratios = _ratios_within_site(answers, scoring, cohort)
     ratios = yield from _drop_if_few_sites(ratios, min_sites)
@@ -91,7 +93,9 @@ def figures_of(
     # The pooled metrics and the plots.
     across_sites = Pooled()
     if cohort.withholds("auroc"):  # stands for all metrics that need enough groups in each class
-        notes.append(f"Figures that treat the classes apart are withheld: a class has {too_few}.")
+        notes.append(
+            f"Figures that treat the classes apart are withheld: a class has {too_few_phrase}."
+        )
     else:
         min_records = cohort.records_in(cohort.min_groups)
         across_sites = yield from pooled(joint_outputs, answers.y, scoring, job, min_records)
@@ -121,7 +125,7 @@ def figures_of(
 
 def _count_cohort(answers: Answers, scoring: Scoring, group: Group) -> Computation[Cohort]:
     """Count the records of all sites, and learn the owners' limits and which models have failed."""
-    own_groups = int(answers.groups.max()) + 1
+    own_group_count = int(answers.groups.max()) + 1
     own_failures = []
     has_negative_loss = False  # possible with densities, and with Cox's loss if times are tied
     for outputs in answers.outputs.values():
@@ -133,8 +137,8 @@ def _count_cohort(answers: Answers, scoring: Scoring, group: Group) -> Computati
     own_limit[group.own] = group.least_records
 
     totals = yield from totals_of_floats(
-        [len(answers.y), own_groups, has_negative_loss],
-        _class_sizes(answers, scoring, own_groups),
+        [len(answers.y), own_group_count, has_negative_loss],
+        _class_sizes(answers, scoring, own_group_count),
         own_limit,
         own_failures,
     )

@@ -3,8 +3,8 @@
 This gives the metrics that compare records across sites (AUROC, average precision, R²), those of
 yes/no decisions, the ROC curve and the calibration plot. The records stay at their sites: each
 `yield from` only sums something over all sites (`learner.statistics.computation`), such as a
-histogram of the scores (`bins`). Metrics are returned as this site's terms of `ratios`, which the
-caller sums.
+histogram of the scores (`bins`). A metric is returned as a `Ratio`: the numerators and denominators
+of this site's records, which the caller sums over the sites.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def pooled(
 
     No point of a plot rests on fewer than `min_records` records."""
     task = scoring.task
-    # This makes the event class 1 of two, and undoes the scaling of numeric targets.
+    # With two classes, this puts the event at index 1. It undoes the scaling of numeric targets.
     predicted, truth = task.for_metrics(outputs, y, scoring)
     if task.gives_probabilities:
         risks = Risks.of(predicted, truth)
@@ -76,8 +76,8 @@ def pooled(
         return Pooled(ratios)
     # The plot shows the numbers as the table has them, which `task.answers` restores. `truth` and
     # `predicted` may still be centred, but their difference is in the table's unit.
-    columns = [column for column in job.data.columns.values() if column.get("predict")]
-    predicted_values = task.answers(outputs, columns)[:, 0].numpy()
+    target_columns = [column for column in job.data.columns.values() if column.get("predict")]
+    predicted_values = task.answers(outputs, target_columns)[:, 0].numpy()
     observed_values = predicted_values + (truth - predicted)[:, 0].numpy()
     bins = yield from calibration_bins(predicted[:, 0].numpy())
     calibration = yield from _calibration(bins, predicted_values, observed_values, min_records)
@@ -100,7 +100,8 @@ def _evaluate_probabilities(
     """Evaluate a classifier.
 
     The arrays of `risks` are [questions, records], with one yes/no question for each class or
-    label. Two classes are a single question."""
+    label. Two classes are a single question. `has_classes` is false for a multi-label task, and
+    `risks.are_classes` is true only with more than two classes."""
     histograms = yield from ranking_bins(risks.scores, risks.truth)
     ratios = ranking_metrics(histograms, risks.truth)
     ratios |= decision_metrics(risks, has_classes=has_classes)

@@ -81,11 +81,15 @@ def within_site(outputs: Tensor, y: Tensor, folds: Array, scoring: Scoring) -> d
     predicted, truth = task.for_metrics(outputs, y, scoring)
     if task.gives_probabilities:
         risks = Risks.of(predicted, truth)
-        errors = np.square(risks.probabilities - risks.truth)
-        metrics["brier"] = Ratio.mean(errors.sum(0) if risks.are_classes else errors.mean(0))
+        squared_errors = np.square(risks.probabilities - risks.truth)
+        metrics["brier"] = Ratio.mean(
+            squared_errors.sum(0) if risks.are_classes else squared_errors.mean(0)
+        )
         metrics["log_loss"] = metrics["loss"]
         if not risks.are_classes:  # a binary outcome, or several labels
-            metrics["auroc"] = _pairs_within_folds(partial(_auroc_pairs, risks), folds, len(errors))
+            metrics["auroc"] = _pairs_within_folds(
+                partial(_auroc_pairs, risks), folds, len(squared_errors)
+            )
     elif task.has_events:  # a time to an event
         log_risks = predicted[:, 0]
         metrics["c_index"] = _pairs_within_folds(partial(_survival_pairs, log_risks, y), folds, 1)
@@ -109,30 +113,33 @@ def r_squared(predicted: Tensor, truth: Tensor, means: Floats) -> Ratio:
 def decision_metrics(risks: Risks, *, has_classes: bool) -> dict[str, Ratio]:
     """Return the metrics that count right and wrong yes/no decisions.
 
-    `has_classes` tells two classes from labels: only for classes is "no" a class with its own
-    F1."""
-    decided = risks.said
+    `has_classes` is false for a multi-label task. With two classes, the macro F1 averages over
+    "yes" and "no"; with labels, only over each label's "yes"."""
+    predicts_yes = risks.said
     truth = risks.truth
     if risks.are_classes:  # more than two
-        return {"balanced_accuracy": _recall(decided, truth), "macro_f1": _f1(decided, truth)}
+        return {
+            "balanced_accuracy": _recall(predicts_yes, truth),
+            "macro_f1": _f1(predicts_yes, truth),
+        }
     # Add the opposite of each question, so that a mean covers both answers.
-    decided_both = np.concatenate([decided, ~decided])
+    predicts_both = np.concatenate([predicts_yes, ~predicts_yes])
     truth_both = np.concatenate([truth, ~truth])
     return {
-        "sensitivity": _recall(decided, truth),
-        "specificity": _recall(~decided, ~truth),
-        "balanced_accuracy": _recall(decided_both, truth_both),
-        "macro_f1": _f1(decided_both, truth_both) if has_classes else _f1(decided, truth),
+        "sensitivity": _recall(predicts_yes, truth),
+        "specificity": _recall(~predicts_yes, ~truth),
+        "balanced_accuracy": _recall(predicts_both, truth_both),
+        "macro_f1": _f1(predicts_both, truth_both) if has_classes else _f1(predicts_yes, truth),
     }
 
 
-def _recall(decided: Array, truth: Array) -> Ratio:
-    return Ratio(decided & truth, truth)
+def _recall(predicts_yes: Array, truth: Array) -> Ratio:
+    return Ratio(predicts_yes & truth, truth)
 
 
-def _f1(decided: Array, truth: Array) -> Ratio:
-    true_positives = (decided & truth).astype(np.int8)
-    return Ratio(2 * true_positives, decided.astype(np.int8) + truth)
+def _f1(predicts_yes: Array, truth: Array) -> Ratio:
+    true_positives = (predicts_yes & truth).astype(np.int8)
+    return Ratio(2 * true_positives, predicts_yes.astype(np.int8) + truth)
 
 
 def ranking_metrics(histograms: Sequence[Bins], truth: Array) -> dict[str, Ratio]:
@@ -155,6 +162,7 @@ def _count_pairs(bins: Bins, is_event: Array) -> Floats:
 
     A pair is an event and a non-event. It is concordant if the event has the higher score, and
     counts half if both are in one bin."""
+    # `bins.others` counts the non-events in each bin, and `bins.of_record` is each record's bin.
     others_below = (bins.others.cumsum() - bins.others / 2)[bins.of_record]
     events_above = (cumsum_from_top(bins.events) - bins.events / 2)[bins.of_record]
     concordant = np.where(is_event, others_below, events_above)

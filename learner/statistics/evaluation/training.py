@@ -39,8 +39,9 @@ logger = logging.getLogger("learner")
 # Weights travel as multiples of UNIT. Below MAX_VALUE they need 32 bits, so two fit one int64.
 UNIT = 2.0**-20
 MAX_VALUE = 2000.0
-# The noise added to initial weights is this / sqrt(inputs), about half of PyTorch's own scale.
-# Without it, layers that begin at 0 would have the same start with every seed.
+# The noise added to initial weights is Gaussian, with the standard deviation
+# START_NOISE / sqrt(fan_in), about half of PyTorch's own. Without it, layers that begin at 0
+# would have the same start with every seed.
 START_NOISE = 0.25
 
 
@@ -108,10 +109,11 @@ def trained_together(
 ) -> Computation[Models | None]:
     """Train models jointly with the other sites; return None if one diverges.
 
-    The first models train on the records whose indices are in `folds`. With `leaves_out`, one model
-    for each site follows, which trains on all records of all other sites."""
+    Model i trains on the records with the indices `folds[i]`: these are the fold's training
+    records, not those that it holds out. With `leaves_out`, one model for each site follows, which
+    trains on all records of all other sites."""
     parts = list(folds)
-    left_out_sites = [""] * len(folds)  # by model
+    left_out_sites = [""] * len(folds)  # by model; '' if it leaves out no site
     if leaves_out:
         for site in group.sites:
             parts.append(torch.arange(len(data.y_train)))
@@ -128,19 +130,23 @@ def trained_together(
 
     models = Models(replace(job, seed=_secret_seed(job, data, group)), data, parts)
     seed_labels = [f"start of {group.sites} without {site}" for site in left_out_sites]
-    starts = torch.stack([_initial_weights(job, data, models, label) for label in seed_labels])
+    initial_weights = torch.stack(
+        [_initial_weights(job, data, models, label) for label in seed_labels]
+    )
     records_by_trainer = models.split(torch.tensor(all_records))
-    for trainer, start, count in zip(
-        models.trainers, models.split(starts), records_by_trainer, strict=True
+    for trainer, start, record_counts in zip(
+        models.trainers, models.split(initial_weights), records_by_trainer, strict=True
     ):
         trainer.put(start)
-        trainer.samples = tuple(count.tolist())  # a model's L2 penalty is divided by its records
+        trainer.samples = tuple(
+            record_counts.tolist()
+        )  # a model's L2 penalty is divided by its records
         trainer.use_sites(min(trainer.samples), len(group.sites))
 
     for round_number in range(1, job.training.rounds + 1):
         messages = models.local_steps(round_number)
         if messages is None:
-            messages = torch.full_like(starts, torch.nan)  # makes all sites stop
+            messages = torch.full_like(initial_weights, torch.nan)  # makes all sites stop
         mixed = yield from mean_of(messages, shares)
         if mixed is None:
             return None
@@ -182,10 +188,10 @@ def _secret_seed(job: Job, data: Dataset, group: Group) -> int:
     return seeds.integer(job.seed, group.own, f"batches of {group.sites} {digest}")
 
 
-def _initial_weights(job: Job, data: Dataset, models: Models, purpose: str) -> Tensor:
-    """Draw flat initial weights that depend on `purpose`, and are the same at every site."""
-    module = model_for(replace(job, seed=seeds.integer(job.seed, seeds.SHARED, purpose)), data)
-    generator = seeds.generator(job.seed, seeds.SHARED, purpose)
+def _initial_weights(job: Job, data: Dataset, models: Models, seed_label: str) -> Tensor:
+    """Draw flat initial weights that depend on `seed_label`, and are the same at every site."""
+    module = model_for(replace(job, seed=seeds.integer(job.seed, seeds.SHARED, seed_label)), data)
+    generator = seeds.generator(job.seed, seeds.SHARED, seed_label)
     for name, weight in module.named_parameters():
         is_site_intercept = name.endswith(TENSOR)
         if weight.requires_grad and weight.ndim > 1 and not is_site_intercept:
