@@ -101,8 +101,9 @@ def took_part(contributions: Contributions, members: list[dict[str, Any]]) -> li
 
 
 def _other_members(contributions: Contributions, members: list[dict[str, Any]]) -> list[Block]:
-    """List the members without a part: all if the record has gaps, else those that gave a
-    reason."""
+    """List the members that are not among the "sites".
+
+    If all sites are known, list only the members that said why they did not train ("left_out")."""
     site_names = {part["name"] for part in contributions.get("sites", [])}
     others = [member for member in members if member["name"] not in site_names]
     others.sort(key=lambda member: member["name"])
@@ -168,7 +169,7 @@ def _notes_on_final_models(contributions: Contributions) -> list[str]:
 
 
 def records_of(part: dict[str, Any], key: str = "records") -> str | None:
-    """Format a site's number of records; return None if the site does not reveal it."""
+    """Format a site's count of "records" (training) or "held_out"; None if it is not revealed."""
     count = part.get(key)
     if count is None:
         return None

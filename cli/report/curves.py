@@ -35,9 +35,9 @@ def line_style(number: int) -> str:
 
 
 def svg(chart: Chart) -> str:
-    """Draw a chart that has at least one point. A logarithmic axis leaves out values of 0."""
+    """Draw a chart that has at least one point. A logarithmic axis leaves out values <= 0."""
     lines = list(chart.lines.values())
-    scale: Callable[[float], float] = float
+    scale: Callable[[float], float] = float  # the identity, for a linear axis
     is_logarithmic = chart.is_logarithmic and any(y > 0 for line in lines for _, y in line)
     if is_logarithmic:
         lines = [[(x, y) for x, y in line if y > 0] for line in lines]
@@ -135,7 +135,7 @@ def ticks(low: float, high: float) -> list[float]:
 
 
 def _logarithmic_ticks(low: float, high: float) -> list[float]:
-    """Return powers of ten around these values, at most TICKS + 1."""
+    """Return at most TICKS + 1 powers of ten, from `low` or below to `high` or above."""
     first = math.floor(math.log10(low))
     last = math.ceil(math.log10(high))
     step = max(1, math.ceil((last - first) / TICKS))

@@ -94,7 +94,7 @@ class Facts:
     def has_scaled_targets(self) -> bool:
         """Whether the loss is that of a column's numbers divided by their spread.
 
-        The time of a survival task (`has_events`) is a predicted number too, but does not count."""
+        False for a survival task (`has_events`), although its time is a predicted number."""
         for column in self.settings.get("data", {}).get("columns", {}).values():
             if column.get("predict") and column.get("kind") == "number":
                 return not self.task.has_events
@@ -170,7 +170,7 @@ def gather(target: Target, run: str = "") -> Facts:
         spent=_spent_epsilon(job["job"].get("privacy", {}), record),
         status=train_status if is_current else {},
         answer=_call_if_supported(target, "job.results", run_params)
-        if _asks_for_answer(job["job"])
+        if _has_joint_results(job["job"])
         else {},
     )
     # Names, reasons and settings come from other machines, so escape their control characters.
@@ -178,7 +178,7 @@ def gather(target: Target, run: str = "") -> Facts:
     return replace(facts, **{name: printable_answer(getattr(facts, name)) for name in names})
 
 
-def _asks_for_answer(job: dict[str, Any]) -> bool:
+def _has_joint_results(job: dict[str, Any]) -> bool:
     """Whether a job computes any statistics or an evaluation over all sites."""
     statistics = job.get("statistics", {})
     choices = [statistics.get(key) for key in ("table_one", "regression", "curves")]

@@ -59,7 +59,7 @@ def summary(facts: Facts) -> str:
     ]
     if not facts.is_script:
         sentences.append(_missing_values(job["data"].get("columns", {})))
-    sentences.append(_own_data(facts))
+    sentences.append(_local_records(facts))
 
     sentences.append(_rounds(facts))
     sentences.append(f"In each, a site did {_local_work(facts)}{_mixing(facts)}.")
@@ -97,7 +97,7 @@ def _model_phrase(facts: Facts) -> str:
 
 
 def _target_passes(facts: Facts) -> int:
-    """Return the passes over the data for which steps and batches grow; 0 if these are fixed."""
+    """Return the epochs that training aims at by raising steps and batch size; 0 if it does not."""
     if facts.is_script or facts.is_private:
         return 0
     passes: int = facts.settings["training"].get("passes", 0)
@@ -203,7 +203,7 @@ def _software_clause(facts: Facts) -> str:
     return f", with {' and '.join(libraries)}"
 
 
-def _own_data(facts: Facts) -> str:
+def _local_records(facts: Facts) -> str:
     """Say how many records this site trained on, and which part of a shared data set they are."""
     source = facts.settings["data"]["source"]
     records = facts.training_records
@@ -253,10 +253,10 @@ def _privacy_guarantee(facts: Facts) -> str:
     limit = f"a limit of ε = {privacy['epsilon']:g} at δ = {privacy['delta']:g}"
     if record.get("failed_epsilon"):
         return f"The job asked for differential privacy with {limit}, but this limit did not hold."
-    excluded = not_counted(record)
+    excluded = not_counted(record)  # what the ε does not include, in words
     if excluded:
         return f"The job asked for differential privacy with {limit}; here it excludes {excluded}."
-    # With "gaps", some sites may be unknown, and so may their releases.
+    # With "gaps", some sites may be unknown, and so may their versions of gossipd.
     if facts.settings.get("data", {}).get("augment") and facts.contributions.get("gaps"):
         older = "With augmentation, it does not hold at sites with gossipd before 0.3.0."
         return f"The job asked for differential privacy with {limit}. {older}"

@@ -127,8 +127,9 @@ svg polygon { opacity: .12; }
 LEADING_NUMBER = r"^(?:< )?[-+\d.,]+(?: %)?"  # "81.5 %" or "< 0.001"
 TRAILING_INTERVAL = r"\([-\d.,e+ %]+ to [-\d.,e+ %]+\)$"  # "(0.79 to 0.93)"
 UNBROKEN = re.compile(f"({TRAILING_INTERVAL}|{LEADING_NUMBER})")
-MAX_COLUMNS = 6  # that fit on paper without breaks in their intervals
-# Nothing can be loaded or run, whatever a name contains.
+# In print, a table with more columns may wrap inside its numbers.
+MAX_COLUMNS = 6
+# The Content Security Policy: the page loads and runs nothing, whatever a name contains.
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 
 

@@ -33,7 +33,7 @@ class _StandardChart:
 
     title: str
     labels: dict[str, str]  # of its lines, by the key in a round's metrics
-    factor: float = 1.0
+    factor: float = 1.0  # multiplies each value: 100 for percentages
     unit: str = ""
     is_logarithmic: bool = False
 
@@ -72,7 +72,7 @@ def results(facts: Facts) -> list[Block]:
 
 
 def _without_comparison(facts: Facts) -> list[Block]:
-    """Show the last and the best model without intervals, and say why there is no more."""
+    """Show the last and the best model without intervals, and say why the comparison is missing."""
     blocks = _last_model(facts) + _best_model(facts)
     if facts.not_evaluated:
         reason = f"The model was not evaluated for this report: {facts.not_evaluated}"
@@ -114,6 +114,7 @@ def _best_model(facts: Facts) -> list[Block]:
     if not best or best["round"] == facts.last_round:
         return []
     text = f"Best: the joint model after round {best['round']}"
+    # "other records": one part of the held-out records chose it, and another gave its figures.
     if best.get("chosen_on") != "other records":
         return [Paragraph(f"{text}. {TOO_GOOD}")]
     table = _figures_table(facts, "best", best["figures"], best.get("constant") or {})

@@ -35,7 +35,7 @@ class _Line:
 
     label: str
     counts: list[int | None]
-    totals: list[int]  # of which the counts are given as percentages; 0 for no percentage
+    totals: list[int]  # the denominators of the percentages; 0 for no percentage
 
 
 def table_one(answer: Json) -> list[Block]:
@@ -111,8 +111,8 @@ def _categorical_rows(name: str, column: Json, group_sizes: list[int]) -> list[l
 def _combine_withheld(lines: list[_Line], group_sizes: list[int], totals: list[int]) -> list[_Line]:
     """Add one line such as "north or south", with the sum of the lines that have withheld counts.
 
-    That reveals nothing new: it is each group's size minus the lines that are shown. Lines that
-    show no count at all are then dropped."""
+    That reveals nothing new: it is each group's size minus the lines that are shown. A line is then
+    dropped if its count in the group "all" is withheld. `totals` is for the new line."""
     withheld = [line for line in lines if None in line.counts]
     shown = [line for line in lines if None not in line.counts]
     if len(withheld) < 2 or not any(any(line.counts) for line in shown):

@@ -61,7 +61,7 @@ def report_on(source: str, job: Job | None, own: OwnTable) -> Report:
 
 
 def refuses_biased_tables(job: Job) -> bool:
-    """Return whether a peer of this job refuses a table that loses a class or its censored rows.
+    """Return whether peers refuse a table in which a class or the censored rows are unusable.
 
     Peers do so from the preparation version WHOLE on. Earlier jobs train on such a table, with a
     note. A job that names no version may get the newest."""

@@ -1,7 +1,7 @@
 """Draft the columns of a job, and try them on the table that they came from.
 
 `drafting` proposes each column from its cells. This module then reads the table as training will
-(`fit`), and leaves out what the model could not use.
+(`fit`, which trains nothing), and leaves out what the model could not use.
 
 Rules kept here:
 - a draft fits its own table. An input that does not is left out, and its comment says so;
@@ -74,7 +74,7 @@ def drafted_columns(
 ) -> dict[str, Draft]:
     """Draft a job's columns, by their names.
 
-    `predict` names the outcomes, and `kind` is theirs, or '' to infer it. A figure in the job must
+    `predict` names the outcomes, and `kind` their kind ('' to infer it). A figure in the job must
     rest on at least `least` records. For survival data, `time` names the column of times, and
     `events` the outcome's values that mean the event. `classes` are further classes that other
     owners may have. `choices` has the kinds that the founder has set for single columns.
@@ -104,7 +104,7 @@ def drafted_columns(
             choices=replace(choices, kinds=kinds),
         )
     elif len(predict) == 1 and not kind and predict[0] not in kinds:
-        drafts = _draft_possible_list(cleaned, predict[0], classes, kinds, least, account)
+        drafts = _draft_single_or_multilabel(cleaned, predict[0], classes, kinds, least, account)
     else:
         drafts = draft(cleaned, predict, kind, least=least, classes=classes, chosen=kinds)
     tasks_for(job_columns(drafts))  # raises ValueError if no task predicts such columns
@@ -123,7 +123,7 @@ def drafted_columns(
         raise Unclear(_why_no_input(drafts))
 
     account.losses += _explained_losses(fitted, drafts).losses
-    drafts = with_amounts(drafts, fitted.values)
+    drafts = with_amounts(drafts, fitted.values)  # may mark the outcomes as `never_negative`
     drafts = with_descriptions(drafts, codebook, cleaned)
     return with_giveaway_warnings(cleaned, drafts, fitted.values)
 
@@ -197,7 +197,7 @@ def _apply_own_settings(table: Table, own: OwnTable) -> Table:
     return replace(table, columns=columns)
 
 
-def _draft_possible_list(
+def _draft_single_or_multilabel(
     table: Table,
     outcome: str,
     classes: Sequence[str],

@@ -131,7 +131,7 @@ def _draft_model(options: DraftOptions, notify: Notify) -> ModelDraft:
 
 
 def _draft_privacy(model: ModelDraft, options: DraftOptions) -> PrivateDraft:
-    """Derive the private settings from what the job says anyway. Raises LearnerError."""
+    """Derive the private settings from ε, rows, owners and [data]. Raises LearnerError."""
     if model.network is SMALL_CONVNET:
         raise LearnerError("job", NO_PRIVATE_CONVNET)
     return PrivateDraft(

@@ -52,7 +52,7 @@ def draft(
 ) -> dict[str, Draft]:
     """Draft all columns of a table, by their names in the job.
 
-    `predict` has the outcomes' headings, and `kind` is theirs, or '' to infer it. `classes` are
+    `predict` has the outcomes' headings, and `kind` their kind ('' to infer it). `classes` are
     further classes that other owners may have. A figure in the job must rest on at least `least`
     records. `chosen` has the kinds that the founder has chosen, by heading.
 

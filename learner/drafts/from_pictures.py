@@ -31,7 +31,7 @@ from learner.schema import toml_value
 # The side of a picture in pixels, for a network without a base.
 MIN_SIDE = 16
 MAX_SIDE = 32
-SAMPLED_PER_CLASS = 20  # pictures that tell the size and the colours
+SAMPLED_PER_CLASS = 20  # pictures opened to choose image_size and image_colours
 GREY_MODES = ("1", "L", "LA", "I", "F", "I;16", "I;16B", "I;16L")  # of Pillow
 
 
@@ -105,6 +105,7 @@ def _choose_classes(
     folder_names = {name for _, name, files in contents if files}
     if not folder_names:
         raise contents.refusal(f"{path}: there is no folder with images of a class")
+    # By naming a folder in --classes, the owner confirms that it is a class.
     confirmed = {_folder_name(typed) for typed in typed_classes}
     # Segmentation masks would be mistaken for pictures to classify.
     if mask_finding := masks.in_folder(path, contents.paths, confirmed):

@@ -5,9 +5,9 @@ records and is useless on new ones (leakage: Kaufman et al., 2012). Only the own
 sure, so these are warnings. They quote no figures, because all members read them in the job.
 
 Rules kept here:
-- the thresholds are beyond what the strongest honest inputs reach, such as a tumour's size;
+- the thresholds are beyond what strong inputs without leakage reach, such as a tumour's size;
 - only one row of each group (patient) counts, because repeated rows would look like a pattern;
-- a time of follow-up need not differ between the outcomes, so its name has to tell.
+- a time of follow-up need not differ between the outcomes, so it is detected by its heading.
 
 `inputs` is one input column, with a number for each sampled row. `classes` has each row's class
 index (`Places` is an int64 array), and `class_sizes` the number of rows in each class. A *status*
@@ -34,13 +34,13 @@ from learner.drafts import meanings
 from learner.drafts.column_draft import Draft, kind_remedy
 from learner.job.columns import Column
 
-MAX_ROWS = 20_000  # that are looked at
+MAX_ROWS = 20_000  # a larger table is sampled
 MIN_ROWS = 20
 MIN_CLASS_ROWS = 5
 # Chatterjee's ξ. The best single input of the Wisconsin breast cancer data reaches 0.86; a copy of
 # the outcome in which 2 % are wrong has 0.92.
 MIN_XI = 0.9
-# Some rows single out a class if this share of them has the class, and they cover this much of it.
+# The precision and the recall from which "is empty" or "is filled" gives a class away.
 MIN_PURITY = 0.98
 MIN_COVERAGE = 0.5
 MAX_CHANCE = 1e-6  # that a pattern is a coincidence

@@ -51,7 +51,7 @@ from learner.job.columns import Column
 MAX_ANSWER_SPELLINGS = 10  # of yes and no in one column
 MIN_WORD_BUCKETS = 128
 MAX_WORD_BUCKETS = 2048
-# The inputs of one column have at most so many numbers in all rows of the founder: 1 GiB.
+# The limit on rows × model inputs for one column of the founder's table: 1 GiB of float32.
 MAX_INPUT_NUMBERS = 1 << 28
 SAMPLED_CELLS = 1000
 # The mean words in a cell of free text. Texts that repeat need more, or they are a category.
@@ -87,7 +87,7 @@ def draft_input(heading: str, cells: Cells, chosen_kind: str = "") -> Draft:
     codes_draft = _draft_texts(heading, meanings.without_missing(cells.counts), len(cells))
     if codes_draft.column.kind == "category" and has_fractions(cells.converted(number)):
         codes_draft = Draft(Column("category", exact=True))  # 345.1 is not 345.10
-    why = Message("its numbers seem to be codes", _choose_number(heading))
+    why = Message("its numbers seem to be codes", _read_as_number_remedy(heading))
     # If it ends up left out and the table has no other input, it gets its first kind back.
     return replace(_mark_retyped(codes_draft, why), fallback_kind=drafted.column.kind)
 
@@ -154,7 +154,7 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
         return measurement
     text_draft = _draft_texts(heading, counts, len(cells))
     if measurement is not None:
-        why = Message("its numbers are written like codes", _choose_number(heading))
+        why = Message("its numbers are written like codes", _read_as_number_remedy(heading))
         return _mark_retyped(text_draft, why)
     if has_codes:
         return text_draft
@@ -214,12 +214,12 @@ def _are_diagnoses(cells: Cells) -> bool:
     if not has_fractions(values) or not 100 <= values.max() < 1000:
         return False
     # On average, each number is in LEAST_RECORDS rows or more.
-    do_repeat = LEAST_RECORDS * len(numpy.unique(values)) <= len(values)
+    values_repeat = LEAST_RECORDS * len(numpy.unique(values)) <= len(values)
     # This test comes last, because it reads the file again.
-    return do_repeat and meanings.need_exact_spelling(as_codes(cells).counts)
+    return values_repeat and meanings.need_exact_spelling(as_codes(cells).counts)
 
 
-def _choose_number(heading: str) -> Remedy:
+def _read_as_number_remedy(heading: str) -> Remedy:
     return kind_remedy("for amounts", column_flag(heading, "number"), "number")
 
 
@@ -233,16 +233,16 @@ def _mark_retyped(drafted: Draft, why: Message) -> Draft:
 def _draft_texts(heading: str, counts: Mapping[str, int], rows: int) -> Draft:
     """Draft a category or free text. Names of people and texts such as ids are left out."""
     category = Draft(Column("category", exact=meanings.need_exact_spelling(counts)))
-    do_repeat = len(counts) <= sum(counts.values()) / 2
-    if do_repeat and len(counts) <= FEW_VALUES:
+    values_repeat = len(counts) <= sum(counts.values()) / 2
+    if values_repeat and len(counts) <= FEW_VALUES:
         return category
     # WHO matches headings such as patient_id; `plain` drops case, punctuation and units.
     if PERSONAL.fullmatch(plain(heading)) or WHO.fullmatch(plain(heading)):
         return left_out(f"{len(counts)} different texts, which seem to name people")
-    min_words = MIN_WORDS_IF_REPEATED if do_repeat else MIN_WORDS
+    min_words = MIN_WORDS_IF_REPEATED if values_repeat else MIN_WORDS
     if _mean_word_count(list(counts)) >= min_words:
         return _draft_free_text(rows)
-    return category if do_repeat else left_out(f"{len(counts)} different texts")
+    return category if values_repeat else left_out(f"{len(counts)} different texts")
 
 
 def _mean_word_count(texts: Sequence[str]) -> float:

@@ -101,7 +101,7 @@ def _would_merge(texts: Collection[str]) -> bool:
 
 
 def which_is_event(labels: Sequence[str]) -> int | None:
-    """Return the index of the one of two labels that sounds like an event, as 'dead' does."""
+    """Return which of two labels (0 or 1) sounds like an event, as 'dead' does; else None."""
     if len(labels) != 2:
         return None
     # Without digits: some registries write '1:alive' and '2:dead'.
@@ -158,7 +158,7 @@ def count_units(counts: Mapping[str, int]) -> Counter[str]:
 
 
 def why_no_number(counts: Mapping[str, int], heading_unit: str) -> Message:
-    """Explain why a column that looks like a measurement is not read as one, if it looks so."""
+    """Explain why a column is not read as numbers; NO_MESSAGE unless it looks like them."""
     number_like = {
         text: rows for text, rows in counts.items() if AMOUNT.fullmatch(text) and days(text) is None
     }

@@ -1,4 +1,4 @@
-"""Draft a column that the model is to predict: a yes/no, an amount, or classes.
+"""Draft a column that the model is to predict: a yes/no, an amount (regression), or classes.
 
 If the cells allow both an amount and classes, the founder is asked, or gets the likelier one with a
 warning. The *founder* is the data owner who drafts the job, and is asked by raising `Unclear`.
@@ -117,7 +117,8 @@ def _guess_for_few_numbers(
 ) -> tuple[bool, Message]:
     """Return whether a few different numbers are an amount, and a warning if that is doubtful.
 
-    `word_count` counts the different words beside them, such as 'refused'."""
+    `word_count` counts the different words beside them, such as 'refused'. Raises Unclear if the
+    founder must decide."""
     levels = numpy.unique(values[~numpy.isnan(values)])
     if has_fractions(levels):
         spellings = as_codes(cells).counts

@@ -106,7 +106,7 @@ def _rounded_brightness(means: Sequence[float]) -> tuple[float, float]:
 
 
 def _add_losses(
-    account: Account, survey: brightness.Survey, own_windows: Sequence[Window], job_window: Window
+    account: Account, survey: brightness.Survey, file_windows: Sequence[Window], job_window: Window
 ) -> None:
     """Add the shades that the model does not see: too bright, too dark, or outside a CT window."""
     if survey.clipped_share:
@@ -118,25 +118,25 @@ def _add_losses(
         account.add(Lost.UNREAD, reason, name="pictures")
     if survey.has_dark_colour:
         account.add(Lost.UNREAD, brightness.DARK_COLOUR, name="pictures")
-    if own_windows:
-        account.add(Lost.UNREAD, _describe_windows(own_windows, job_window), name="CT")
+    if file_windows:
+        account.add(Lost.UNREAD, _describe_windows(file_windows, job_window), name="CT")
 
 
-def _describe_windows(own_windows: Sequence[Window], job_window: Window) -> Message:
-    own_ranges = ", ".join(map(_range_text, own_windows[:SHOWN_WINDOWS]))
-    if len(own_windows) > SHOWN_WINDOWS:
-        own_ranges += ", …"
+def _describe_windows(file_windows: Sequence[Window], job_window: Window) -> Message:
+    file_ranges = ", ".join(map(_range_text, file_windows[:SHOWN_WINDOWS]))
+    if len(file_windows) > SHOWN_WINDOWS:
+        file_ranges += ", …"
     if not job_window:
         return Message(
-            f"the model sees each file's own window ({own_ranges}), and other owners' may differ",
+            f"the model sees each file's own window ({file_ranges}), and other owners' may differ",
             Remedy("the job's author can set data.image_window", page="tell the study's contact"),
         )
     job_range = _range_text(job_window)
     message = Message(
         f"the model sees {job_range} (data.image_window)", page=f"the model sees {job_range}"
     )
-    if own_ranges != job_range:
-        message = suffixed(message, f"; your files name {own_ranges}")
+    if file_ranges != job_range:
+        message = suffixed(message, f"; your files name {file_ranges}")
     return message
 
 

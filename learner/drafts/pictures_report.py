@@ -1,4 +1,4 @@
-"""What `gossipd data check` says of a folder of pictures. It reads all, and loads no PyTorch.
+"""What `gossipd data check` says of a folder of pictures. It decodes each, without PyTorch.
 
 A *group* is pictures that are held out together, such as a patient's. *White* is the pixel value
 that is read as full brightness; WHITE has its default for each grey mode of more than 8 bits. An

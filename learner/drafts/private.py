@@ -72,7 +72,7 @@ class PrivateDraft:
 
     def privacy_lines(self) -> str:
         """Write the lines of [privacy]."""
-        notes = [str(self._uncovered_note()), *self._group_warnings()]
+        notes = [str(self._not_covered_by_epsilon()), *self._group_warnings()]
         comments = "".join(f"# {line}\n" for note in notes for line in textwrap.wrap(note, 98))
         return (
             f'{comments}mechanism = "records"  # differential privacy (gossipd manual privacy)\n'
@@ -135,7 +135,7 @@ class PrivateDraft:
             yield self._too_few_records_warning()
         for warning in self._group_warnings():
             yield Message(f"warning: {warning}")
-        yield self._uncovered_note()
+        yield self._not_covered_by_epsilon()
 
     def _too_few_records_warning(self) -> Message:
         owners = "1 owner" if self.owners == 1 else f"{self.owners} owners"
@@ -152,7 +152,7 @@ class PrivateDraft:
             ),
         )
 
-    def _uncovered_note(self) -> Message:
+    def _not_covered_by_epsilon(self) -> Message:
         """List what the job itself reveals of the author's records, without any noise."""
         if self._columns:
             used_keys = {key for column in self._columns.values() for key in column}
@@ -217,7 +217,7 @@ class PrivateDraft:
         read_by_base = base_columns(self._columns) if self.base_width else []
         hashed_texts = text_columns(self._columns)
         total = 1.0
-        for name in read_columns(self._columns):
+        for name in read_columns(self._columns):  # the input columns
             if name in read_by_base:
                 total += BASE_SQUARED_NORM
             elif name in hashed_texts:
@@ -228,7 +228,7 @@ class PrivateDraft:
 
     @property
     def _curvature(self) -> float:
-        """The loss's largest second derivative by the weights, for inputs of that norm."""
+        """The loss's largest second derivative by the weights, given `_input_squared_norm`."""
         if any(column["kind"] == "number" for column in self._outcomes):
             loss_curvature = 2.0  # squared error
         elif self._outcome_count == 1:
@@ -241,7 +241,7 @@ class PrivateDraft:
 
     @property
     def _delta(self) -> float:
-        """The δ of the job: a power of ten below 1 / rows, and at most the default."""
+        """The δ of the job: a power of ten below 1 / rows, clamped between 1e-9 and the default."""
         digits = len(str(self._training_rows))
         return min(Privacy().delta, max(1e-9, 10.0**-digits))
 
@@ -262,7 +262,7 @@ class PrivateDraft:
         """The L2 penalty that the noise calls for.
 
         It is proportional to the variance of all owners' noise, divided by that of the records' own
-        gradients. Below 1, the noise hardly matters."""
+        gradients. If this penalty is below 1, the noise hardly matters."""
         variance = self._noise_multiplier**2 * self._input_squared_norm * self.owners
         return NOISE_WEIGHT * variance / self._training_rows
 

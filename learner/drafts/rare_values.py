@@ -1,7 +1,7 @@
 """Keep values and figures that rest on few records out of a job.
 
-All members read the job. So it has no value, share or scale that fewer rows or patients have than
-the owner allows. The classes to predict are the exception, because every owner needs them.
+All members read the job. So each value, share or scale in it must come from the owner's minimum
+of rows or patients. The classes to predict are the exception, because every owner needs them.
 
 A column's *scale* is `typical` and `spread`, its rounded mean and standard deviation. `levels`
 lists its numbers if it has only a few, and `shares` says how frequent its values are. A category's
@@ -61,7 +61,7 @@ def without_rare_values(drafted: Draft, cells: Cells, threshold: Threshold) -> D
     if column.predict:
         return drafted
     if column.kind == "yes/no":
-        return _protect_answers(drafted, cells, threshold)
+        return _protect_yes_no(drafted, cells, threshold)
     if column.kind == "category":
         return _list_frequent_values(drafted, cells, threshold)
     return drafted
@@ -118,7 +118,7 @@ def _protect_numbers(drafted: Draft, values: Numbers, threshold: Threshold) -> D
     return replace(drafted, column=column)
 
 
-def _protect_answers(drafted: Draft, cells: Cells, threshold: Threshold) -> Draft:
+def _protect_yes_no(drafted: Draft, cells: Cells, threshold: Threshold) -> Draft:
     """Round the share of yes to 0 or 1 if one answer is rare; with few answers in all, use 0.5."""
     answers = cells.converted(yes_or_no)  # 1 for yes, -1 for no, otherwise NaN
     if threshold.is_met_by(answers == 1) and threshold.is_met_by(answers == -1):

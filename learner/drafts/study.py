@@ -132,7 +132,7 @@ def _most_frequent_value(column: Column) -> str:
 
 
 def _is_count(table: Table, outcome: Draft) -> bool:
-    """Return whether an outcome has whole numbers from 0 or 1 on, unlike a blood pressure."""
+    """Return whether an outcome looks like a count: whole numbers, the smallest being 0 or 1."""
     if not outcome.column.never_negative:
         return False
     values = table.columns[outcome.heading].converted(partial(number, unit=outcome.column.unit))

@@ -38,7 +38,7 @@ from learner.drafts.headings import by_job_names
 from learner.job.choices import Choices
 from learner.job.columns import Column
 
-# In the name of a column in which yes may mean that nothing has happened.
+# Matches headings such as 'censored' or 'alive', where yes may mean that there was no event.
 NO_EVENT = re.compile(r"cens|cnsr|alive|living|surviv|free", re.IGNORECASE)
 NEEDS_STATUS = Message(
     "with --time, --predict names one other column: whether the event happened.",
@@ -83,7 +83,7 @@ def draft_with_time(
     elif predict or events or choices.censored_at:
         raise Unclear("with --no-censoring, leave out --predict, --event and --censored-at")
     else:
-        status = _invent_status(table)
+        status = _uncensored_status(table)
 
     # The other columns are drafted as if the time were the only outcome.
     _check_times(table, time, choices)
@@ -122,7 +122,7 @@ def _link_time_parts(drafts: dict[str, Draft], table: Table, time: str, choices:
         drafts[job_names[heading]] = left_out(part.why, heading, is_warning=part.is_warning)
 
 
-def _invent_status(table: Table) -> Draft:
+def _uncensored_status(table: Table) -> Draft:
     """Draft a status that the table does not have, because all its rows have the event."""
     name = "event"
     # Find a name that no heading has, ignoring case and punctuation.
@@ -157,14 +157,14 @@ def _draft_status(
         only_status, [heading], "category", classes=classes, chosen=choices.kinds
     ).values()
     if events:
-        event_classes = _typed_events(heading, status.column, events)
+        event_classes = _events_from_flag(heading, status.column, events)
     else:
         event_classes = (_obvious_event(heading, status.column),)
     why = Message("with its other values, a record was followed that long without the event")
     return Draft(replace(status.column, events=event_classes), why, heading)
 
 
-def _typed_events(heading: str, status: Column, typed: Sequence[str]) -> tuple[str, ...]:
+def _events_from_flag(heading: str, status: Column, typed: Sequence[str]) -> tuple[str, ...]:
     """Return the classes that the values of --event name. Raises Unclear."""
     classes = {value: _class_named(status, value) for value in typed}
     unknown = [value for value in typed if not classes[value]]

@@ -44,7 +44,7 @@ def add_cut_texts(
     preparation: int = WHOLE,
     is_tuned: bool = False,
 ) -> None:
-    """Add the ends of the texts that are too long. `is_tuned`: the job fine-tunes the base."""
+    """Note in `account` that texts are truncated. `is_tuned`: the job fine-tunes the base."""
     has_windows = preparation >= WHOLE and not is_tuned
     # A token has at least one byte. So shorter texts are never cut, and the base is rarely loaded.
     safe_bytes = TEXT_TOKENS - MIN_WINDOW_TOKENS if has_windows else MIN_WINDOW_TOKENS
@@ -76,7 +76,7 @@ def add_cut_texts(
 def add_cropped_edges(
     account: Account, files: Sequence[Path], base: Base, preparation: int
 ) -> None:
-    """Add the edges of pictures that a base crops in a job with an earlier preparation."""
+    """Note in `account` how much of the pictures a base crops, if `preparation` is below WHOLE."""
     if preparation >= WHOLE:
         return
     remedy = Remedy(f"{NEWER_JOB} reads them", page="a new study would read them")

@@ -28,7 +28,7 @@ from learner.drafts.measurements import read_numbers
 from learner.job.columns import Column
 
 MAX_MATCHED_VALUES = 50  # a column with more is not matched value by value
-SAMPLED_ROWS = 2000  # they give a mean to a fiftieth of the spread
+SAMPLED_ROWS = 2000  # the standard error of their mean is about 2 % of the spread
 
 
 @dataclass(frozen=True)

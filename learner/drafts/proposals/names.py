@@ -1,4 +1,4 @@
-"""Propose which of an owner's columns is which of the job's, where their names do not tell.
+"""Propose which of an owner's columns is which of the job's, where their names do not match.
 
 Equal meanings of names or descriptions count first, then similar names, then similar cells.
 
@@ -159,7 +159,7 @@ def _cell_similarity(name: str, column: Column, candidate: Candidate) -> float:
     if column.predict or words.are_different(name, candidate.heading):
         return 0.0
     if column.kind == "yes/no":
-        return _answer_similarity(column, candidate.shares)
+        return _yes_no_similarity(column, candidate.shares)
     if listed_values(column):
         return _value_overlap(column, candidate.shares)
     # One or two different values are no measurement. With very many, `shares` is empty.
@@ -171,7 +171,7 @@ def _cell_similarity(name: str, column: Column, candidate: Candidate) -> float:
     return 1 - candidate.distance(column, factor)
 
 
-def _answer_similarity(column: Column, shares: Mapping[str, float]) -> float:
+def _yes_no_similarity(column: Column, shares: Mapping[str, float]) -> float:
     """Score a yes/no by how near its share of yes is to the job's."""
     has_yes_and_no = {yes_or_no(text) for text in shares} == {1, -1}  # 1 is yes, -1 is no
     if not has_yes_and_no or not column.shares:

@@ -55,7 +55,8 @@ UNITS: dict[str, tuple[str, float]] = {
     for base in ("g", "l", "m", "mol", "s", "pa", "u", "gy")
 }
 UNITS |= {word: unit for spellings, unit in NAMED_UNITS.items() for word in spellings.split()}
-# In g/mol, by what a column is called. Urea and haemoglobin have two conventions each.
+# In g/mol, by a pattern for the column's name. Urea and haemoglobin are not listed: they have two
+# conventions each.
 MOLAR_MASSES = {
     r"\bchol\b|ch?olest|\b[hl]dl\b": 386.65,
     r"gl[uy][ck][oe]|blutzucker": 180.16,

@@ -43,8 +43,8 @@ def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str]
     own_labels = {text: codebook_labels.get(text, text) for text in shares}
     pairs, guess = _pair_by_words(job_labels, own_labels)
 
-    # A text keeps the value as which it is read anyway, unless the whole coding seems to differ:
-    # the 1 beside a 2 need not be yes, nor the f (false) beside an m be no.
+    # Pair the other texts as training reads them, unless the whole coding seems to differ:
+    # in a column of 1 and 2, 1 need not mean yes; in one of f and m, f need not mean false.
     # `read_as` has '' for a text that training reads as none of the job's values.
     read_as = {text: read_as_listed_value(text, column) for text in shares}
     are_shifted = _are_shifted_codes(list(shares), values)
