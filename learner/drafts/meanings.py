@@ -1,5 +1,6 @@
-"""What the cells of a clinical export mean, where their form misleads: codes that look like amounts
-or like each other, findings that look like missing values, and measurements with words or units.
+"""Heuristics that interpret the cells of a clinical table when a job is drafted from it.
+
+They tell codes from amounts, results from missing values, and measurements from categories.
 
 The draft writes each answer into the job, so that all owners read their cells alike. `counts` maps
 each cell text to its number of rows, as in {"7.1": 3, "haemolysed": 1}.
@@ -64,7 +65,8 @@ def without_missing(counts: Mapping[str, int]) -> dict[str, int]:
         findings.add("nil")
     if any(PLUS.fullmatch(text) for text in values):
         findings.update(NO_FINDING)
-    return without_texts(counts, {mark for mark in marks if mark.lower() not in findings})
+    missing = {mark for mark in marks if mark.lower() not in findings}
+    return without_texts(counts, missing)
 
 
 def group_spellings(counts: Mapping[str, int], *, exact: bool) -> dict[str, list[str]]:
@@ -76,19 +78,22 @@ def group_spellings(counts: Mapping[str, int], *, exact: bool) -> dict[str, list
 
 
 def need_exact_spelling(texts: Collection[str]) -> bool:
-    """Return whether zeros or capitals tell these values apart.
+    """Return whether a column with these values must be read as written (its key `exact`).
 
-    They do in 345.1 and 345.10, in 01 and 1, and in Aa and AA. But 1 and 1.0, or M and m, are one
-    value."""
+    Otherwise capitals and zeros are ignored. That suits 1 and 1.0, or M and m, but it would lose:
+    - the zeros of codes: 345.1 and 345.10, or 01 and 1;
+    - a finding such as Nil beside numbers: at a site that has only Nil and numbers, Nil would be
+      read as an empty cell;
+    - the capitals of genotypes: Aa and AA."""
     numerals = [text for text in texts if NUMBER.fullmatch(text)]
     has_fractions = any(float(text) % 1 for text in numerals)
     if has_fractions:
         return _would_merge(numerals) or any(map(DOTTED_CODE.fullmatch, texts))
     if numerals:
-        values = without_missing(dict.fromkeys(texts, 1))
-        # A mark that is still there has been kept as a finding.
-        if any(map(is_missing, values)):
-            return True  # in a table with only Nil and numbers, Nil would be read as an empty cell
+        real_values = without_missing(dict.fromkeys(texts, 1))
+        has_finding_that_looks_missing = any(map(is_missing, real_values))
+        if has_finding_that_looks_missing:
+            return True
     genotypes = [text for text in texts if GENOTYPE.fullmatch(text)]
     if len(genotypes) > len(texts) / 2 and _would_merge(genotypes):
         return True
@@ -127,23 +132,27 @@ def words_for_unknown(counts: Mapping[str, int]) -> set[str]:
 def words_among_numbers(counts: Mapping[str, int]) -> set[str]:
     """Return the words that stand in place of a measurement or a date, such as 'haemolysed'.
 
-    There are none if the words may be values of a category, as in 1, 2, 3, many."""
-    words = {text for text in counts if is_missing_word(text, "number")}  # here, any word at all
-    doubtful = {text for text in words if not is_missing_word(text)}  # no usual word for unknown
-    number_count = len(counts) - len(words)
-    doubtful_rows = sum(counts[text] for text in doubtful)
-    if number_count and doubtful_rows <= (1 - MOSTLY) * sum(counts.values()):
+    Returns all of the column's words or none. Usual words for "unknown" may be in any number of
+    rows. Other words must be rare (10 % of the rows at most), or stand among many different
+    numbers. Otherwise the column may be a category, as in 1, 2, 3, many."""
+    words = {text for text in counts if is_missing_word(text, "number")}  # texts without digits
+    other_words = {text for text in words if not is_missing_word(text)}
+    distinct_numbers = len(counts) - len(words)
+    other_word_rows = sum(counts[text] for text in other_words)
+    if distinct_numbers and other_word_rows <= (1 - MOSTLY) * sum(counts.values()):
         return words
     # Single letters among whole numbers are values, as the chromosomes X and Y are.
-    are_remarks = any(len(text) > 1 for text in doubtful) or any("." in text for text in counts)
-    is_measurement = number_count >= max(MEASURED, 2 * len(doubtful))
-    return words if is_measurement and are_remarks else set()
+    has_longer_words = any(len(text) > 1 for text in other_words)
+    has_decimals = any("." in text for text in counts)
+    is_measurement = distinct_numbers >= max(MEASURED, 2 * len(other_words))
+    return words if is_measurement and (has_longer_words or has_decimals) else set()
 
 
 def need_missing_words(texts: Collection[str]) -> bool:
     """Return whether some texts count as missing only with the column's key `missing_words`.
 
-    That key of a job's column makes training read words such as 'haemolysed' as empty cells."""
+    That key of a job's column makes training read words such as 'haemolysed' as empty cells.
+    Among numbers, marks and the word 'none' (NONE) are read as empty even without it."""
     return any(text.lower() != NONE and not is_missing(text) for text in texts)
 
 

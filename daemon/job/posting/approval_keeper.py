@@ -7,6 +7,7 @@ keeps that list up to date in `LocalPeer.approvals` (`daemon.job.state.approved_
 
 Terms:
 - a *run* is one submission of a job. The `JobBoard` holds the current one as `posted`;
+- a network has a *first* job. Further jobs can be *added*, and members join those one by one;
 - `approvals.named` has the approved members. It is None while the approval is *open*: members that
   arrive are then still added to it;
 - a member is *able to sum* if it is live, trains the job, and its release is not known to lack
@@ -14,7 +15,9 @@ Terms:
 - an approved member is set *aside* while it cannot take part. It then does not count;
 - an update *repeats* if training again gives the same values. Two sums whose groups differ by one
   member would then reveal that member's update, so the group of the last sum is remembered, as
-  `approvals.summed`.
+  `approvals.summed`. The peer then sums only in that group, until its owner approves another;
+- `approvals.current` has the members that count now: `summed` if that is set, and otherwise the
+  approved members that are not aside.
 
 Rules kept here:
 - an approval names the members that were shown to the owner. Submitting a job approves the members
@@ -115,7 +118,8 @@ class ApprovalKeeper:
         elif joined_count >= LEAST_MEMBERS or job.training.min_peers > 1:
             member_count = joined_count
         else:
-            # Members join an added job after its submission, and its author has given no number.
+            # Too few have joined for a sum, and `min_peers` does not say how many to wait for.
+            # Members join an added job only after its submission, so count those that could.
             member_count = len(self.possible())
         job = for_members(job, member_count)
         problems = check_members(job, member_count, "job")
@@ -130,22 +134,26 @@ class ApprovalKeeper:
             return {}
         members = self._approvable_members(job)
         needed = len(job.study.expected) or job.peers_needed
-        stays_open = len(members) < needed and not self._board.asks(job)
+        requires_consent = bool(self._board.asks(job))  # e.g. it brings code or reads private data
+        stays_open = len(members) < needed and not requires_consent
         return self._member_entries(posted, None if stays_open else members)
 
     def entries_for_approval(
         self, posted: PostedJob, members: Collection[str] | None
     ) -> dict[str, str]:
-        """Return the entries to write to the store when the owner approves a job with `members`."""
+        """Return the entries to write to the store when the owner approves a job with `members`.
+
+        None leaves the approval open."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        # Unlike a submission, an approval replaces the remembered group of the last sum, so a peer
-        # whose updates repeat may sum in one new group. `group_of` builds that store entry.
-        new_group = frozenset[str]()
+        # A peer whose updates repeat is bound to the group `approvals.summed`. Bind it to the newly
+        # approved members instead: `group_of` builds the store entry that overwrites `summed`. An
+        # empty group leaves the peer unbound.
+        bound_group = frozenset[str]()
         if members is not None and self._local.approvals.summed:
-            new_group = frozenset({*members, self._local.overlay.my_id})
-        new_group -= self._ineligible(posted.job, new_group)
-        return self._member_entries(posted, members) | group_of(new_group)
+            bound_group = frozenset({*members, self._local.overlay.my_id})
+        bound_group -= self._ineligible(posted.job, bound_group)
+        return self._member_entries(posted, members) | group_of(bound_group)
 
     def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
         """Return store entries that approve `members` and this peer; None leaves the approval
@@ -277,9 +285,9 @@ class ApprovalKeeper:
             return frozenset()  # an approval would not help
         # Peers whose updates repeat sum only if all of them approved the same members.
         updates_repeat = progress.sums is not None and bool(progress.sums.repeats)
-        is_stuck = updates_repeat and not progress.position.round
+        cannot_begin = updates_repeat and not progress.position.round  # still in round 0
         has_too_few = len(approved.counted(present)) < approved.smallest
-        return unapproved if is_stuck or has_too_few else frozenset()
+        return unapproved if cannot_begin or has_too_few else frozenset()
 
     def _secure_job(self) -> PostedJob | None:
         """Return the current job if it has secure aggregation and this peer trains it."""

@@ -1,12 +1,15 @@
-"""Propose which of an owner's values is which of the job's.
+"""Propose how to recode an owner's column into the values that the job lists for it.
 
-Words and labels count first, then equal codes. What is left may be guessed from the order of the
-codes or from the shares. Throughout, `pairs` has the owner's text for each value of the job.
+Values are paired by their words first, then by equal codes. What is left may be guessed from the
+order of the codes or from their frequencies. `pairs` maps the job's value to the owner's text.
 
 A *value* is the job's, and a *text* is what the owner's cells have: `pairs` may be {"female": "2",
 "male": "1"}. Either may be a numeric *code* that a codebook explains with a *label*. `shares` maps
 each text to its share of the filled rows. `column` is the job's column, and `candidate` the
 owner's.
+
+Labels have three sources: the job (`column.labels`), the owner's codebook
+(`candidate.entry.labels`), and the data file itself if it is from SPSS or Stata (`Cells.legend`).
 """
 
 from __future__ import annotations
@@ -28,7 +31,9 @@ from learner.job.columns import Column
 
 
 def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str], str]:
-    """Return the pairs ({} if nothing would change), and the evidence if they are a guess."""
+    """Return the pairs ({} if nothing would change), and what they were guessed from.
+
+    The latter is a phrase such as "similar words", or '' if no pair is a guess."""
     values = listed_values(column)
     # `shares` is empty for very many texts. `exact` codes, such as diagnoses, count as written.
     if not values or not candidate.shares or column.exact:
@@ -37,11 +42,11 @@ def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str]
     if cells is None:
         return {}, ""
     shares = shares_in(cells)
-    cells_are_labels = cells.coded is not None  # their codes have been replaced already
+    cells_are_labels = cells.coded is not None  # the file's labels have replaced its codes
     codebook_labels = {} if cells_are_labels else candidate.entry.labels
     job_labels = {value: column.labels.get(value, value) for value in values}
     own_labels = {text: codebook_labels.get(text, text) for text in shares}
-    pairs, guess = _pair_by_words(job_labels, own_labels)
+    pairs, guessed_from = _pair_by_words(job_labels, own_labels)
 
     # Pair the other texts as training reads them, unless the whole coding seems to differ:
     # in a column of 1 and 2, 1 need not mean yes; in one of f and m, f need not mean false.
@@ -64,26 +69,31 @@ def propose_values(column: Column, candidate: Candidate) -> tuple[dict[str, str]
     if are_many_unpaired and not column.predict and not are_counts:
         if are_shifted and len(values) > 2 and not pairs:
             pairs = dict(zip(_in_numeric_order(values), _in_numeric_order(shares), strict=True))
-            guess = "the order of the codes"
+            guessed_from = "the order of the codes"
         elif by_shares := _pair_by_shares(column, unpaired_values, unpaired_shares):
             pairs |= by_shares
-            guess = "the shares of the values"
+            guessed_from = "the shares of the values"
 
     if all(read_as[text] == value for value, text in pairs.items()):
         return {}, ""
-    return {value: pairs[value] for value in values if value in pairs}, guess
+    return {value: pairs[value] for value in values if value in pairs}, guessed_from
 
 
 def _cells_to_match(column: Column, candidate: Candidate) -> Cells | None:
-    """Return the cells as training reads them; None if the job's labels match them already."""
-    cells, _ = for_column(candidate.cells, column)
-    has_job_labels = by_labels(candidate.cells, column, ()) is not None
-    if not has_job_labels:
-        return cells
+    """Return the owner's cells to pair with the job's values; None if they need no proposal.
+
+    Training translates the job's labels by itself: if the job has 1 = male, it reads "male" as 1.
+    No proposal is needed if that covers all texts, or if the file's own labels match the job's."""
+    cells_in_training, _ = for_column(candidate.cells, column)
+    uses_job_labels = by_labels(candidate.cells, column, own_words=()) is not None
+    if not uses_job_labels:
+        return cells_in_training
     file_has_labels = bool(candidate.cells.legend)
-    if file_has_labels or all(read_as_listed_value(text, column) for text in shares_in(cells)):
+    if file_has_labels:
         return None
-    return candidate.cells  # only some texts are labels, so all are matched as they are written
+    if all(read_as_listed_value(text, column) for text in shares_in(cells_in_training)):
+        return None
+    return candidate.cells  # training would translate only some texts, so pair all as written
 
 
 def _are_shifted_codes(own_texts: Sequence[str], job_values: Sequence[str]) -> bool:

@@ -7,6 +7,10 @@ are independent. The sites finally add up their squares, cubes and fourth powers
 `gossipd.tasks.intervals` builds an interval that allows for skew and heavy tails.
 
 The difference between two models is handled alike, with the differences of the influences.
+
+A `Figure` is a value with its interval, or without one if that would be unreliable. The JOINT model
+is trained by all sites, ALONE by each site for itself, and CONSTANT ignores its inputs. `Bounds`
+are a metric's range: SHARE is 0 to 1, and ANY is unbounded.
 """
 
 from __future__ import annotations
@@ -37,7 +41,9 @@ from learner.statistics.evaluation.ratios import Ratio
 from learner.statistics.figures import rounded
 from learner.statistics.fixed_point import Floats, total_of_floats, totals_of_floats
 
-POOLED = "pooled"  # in place of a model's name: the joint model, with records compared across sites
+# Used as `Key.model` for the joint model's metrics that compare records across sites, and not only
+# within each site. No differences are computed for them.
+POOLED = "pooled"
 DIGITS = 7  # the last bits of exp and pow differ between machines
 
 
@@ -98,19 +104,24 @@ def estimate_figures(
         scale = estimate.scale * math.sqrt(_variance_inflation(key, answers))
         figure = _with_interval(key, estimate.value, _moments(powers, scale, cohort.groups), cohort)
 
-        # An unbounded metric such as the loss is driven by the mistakes. With hardly any of them,
-        # its interval would not hold. For a difference, `accuracy` is a difference too, so
-        # `mistakes` is no real count, and the interval is almost always kept.
+        # A metric such as the loss is driven by the mistakes, so its interval needs some of them.
         accuracy = estimates.get(key._replace(metric="accuracy"))
-        error_rate = 1.0 if accuracy is None else 1 - accuracy.value
-        labels_per_record = answers.y[0].numel()
-        mistakes = error_rate * cohort.records * labels_per_record
-        has_few_mistakes = mistakes < LEAST_MISTAKES - 0.5  # 0.5 allows for rounding errors
         is_proportion = bounds_of(key.metric) == SHARE
-        if has_few_mistakes and not is_proportion:
-            figure = Figure(figure.value)
+        if _has_few_mistakes(accuracy, answers, cohort) and not is_proportion:
+            figure = Figure(figure.value)  # drop the interval
         figures[key] = figure
     return figures
+
+
+def _has_few_mistakes(accuracy: _Estimate | None, answers: Answers, cohort: Cohort) -> bool:
+    """Return whether `accuracy` implies fewer than LEAST_MISTAKES wrong labels over all sites.
+
+    Without an accuracy, as in a regression, every prediction counts as wrong. Known limit: a
+    difference of two accuracies is read as an accuracy too, and so almost always gives False."""
+    error_rate = 1.0 if accuracy is None else 1 - accuracy.value
+    labels_per_record = answers.y[0].numel()
+    mistakes = error_rate * cohort.records * labels_per_record
+    return mistakes < LEAST_MISTAKES - 0.5  # 0.5 allows for rounding errors
 
 
 def _estimates(
@@ -129,7 +140,8 @@ def _estimates(
         by_record = ratio.influences(totals[key])
         influences = np.bincount(answers.groups.numpy(), weights=by_record).astype(float)
 
-        # Totals are in fixed point. Divided by `scale`, even the fourth powers fit into them.
+        # The sites add in fixed point, which has a limited range. So divide the influences by their
+        # typical size, value / groups. R² is an exception: it can be near 0 with large influences.
         magnitude = max(1.0, abs(value)) if key.metric == "r2" else abs(value)
         scale = (magnitude or 1.0) / cohort.groups
         estimates[key] = _Estimate(value, scale, _power_sums(influences / scale))
@@ -197,6 +209,8 @@ def _with_interval(key: Key, value: float, moments: Moments, cohort: Cohort) -> 
     effective_groups = cohort.groups if metric in MEANS_OVER_ALL else rarest_class_size
     effective_records = cohort.records_in(effective_groups)
     if metric in ("sensitivity", "specificity"):
+        # These use one class, which may be the common one. `records` only caps the sample size that
+        # `interval` infers from the variance, so the rarest class must not set that cap.
         effective_records = cohort.records
     bounds = cohort.loss_bounds if metric == "loss" else (bounds_of(metric) or ANY)
     low, high = interval(
