@@ -58,5 +58,5 @@ def test_a_machine_without_pytorch_relays_and_controls_and_a_learner_says_so(tmp
         assert "PROBLEM" not in ctl("relay", "doctor")
         assert "pip install networkx" in ctl("relay", "topology", check=False)
 
-        wait_until(lambda: NO_TORCH in ctl("learner", "status"), 20, "the learner's reason")
+        wait_until(lambda: str(NO_TORCH) in ctl("learner", "status"), 20, "the learner's reason")
         assert "PROBLEM  training: PyTorch is not" in ctl("learner", "doctor", check=False)

@@ -104,7 +104,7 @@ def test_compare_uses_the_device_of_the_peer(gpu, tmp_path):
     gc.collect()
     gpu.size_bytes = gpu.used_bytes + 2000
     reply = programs.reply(answers.answer, json.dumps({"folder": str(tmp_path)}))
-    assert 'set learner.device = "cpu"' in json.loads(reply)["message"]
+    assert 'set learner.device = "cpu"' in json.loads(reply)["message"]["remedies"][0]["terminal"]
 
 
 @pytest.fixture
