@@ -255,14 +255,15 @@ def take_results(founder, budapest, zurich, folder):
     check(zurich, "partner-has-predictions")
 
     # A remedy stands beside the input with which the owner can follow it.
-    unclear = folder / "neu.tsv"
-    unclear.write_text("\t".join(GERMAN[:-1]) + "\nhigh\t55\tmännlich\t8,792\n")
-    zurich.choose(unclear, "#predictions")
-    zurich.see("#decimal-error:not(:empty)")
-    assert "choose the decimal mark" in zurich.window.text("#decimal-error")
-    zurich.page.select_option("#decimal", ",")
-    _, again = csv.reader(zurich.download("#predictions", unclear).read_text().splitlines())
-    assert {"high", "yes"} <= set(again)
+    unclear = folder / "new.tsv"
+    unclear.write_text("\t".join(HEADINGS[:-1]) + "\nhigh\t55\tmale\t340,500\tA\n")
+    budapest.choose(unclear, "#predictions")
+    budapest.see("#decimal-error:not(:empty)")
+    assert "choose the decimal mark" in budapest.window.text("#decimal-error")
+    assert "422" in budapest.window.complaints.pop()  # the browser logs each refused request
+    budapest.page.select_option("#decimal", ",")
+    _, again = csv.reader(budapest.download("#predictions", unclear).read_text().splitlines())
+    assert "yes" in again
 
 
 def test_three_sites_do_a_whole_study_on_their_pages(tmp_path_factory):
