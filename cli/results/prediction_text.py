@@ -45,10 +45,10 @@ def answers(found: dict[str, Any]) -> str:
     if count > SHOWN:
         text += f"\n… and {count - SHOWN} more"
         text += "" if "written" in found else "; --output FILE writes them all"
-    said = remarks(found, found["notes"])
+    below = remarks(found, found["notes"])
     if "written" in found:
-        said.append(f"written to {found['written']}: {count} answers")
-    return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(said)]))
+        below.append(f"written to {found['written']}: {count} answers")
+    return "\n\n".join(filter(None, [text, _metrics(found), "\n".join(below)]))
 
 
 def remarks(answer: dict[str, Any], notes: list[str]) -> list[str]:

@@ -175,9 +175,9 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
 def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
     for peer, why in perhaps_too_old(node, job).items():
         name = job.local.name_of(peer)
-        found = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"
+        text = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"
         remedy = Remedy(f"ask its owner: gossipd --version at {name}", page="ask its owner")
-        yield Finding("versions", "note", Message(found, remedy))
+        yield Finding("versions", "note", Message(text, remedy))
 
 
 def _not_shared(job: LocalJob) -> Iterator[Finding]:

@@ -39,14 +39,14 @@ def _clock(node: Node) -> Finding:
 
 def _disk(node: Node) -> Finding:
     free = shutil.disk_usage(node.config.data_dir).free
-    found = f"{free / 1e9:.1f} GB free for {node.config.data_dir}"
+    text = f"{free / 1e9:.1f} GB free for {node.config.data_dir}"
     if free >= FREE_BYTES:
-        return Finding("disk", "ok", Message(found))
+        return Finding("disk", "ok", Message(text))
     remedy = Remedy(
         "checkpoints need space: free some (gossipctl model list, model delete)",
         page="checkpoints need space: free some",
     )
-    return Finding("disk", "problem", Message(found, remedy))
+    return Finding("disk", "problem", Message(text, remedy))
 
 
 def _stored(node: Node) -> Iterator[Finding]:
@@ -61,22 +61,23 @@ def _stored(node: Node) -> Iterator[Finding]:
         )
     for copy in kept_copies(data_dir):
         size = f"{copy.size_bytes() / 1e6:.1f} MB"
-        found = f"{size} are kept for another version of gossipd (data version {copy.version})"
+        text = f"{size} are kept for another version of gossipd (data version {copy.version})"
         remedy = f"to delete them: rm -r {shlex.quote(str(copy.folder))}"
-        yield Finding("kept data", "note", Message(found, SEE_OPERATIONS, remedy))
+        yield Finding("kept data", "note", Message(text, SEE_OPERATIONS, remedy))
 
 
 @functools.cache
 def _packages() -> tuple[Finding, ...]:
     """torch, and the release that torchvision needs."""
     try:
-        torch, vision = metadata.version("torch"), metadata.version("torchvision")
+        torch = metadata.version("torch")
+        vision = metadata.version("torchvision")
         needs = " ".join(metadata.requires("torchvision") or ())
     except metadata.PackageNotFoundError:
         return ()
     wanted = re.search(r"\btorch *\(?==([\w.]+)", needs)
-    found = f"torch {torch}, torchvision {vision}"
+    text = f"torch {torch}, torchvision {vision}"
     if wanted is None or wanted[1] == torch.partition("+")[0]:
-        return (Finding("packages", "ok", Message(found)),)
+        return (Finding("packages", "ok", Message(text)),)
     remedy = f"install them together: pip install torch=={wanted[1]} torchvision=={vision}"
-    return (Finding("packages", "problem", Message(f"{found} do not fit", remedy)),)
+    return (Finding("packages", "problem", Message(f"{text} do not fit", remedy)),)

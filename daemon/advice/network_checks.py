@@ -78,8 +78,8 @@ def reach(node: Node) -> Finding:
         record.name for relay in me.relays if (record := overlay.members.get(relay)) is not None
     ]
     if names:
-        found = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
-        return Finding("reach", "ok", Message(found))
+        text = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
+        return Finding("reach", "ok", Message(text))
     return Finding(
         "reach",
         "problem",
@@ -113,20 +113,21 @@ def membership(node: Node) -> Finding:
             ),
         )
     if missing:
-        found = f"{others} other members; links to {missing} of them are missing"
+        text = f"{others} other members; links to {missing} of them are missing"
         hint = "" if overlay.links else "behind a proxy, set HTTPS_PROXY at every start"
-        return Finding("members", "problem", Message(found, "wait a minute", hint, SEE_OPERATIONS))
+        return Finding("members", "problem", Message(text, "wait a minute", hint, SEE_OPERATIONS))
     return Finding("members", "ok", Message(f"{others} other members, {len(overlay.links)} links"))
 
 
 def _router(node: Node) -> Finding:
-    router, port = node.router, split_address(node.overlay.address)[1]
+    router = node.router
+    port = split_address(node.overlay.address)[1]
     if not port:
         return Finding("router", "ok", Message("is not asked (overlay.outbound_only)"))
     if router.addresses:
         assert router.mapping is not None
-        found = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
-        return Finding("router", "ok", Message(found))
+        text = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
+        return Finding("router", "ok", Message(text))
     if not node.overlay.is_hidden:
         return Finding("router", "ok", Message("not needed for the present members"))
     reason = router.problem or "was not asked yet"
@@ -157,12 +158,12 @@ def _slow_starts(node: Node) -> Iterator[Finding]:
     if not cold:
         return
     why = "the system refuses BBR" if node.config.overlay.bbr else "overlay.bbr is false"
-    found = f"TCP starts slowly in every round on {cold} of {len(links)} links: {why}"
+    text = f"TCP starts slowly in every round on {cold} of {len(links)} links: {why}"
     remedy = (
         f"sudo sysctl -w {RESTART_SETTING}=0, and keep that in /etc/sysctl.d; in a container:"
         f" docker run --sysctl {RESTART_SETTING}=0"
     )
-    yield Finding("speed", "note", Message(found, remedy))
+    yield Finding("speed", "note", Message(text, remedy))
 
 
 def certificate(node: Node) -> Finding:

@@ -43,12 +43,15 @@ class Arrival:
 
     def __init__(self, base: Base, folder: Path) -> None:
         """`folder`: the peer's directory of bases."""
-        self.base, self._folder = base, folder
+        self.base = base
+        self._folder = folder
         self.lock = trio.Lock()
         self.neighbours = FromNeighbours(base, storage.partial_of(folder, base))
         self.is_whole = False
-        self.source, self.received = "", 0
-        self.problem, self.needs_owner = NO_MESSAGE, False
+        self.source = ""
+        self.received = 0
+        self.problem = NO_MESSAGE
+        self.needs_owner = False
         self._marks: deque[tuple[float, int]] = deque()  # times, and `received` then
         self._given_at = trio.current_time()  # when a neighbour last gave or promised something
         self._machine_at = self._hub_at = -math.inf
@@ -75,7 +78,8 @@ class Arrival:
         """Try the sources that are due, with the neighbours and the settings of one job. `is_own`:
         this peer has submitted it, and so does not wait for neighbours."""
         if config.learner.enabled and (lack := libraries.lacking(self.base)):
-            self.problem, self.needs_owner = Message(lack), True
+            self.problem = Message(lack)
+            self.needs_owner = True
             return
         try:
             if await self._from_machine(config) or await self._from_others(local, config, is_own):
@@ -84,9 +88,11 @@ class Arrival:
                     await trio.to_thread.run_sync(shutil.rmtree, path, True)
                 self.is_whole, self.received, self.problem = True, self.base.size, NO_MESSAGE
             if self.needs_owner:
-                self.problem, self.needs_owner = NO_MESSAGE, False
+                self.problem = NO_MESSAGE
+                self.needs_owner = False
         except OSError as error:
-            self.problem, self.needs_owner = self._of_disk(error), True
+            self.problem = self._of_disk(error)
+            self.needs_owner = True
         finally:
             self._marks.clear()
             self.source = self.source if self.is_whole else ""
@@ -128,10 +134,12 @@ class Arrival:
                 return False
             self.source = self.source or HERE
             return True
-        self.source, self.received = "", neighbours.received
+        self.source = ""
+        self.received = neighbours.received
         self._marks.clear()
         if COMING in neighbours.answers.values():
-            self._given_at, self.problem = trio.current_time(), NO_MESSAGE
+            self._given_at = trio.current_time()
+            self.problem = NO_MESSAGE
         if not is_own and trio.current_time() < self._given_at + NEIGHBOURS_S:
             return False
         return await self._from_last_source(local, config)
@@ -139,7 +147,8 @@ class Arrival:
     async def _from_last_source(self, local: LocalPeer, config: Config) -> bool:
         if config.bases.hub and self.base.revision and await self._from_hub():
             return True
-        self.problem, self.needs_owner = self._no_source(local, config), False
+        self.problem = self._no_source(local, config)
+        self.needs_owner = False
         return False
 
     async def _from_hub(self) -> bool:
@@ -155,15 +164,14 @@ class Arrival:
         return True
 
     def _on_progress(self, source: str, received: int) -> None:
-        now, marks = trio.current_time(), self._marks
+        now = trio.current_time()
+        marks = self._marks
         if source != self.source or received < self.received:
             marks.clear()
-        self.source, self.received, self.problem, self.needs_owner = (
-            source,
-            received,
-            NO_MESSAGE,
-            False,
-        )
+        self.source = source
+        self.received = received
+        self.problem = NO_MESSAGE
+        self.needs_owner = False
         marks.append((now, received))
         while len(marks) > 2 and marks[0][0] < now - SPEED_S:
             marks.popleft()

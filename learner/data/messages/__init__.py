@@ -49,8 +49,3 @@ def _with_suffix(message: Message, suffix: str) -> tuple[str, str]:
     if message.advice:
         return message.text, message.advice + suffix
     return message.text + suffix, ""
-
-
-def rows_text(count: int) -> str:
-    """Return '1 row' or '12 rows'."""
-    return "1 row" if count == 1 else f"{count} rows"

@@ -21,7 +21,8 @@ from gossipd.inputs import columns as rules
 from gossipd.inputs.units import BRACKETS, remark_in
 from gossipd.inputs.words import bucket
 from gossipd.messages import NO_MESSAGE, Message, Remedy
-from learner.data.messages import AS_MISSING, OwnSetting, rows_text, suffixed
+from gossipd.quantities import counted
+from learner.data.messages import AS_MISSING, OwnSetting, suffixed
 from learner.data.tables import suspicions
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text
@@ -245,7 +246,7 @@ class Conversion:
                     page=f"{few} the study's values ({examples})",
                 )
             return
-        shown = named([f"{text} ({rows_text(count)})" for text, count in others.items()])
+        shown = named([f"{text} ({counted(count, 'row')})" for text, count in others.items()])
         shown += " is not" if len(others) == 1 else " are not"
         are_codes = self.name not in self.own.values and suspicions.is_other_coding(
             _sorted_numbers(counts), _sorted_numbers(column.values)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 import numpy
 
 from gossipd.inputs.columns import ORIGIN, UNUSUAL
-from learner.data.messages import rows_text
+from gossipd.quantities import counted
 from learner.data.tables.files.cells import Mask, Numbers, Places, number_text
 from learner.data.tables.own_codes import FIRST_DAY, LAST_DAY, counted_days
 from learner.job.columns import DATE_NUMBERS, Column
@@ -220,5 +220,5 @@ def _is_no_zero(count: int, rest: Numbers, counts: Places) -> bool:
 
 def about_codes(codes: dict[float, int]) -> str:
     """'0 (49 rows) may stand for a missing value'."""
-    shown = (f"{number_text(code)} ({rows_text(count)})" for code, count in codes.items())
+    shown = (f"{number_text(code)} ({counted(count, 'row')})" for code, count in codes.items())
     return f"{' and '.join(shown)} {MAY_BE_MISSING}"
