@@ -29,6 +29,7 @@ MERGES_SINCE = 15  # the protocol version
 JOBS_SINCE = 17
 PREPARATION_SINCE = FREEZING_SINCE = SIZES_SINCE = JOINT_SINCE = 18
 STATEMENTS_SINCE = LINES_SINCE = 19
+IDLE_SINCE = 20
 STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
