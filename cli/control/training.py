@@ -19,6 +19,7 @@ LATER: dict[str, Any] = {
 
 
 PAUSED = "training is paused after the current batch; to go on: gossipctl train resume"
+MAX_AWAITED = 3  # peers in the line `waiting`
 INFLUENCE = {"other classes": "helps other classes", "unsure": "not sure"}
 
 
@@ -107,7 +108,7 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         *(("ATTENTION", text) for text in train["warnings"] if text != train["reason"]),
         *roster(train.get("roster")),
         ("round", _round(train) if train["rounds"] else None),
-        ("merge", _merge(train["merged"]) if train["merged"] else None),
+        ("merge", _merge(train)),
         ("model", train["model"]),
         ("first weights", train.get("first_weights") or None),
         ("preparation", f"version {train['preparation']}" if train["preparation"] else None),
@@ -124,7 +125,19 @@ def progress(train: dict[str, Any]) -> list[tuple[str, Any]]:
         ("spectral gap", number(train["spectral_gap"], 3)),
         ("staleness", _staleness(train["staleness"])),
         ("round time", f"{train['round_s']:.3f} s" if train["round_s"] else None),
+        ("waiting", _waiting(train.get("waiting"))),
     ]
+
+
+def _waiting(waiting: dict[str, Any] | None) -> str | None:
+    """Write how much of its time the peer waits, for whom, and what helps."""
+    if not waiting or not waiting["share"]:
+        return None
+    text = f"{100 * waiting['share']:.0f} % of the time"
+    for peer in waiting["peers"][:MAX_AWAITED]:
+        if share := round(100 * peer["share"]):
+            text += f", {share} % for {peer['name']}"
+    return f"{text}; {waiting['advice']}" if waiting["advice"] else text
 
 
 def _last(train: dict[str, Any]) -> list[tuple[str, Any]]:
@@ -204,8 +217,12 @@ def _best(train: dict[str, Any]) -> str | None:
     return f"round {best['round']}: {text} ({why}; gossipctl model export --best FILE)"
 
 
-def _merge(merged: dict[str, Any]) -> str:
-    if merged["equal"]:
+def _merge(train: dict[str, Any]) -> str | None:
+    if (final := train.get("final_models")) and final["text"]:
+        return str(final["text"])
+    if not (merged := train["merged"]):
+        return None
+    if merged["equal"]:  # an older daemon
         return "all peers have the same model"
     return f"averaged with {merged['models']} models of other peers after the last round"
 

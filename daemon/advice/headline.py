@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from daemon.advice.delays import hold_up, slower_peers
 from daemon.advice.doctor import examine
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.advice.job_checks import (
@@ -17,10 +18,9 @@ from daemon.advice.network_checks import (
     exclusion,
 )
 from daemon.advice.partner_headlines import concern, waiting
-from daemon.advice.result_headlines import finished, study_headline
+from daemon.advice.result_headlines import finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites
 from daemon.job.local_job import LocalJob
-from daemon.job.state.progress import Progress
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.reasons import NO_BASE
@@ -117,10 +117,12 @@ def _of_job(job: LocalJob) -> Headline:
         return answer
     if progress.told == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
+    if progress.state != "paused" and (delay := hold_up(job)):
+        return Headline("attention", as_sentences(delay.message))
     reason = as_sentence(progress.reason)
     match progress.state:
         case "training":
-            return concern(job) or _while_training(progress)
+            return concern(job) or _while_training(job)
         case "waiting" if progress.start.awaited:
             return Headline("quiet", Message(f"Training waits: {progress.reason}.", AWAITED))
         case "waiting":
@@ -132,7 +134,7 @@ def _of_job(job: LocalJob) -> Headline:
         case "finished":
             return finished(job)
         case "finished alone":
-            return Headline("attention", FINISHED_ALONE.with_remedies(reason))
+            return Headline("attention", FINISHED_ALONE.with_remedies(reason, other_models(job)))
         case "off":
             return Headline("quiet", NO_LEARNER)
         case "no script":
@@ -158,17 +160,22 @@ def _before_training(job: LocalJob) -> Headline:
     return Headline("quiet", Message("Training is about to start.", as_sentence(progress.reason)))
 
 
-def _while_training(progress: Progress) -> Headline:
+def _while_training(job: LocalJob) -> Headline:
+    progress = job.local.progress
     if progress.reason or progress.health.warnings:
         return Headline("attention", as_sentences(progress.reason or progress.health.warnings[0]))
     if progress.health.shortfall:
         return Headline(
             "quiet", as_sentences(progress.health.shortfall.prefixed("Training goes on, but "))
         )
+    if slower := slower_peers(job):
+        return Headline("quiet", as_sentences(slower.message))
     if progress.health.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
     if progress.results.merged is not None:
         return Headline("good", MERGING)
+    if not progress.results.pace_s:
+        return Headline("quiet", Message("Training has begun; no round is complete yet."))
     return Headline("good", Message("Training goes well."))
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from daemon.advice import secure_sums
 from daemon.advice.budgets import unlimited
+from daemon.advice.delays import hold_up, slower_peers
 from daemon.advice.finding import Finding, State
 from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.job.bases.job_base import progress_of
@@ -30,6 +31,7 @@ CHANGE_JOB = Remedy(
 def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Check this peer's own training."""
     yield training(job)
+    yield from filter(None, (hold_up(job), slower_peers(job), _other_models(job)))
     yield from _sums(job)
     if (budget := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget)
@@ -104,6 +106,12 @@ def unapproved_members(job: LocalJob) -> Finding | None:
         if is_needed:
             return Finding("training", "problem", message)
     return None
+
+
+def _other_models(job: LocalJob) -> Finding | None:
+    """Name the members that are not known to have ended with this peer's model."""
+    differences = job.posted and job.final_models.differences(job.posted.job)
+    return Finding("final model", "note", differences) if differences else None
 
 
 def _sums(job: LocalJob) -> Iterator[Finding]:

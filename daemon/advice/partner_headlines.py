@@ -112,7 +112,7 @@ def _other_meaning(job: LocalJob) -> Message | None:
 def _left_out(job: LocalJob) -> Message | None:
     """Name the first other member that does not train, or is slow."""
     others = left_out(job)
-    if not others:
+    if not others or job.local.progress.results.merged is not None:
         return None
     message = others[0].message
     goes_on = Remedy(
@@ -148,15 +148,16 @@ def waiting(job: LocalJob) -> Headline:
     """Say how many peers training waits for, and who is missing."""
     posted = job.board.posted
     assert posted is not None
+    if job.local.progress.waits.awaited:  # the reason names them
+        reason = job.local.progress.reason.prefixed("Training waits: ")
+        return Headline("quiet", as_sentences(reason))
     missing = posted.job.peers_needed - job.local.ready_trainers()
-    lacks_group = missing <= 0 and posted.job.privacy.secure_aggregation
-    if lacks_group:  # the reason names whom it needs
+    if missing <= 0:  # the reason says what else it needs
         waits = as_sentences(job.local.progress.reason.prefixed("Training waits: "))
     else:
-        count = max(1, missing)
         waits = Message(
-            f"Training waits for {counted(count, 'more peer')}.",
-            page=f"Training waits for {counted(count, 'more site')}.",
+            f"Training waits for {counted(missing, 'more peer')}.",
+            page=f"Training waits for {counted(missing, 'more site')}.",
         )
     if away := absences(job.local):
         return Headline("attention", waits.prefixed(f"{_away(away)} ").with_remedies(CALL_THEM))
@@ -168,7 +169,7 @@ def waiting(job: LocalJob) -> Headline:
         return Headline("attention", waits.with_remedies(who))
     for _, obstacle in secure_sums.obstacles(job):
         return Headline("attention", waits.with_remedies(as_sentence(as_sentences(obstacle))))
-    if lacks_group:
+    if missing <= 0:
         return Headline("quiet", waits)
     invite = Remedy("Invite others: gossipctl invite.", page="Invite others.")
     return Headline("attention", waits.with_remedies(invite))

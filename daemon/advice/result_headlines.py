@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from daemon.advice.finding import Headline, as_sentences
+from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
 from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from learner.job.merging import why_models_differ
 from learner.metadata.in_short import of_one_site, of_study, study_message
 
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
@@ -46,12 +47,30 @@ def study_headline(job: LocalJob) -> Headline | None:
 def finished(job: LocalJob) -> Headline:
     """Judge the finished model by this site's held-out records."""
     progress = job.local.progress
-    usual = _of_model(progress)
+    usual = _with_other_models(job, _of_model(progress))
     if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return usual
     own_figure = of_one_site(progress.results.last or {}, progress.health.standing).sentences[:2]
     sentences = " ".join([usual.sentence, *own_figure])
     return Headline(usual.tone, Message(sentences, *usual.message.remedies))
+
+
+def other_models(job: LocalJob) -> Remedy:
+    """Say in a sentence whether the others have ended with this peer's model."""
+    return as_sentence(job.final_models.verdict(job.posted.job) if job.posted else Message())
+
+
+def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
+    """Add the comparison of the final models. It needs attention if a merge has failed."""
+    if usual.tone != "good" or job.posted is None:
+        return Headline(usual.tone, usual.message.with_remedies(other_models(job)))
+    text = usual.message
+    message = Message(text.text, other_models(job), *text.remedies, page=text.page)
+    settings = job.posted.job
+    may_differ = why_models_differ(settings, is_merged=job.local.ends_with_merge(settings))
+    comparison = job.final_models.compare()
+    has_failed = comparison is not None and comparison.different and not may_differ
+    return Headline("attention" if has_failed else "good", message)
 
 
 def _of_model(progress: Progress) -> Headline:
@@ -67,12 +86,7 @@ def _of_model(progress: Progress) -> Headline:
     if progress.ending.last_round and progress.results.best is not None and has_best:
         best = Remedy(f"{BEST} It is of round {progress.results.best['round']}.", page="")
         return Headline("good", Message(f"Training has ended early: {progress.reason}.", best))
-    remedies = []
-    if progress.results.merged is not None and progress.results.merged["equal"]:
-        remedies.append(
-            Remedy("All peers have the same model.", page="All sites have the same model.")
-        )
-    remedies.append(SAVE)
+    remedies = [SAVE]
     if missed := _missed_events(progress):
         remedies.append(missed)
     return Headline("good", Message("Training is finished.", *remedies))

@@ -18,6 +18,7 @@ from daemon.advice.finding import Finding
 from daemon.advice.headline import headline
 from daemon.advice.identity_watch import other_daemon
 from daemon.advice.network_checks import reach
+from daemon.api.job.training import progress_of
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError
 from daemon.job.local_job import LocalJob
@@ -88,7 +89,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "neighbours": sorted(node.overlay.links),
         "wanted": sorted(node.overlay.graph.wanted),
         "connections": connections(node.overlay),
-        "train": job.local.progress.to_json(),
+        "train": progress_of(job),
         "paused": job.local.paused,
         "job": posted.brief() if posted else None,
         "base": job.base.to_json(),

@@ -19,6 +19,7 @@ from daemon.job.posting.attachments import STREAM as COLUMNS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob
+from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import Orders
@@ -95,6 +96,7 @@ class LocalJob:
         self.extension: Extension = make_extension(local, self.notices, self.board, config.data_dir)
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
+        self.final_models = FinalModels(local, self.notices)
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
         self.base = JobBase(local, self.board, config, bases)

@@ -65,6 +65,14 @@ class Merging:
         """The size of a message as it is sent."""
         return self._exchange.message_bytes
 
+    def shared_sha256(self) -> str:
+        """Hash the values that a merge makes equal. A GPU's model is copied in pieces."""
+        digest = hashlib.sha256()
+        for part in self._algorithm.shared_ranges:
+            for piece in torch.split(self._algorithm.x[0, part].detach(), PIECE_VALUES):
+                digest.update(piece.cpu().contiguous().numpy().data)
+        return digest.hexdigest()
+
     def offer(self, command: OfferMerge) -> tuple[MergeOffered, memoryview]:
         """What the model is compared by, and the message for the others."""
         message = self._exchange.message(command.step)

@@ -41,3 +41,16 @@ def merging_job(job: Job) -> Job:
     """The job whose exchanges merge the models of `job`."""
     wire = "int8" if job.gossip.sends_changes else "fp32"
     return replace(job, algorithm=Algorithm(name="dpsgd"), gossip=replace(job.gossip, wire=wire))
+
+
+def why_models_differ(job: Job, *, is_merged: bool) -> str:
+    """Say why a job does not leave the same bits at all peers; '' if it does."""
+    if job.privacy.secure_aggregation:
+        return ""
+    if not is_merged:
+        return "the job has no merge (training.merge)"
+    if job.robust.active:
+        return "a merge with a robust rule only brings them closer"
+    if job.gossip.sends_changes:
+        return f"a merge with gossip.wire {job.gossip.wire} rounds them"
+    return ""

@@ -50,6 +50,11 @@ PREPARING = "preparing"
 TEXTS[PREPARING] = "it prepares its records for the job's pretrained model, and joins afterwards"
 UNMASKED = "unmasked"
 TEXTS[UNMASKED] = "its owner takes part in jobs with secure aggregation only"
+# The two stages of `daemon.job.round.stalls`.
+STALLED = "stalled"
+SKIPPED = "skipped"
+TEXTS[STALLED] = "it makes no progress"
+TEXTS[SKIPPED] = "it makes no progress, and rejoins when it does"
 UNKNOWN = "for a reason that this version does not know"
 ANOTHER = "(one of the job's)"
 MOST_SHOWN = 3

@@ -350,9 +350,10 @@ class Job:
 
     @property
     def can_merge(self) -> bool:
-        """Whether the peers can end with one model (`learner.job.merging`): not without a common
-        end, and not over one-way edges, because nobody may send the result back."""
-        return self.training.mode == "sync" and not any("->" in e for e in self.gossip.edges)
+        """Whether the peers can end with one model (`learner.job.merging`): not over one-way edges,
+        which cannot carry the result back. Fast async peers wait for it only if the job asks."""
+        has_common_end = self.training.mode == "sync" or self.training.merge == "end"
+        return has_common_end and not any("->" in edge for edge in self.gossip.edges)
 
     @property
     def merges(self) -> bool:

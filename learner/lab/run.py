@@ -181,7 +181,7 @@ def run(
             outcome.bytes_sent = max(peers.bytes_sent)
         if not outcome.error:
             _finish(peers, outcome)
-        if kind == "gossip" and job.merges and not outcome.error:
+        if kind == "gossip" and job.merges and job.training.mode == "sync" and not outcome.error:
             _merge(peers, outcome)
         if not outcome.error:
             _score(peers, outcome, scoring)

@@ -491,9 +491,11 @@ class HashModel:
 
 @dataclass(frozen=True, slots=True)
 class ModelHashed:
-    """See `learner.metadata.model_hash`."""
+    """`sha256`: see `learner.metadata.model_hash`. `shared_sha256`: of the values that peers
+    exchange, without personal layers and counters."""
 
     sha256: str
+    shared_sha256: str
 
 
 @dataclass(frozen=True, slots=True)

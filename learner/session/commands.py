@@ -340,7 +340,8 @@ class Session:
         return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
-        return messages.ModelHashed(checkpoint.sha256(self._trainer.module())), NO_PAYLOAD
+        whole = checkpoint.sha256(self._trainer.module())
+        return messages.ModelHashed(whole, self._merging.shared_sha256()), NO_PAYLOAD
 
     def import_model(self, command: messages.Import, payload: Received) -> Answer:
         return self._files.import_model(command.path), NO_PAYLOAD

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from daemon.advice.delays import hold_up, waiting_to_json
 from daemon.control.declaring import method
 from daemon.control.errors import Code, RpcError, refused
 from daemon.job.local_job import LocalJob
@@ -32,6 +33,14 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
     each with its `name`, its member (`peer`), whether it is `expected` for the first round, its
     `state` (docs/studies.md) and a `detail`.
 
+    `waiting`: the `share` of the last 20 rounds' time that this peer has waited; the `peers` for
+    whose training it did, each with `peer`, `name` and `share` (the rest is transfers); the names
+    of those for whom it waits `now`, and of members that are `stalled`; and `advice`, or ''.
+
+    `final_models`: null before the end. The names of the members whose shared tensors have the
+    `same` hash or a `different` one, of those whose hash is `unknown` so far, and of those that
+    went `away` before the end; and all that as a `text`.
+
     `not_shared`: why the neighbours do not get figures that `share.metrics` allows.
 
     `features`, while a pretrained base computes them: `done` of `total` pictures or different
@@ -51,7 +60,7 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
         for peer, state in local.view.states().items()
     }
     return {
-        **local.progress.to_json(),
+        **progress_of(job),
         "paused": local.paused,
         "job": posted.brief() if posted else None,
         "neighbour_states": neighbours,
@@ -59,6 +68,29 @@ async def status(job: LocalJob, /) -> dict[str, Any]:
         "trust": local.trust.to_json(),
         "script_socket": str(job.config.script_socket),
     }
+
+
+def progress_of(job: LocalJob) -> dict[str, Any]:
+    """Return this peer's progress, with its waits and the comparison of the final models."""
+    local = job.local
+    answer = local.progress.to_json()
+    answer["waiting"] = waiting_to_json(job)
+    if delay := hold_up(job):
+        answer["warnings"].append(str(delay.message))
+    answer["final_models"] = None
+    comparison = job.final_models.compare()
+    if comparison is not None and job.posted is not None:
+        answer["final_models"] = {
+            "same": sorted(map(local.name_of, comparison.same)),
+            "different": sorted(map(local.name_of, comparison.different)),
+            "unknown": sorted(map(local.name_of, comparison.unknown)),
+            "away": sorted(map(local.name_of, comparison.away)),
+            "text": str(job.final_models.verdict(job.posted.job)),
+        }
+    if answer["merged"] is not None:
+        is_equal = comparison is not None and comparison.is_equal
+        answer["merged"] = {**answer["merged"], "equal": is_equal}
+    return answer
 
 
 def shares(job: LocalJob) -> dict[str, dict[str, Any]]:
@@ -186,4 +218,4 @@ async def get(
         history = await job.local.store.in_thread(
             lambda: job.local.store.rounds(run, since=first, limit=bounded, before=end)
         )
-    return {"current": job.local.progress.to_json(), "history": history}
+    return {"current": progress_of(job), "history": history}

@@ -30,6 +30,7 @@ from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
 from daemon.job.exchange.outbox import Outbox, Outgoing
+from daemon.job.exchange.rounds import MERGING
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
 from daemon.job.state.neighbours import tolerated_lead
@@ -48,8 +49,8 @@ class AsyncExchange:
 
     lockstep: ClassVar[bool] = False
     is_joint: ClassVar[bool] = False
-    ways: ClassVar[AllowedMessages] = AllowedMessages(
-        (STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)
+    ways: ClassVar[AllowedMessages] = (
+        AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
     )
 
     def __init__(self, setup: Setup) -> None:
@@ -161,7 +162,8 @@ class AsyncExchange:
         return averaged
 
     async def finish_run(self) -> bool:
-        """No-op: the last round has waited for the open exchanges."""
+        """Accept no further exchange. The job's last round has waited for the open ones."""
+        self._is_ending = True
         return False
 
     # Internals.

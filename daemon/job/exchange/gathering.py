@@ -68,7 +68,10 @@ class Gathering:
     ) -> dict[str, Received]:
         """The messages of round `number` that arrive in time, by partner. The other partners are
         told. `local_s` is the duration of the local training before."""
-        await self._wait(number, partners, local_s)
+        try:
+            await self._wait(number, partners, local_s)
+        finally:
+            self._local.progress.waits.wait_for((), trio.current_time())
         received = {}
         for peer in partners:
             message = self._inbox.got(peer, number)
@@ -95,6 +98,8 @@ class Gathering:
                 for peer in missing
             ):
                 break
+            training = [p for p in missing if self._local.view.may_announce(p, self._run, number)]
+            self._local.progress.waits.wait_for(training, now)
             soon_s = max(MIN_CHECK_S, lost_longest_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(until, now + min(CHECK_S, soon_s))):
                 await self._local.changed()

@@ -254,6 +254,10 @@ class RoundExchange:
     async def finish_run(self) -> bool:
         """Wait for the open exchange over several rounds. Returns whether one was added."""
         self._inbox.close()
+        completed = self._local.progress.position.round
+        if completed < self._job.training.rounds:  # neighbours may have begun another round
+            for peer in self._local.overlay.links:
+                self._tell(peer, Passed(self._run, completed + 1, slow=False))
         return bool(await self._background.add(await self._edges.finish()))
 
     # Internals.

@@ -163,9 +163,11 @@ class MergeExchange:
             self._partners[peer].offered = self._local.view.merging(peer)
             self._tell(peer, self._mine)
         began, asked = trio.current_time(), set[str]()
+        waits = self._local.progress.waits
         with trio.move_on_after(limit_s):
             async with trio.open_nursery() as nursery:
-                while not all(self._is_done(peer, began) for peer in row()):
+                while awaited := [peer for peer in row() if not self._is_done(peer, began)]:
+                    waits.wait_for(awaited, trio.current_time())
                     for peer in row().keys() - asked:
                         if self._is_at(peer, step) and not self._is_equal(peer):
                             asked.add(peer)
@@ -173,6 +175,7 @@ class MergeExchange:
                     with trio.move_on_after(CHECK_S):
                         await self._local.changed()
                 nursery.cancel_scope.cancel()
+        waits.wait_for((), trio.current_time())
         for peer in row():
             self._partners[peer].is_absent |= not self._is_done(peer, began)
         self._blob, self._lies = None, {}  # large models need the memory

@@ -10,18 +10,18 @@ model goes with a mass, and the result is the weighted average (`learner.job.siz
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-
 import trio
 
 from daemon.job.exchange.mixing_graph import mixing_row
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
+from daemon.job.merging.one_model import OneModel, StartFrom
 from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE
+from daemon.job.state.waiting import merge_patience_s
 from learner.job.merging import EQUAL, MOST_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records, weights_by_masses
@@ -36,12 +36,6 @@ from learner.protocol.messages import (
 )
 from learner.protocol.shared_memory import Payload
 from overlay.topology.mixing_graph import Row, Topology
-
-# How long a step waits for a partner that takes part: as long as this many rounds, but not less
-# than LEAST_S.
-PATIENCE_ROUNDS, LEAST_S = 10, 60.0
-
-StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
 
 
 class MergeAtEnd:
@@ -75,7 +69,7 @@ class MergeAtEnd:
             fragments=job.gossip.fragments,
         )
 
-    async def run(self, start_from: StartFrom) -> RoundResult | None:
+    async def run(self, start_from: StartFrom, one_model: OneModel) -> RoundResult | None:
         """Merge this peer's model with those of the others. `start_from` as in `Bootstrapper`.
         Returns the metrics, None if no other peer took part. Raises LearnerFailed,
         LearnerDied."""
@@ -110,18 +104,19 @@ class MergeAtEnd:
             elif not done.differs:
                 quiet = quiet + 1
                 agrees = agrees or done.agrees
-        agrees = agrees or await self._take_result(start_from)
+        agrees = agrees or await self._take_result(start_from, one_model)
+        await one_model.settle()
         if not self.exchange.others_step:
             local.progress.results.merged = None
             return None
-        merged["equal"] = agrees
+        merged["equal"] = one_model.is_reached
         seen, _ = await self._learner.call(Evaluate(), Evaluated)
         return RoundResult(
             local.progress.position.round,
             accuracy_after=seen.accuracy,
             test_loss=seen.test_loss,
             reported=seen.figures or None,
-            consensus_distance=0.0 if agrees else distance,
+            consensus_distance=0.0 if agrees or merged["equal"] else distance,
             round_s=trio.current_time() - began,
             bytes_sent=local.overlay.traffic().data_sent - traffic.data_sent,
             bytes_received=local.overlay.traffic().data_received - traffic.data_received,
@@ -177,7 +172,7 @@ class MergeAtEnd:
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
         size = memoryview(message).nbytes // (1 + len(lie_to))
-        limit_s = max(LEAST_S, PATIENCE_ROUNDS * local.progress.results.pace_s)
+        limit_s = merge_patience_s(local.progress)
         done = await self.exchange.exchange(
             step,
             Outgoing.split(message, size, lie_to),
@@ -238,15 +233,18 @@ class MergeAtEnd:
             weights, self._masses[part] = weights_by_masses(self._masses[part], records, weights)
         return weights
 
-    async def _take_result(self, start_from: StartFrom) -> bool:
-        """Take the model of the peers that have finished, unless this peer has the same. Returns
-        whether it has that model afterwards."""
+    async def _take_result(self, start_from: StartFrom, one_model: OneModel) -> bool:
+        """Take the model of the peers that have finished, where only sketches compare them: with
+        rounded values, or earlier releases. Returns whether this peer has it afterwards."""
         local = self._local
         number = self._local.progress.position.round
         finished = local.view.finished(local.train_state(), local.overlay.links)
+        if any(map(one_model.is_compared, finished)):
+            return False
         equal, others = self.exchange.compare(finished)
         if self._is_exact and others:
             is_taken = await start_from(others) is not None
             local.progress.position.round = number
+            local.enter("training")
             return is_taken
         return self._is_exact and bool(equal)

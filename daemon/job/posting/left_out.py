@@ -10,6 +10,8 @@ A *notice* is a signed text that reaches all members. A *run* is one submission 
 
 from __future__ import annotations
 
+import trio
+
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
@@ -18,6 +20,8 @@ from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.
 DEFAULT_REASONS = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
+# Reasons that often pass soon, so the end of a run waits a while for such a member.
+INTERRUPTIONS = (reasons.SKIPPED, reasons.NO_SCRIPT, reasons.PAUSED, reasons.FAILED)
 
 
 class LeftOut:
@@ -27,6 +31,7 @@ class LeftOut:
         self._local = local
         self._notices = notices
         self._board = board
+        self._last_inputs: object = None  # of `_update_local_state`
 
     def members(self) -> dict[str, str]:
         """Return the live members that do not train, with the reason, by id."""
@@ -77,27 +82,25 @@ class LeftOut:
     def _update_local_state(self) -> None:
         """Record in `LocalPeer` which members the training tasks need not wait for."""
         local = self._local
-        members = local.overlay.members
-        other_learners = {record.peer_id for record in members.live() if record.learner}
-        other_learners.discard(local.overlay.my_id)
+        others = local.other_learners()
+        notices = self._notices.about(REASON, local.progress.run)
+        codes = {notice.peer: notice.text for notice in notices}
 
-        ended = set()  # their training scripts have ended
-        left_out = set()
-        preparing = set()  # left out for now, but about to join
-        for notice in self._notices.about(REASON, local.progress.run):
-            if notice.text == reasons.ENDED:
-                ended.add(notice.peer)
-            else:
-                left_out.add(notice.peer)
-            if notice.text == reasons.PREPARING and notice.peer in other_learners:
-                preparing.add(notice.peer)
+        def members_with(*wanted: str) -> frozenset[str]:
+            return frozenset(peer for peer, code in codes.items() if code in wanted)
 
-        before = (local.others_ended, local.ended_and_left, local.preparing)
-        local.left_out = frozenset(left_out)
-        local.others_ended = other_learners.issubset(ended)
-        local.ended_and_left = sum(not members.is_live(peer) for peer in ended)
-        local.preparing = frozenset(preparing)
-        if before != (local.others_ended, local.ended_and_left, local.preparing):
+        local.ended = members_with(reasons.ENDED)
+        local.left_out = frozenset(codes) - members_with(reasons.ENDED, reasons.STALLED)
+        local.others_ended = others.issubset(local.ended | local.left_out)
+        local.ended_and_left = sum(not local.overlay.members.is_live(peer) for peer in local.ended)
+        local.preparing = members_with(reasons.PREPARING) & others
+        local.stalled = members_with(reasons.STALLED, reasons.SKIPPED) & others
+        local.interrupted = {
+            peer: local.interrupted.get(peer, trio.current_time())
+            for peer in members_with(*INTERRUPTIONS) & others
+        }
+        if (codes, others) != self._last_inputs:
+            self._last_inputs = codes, others
             local.touch()  # wakes the tasks that wait for a change
 
     def _own_reason(self) -> str:
@@ -106,8 +109,12 @@ class LeftOut:
         posted = self._board.posted
         if progress.state == "paused" and self._local.paused:
             return reasons.PAUSED
+        if (stall := progress.health.stall) is not None:
+            return reasons.SKIPPED if stall.is_skipped else reasons.STALLED
         if progress.told:  # the training tasks have set a specific reason
             return progress.told
+        if progress.ending.has_script_ended and progress.state not in DEFAULT_REASONS:
+            return reasons.ENDED
         # `features` is set while a pretrained model (the "base") computes the records' features.
         is_starting = progress.state == "starting" or progress.start.features is not None
         if is_starting and posted is not None and posted.job.model.base:

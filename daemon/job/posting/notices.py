@@ -35,7 +35,7 @@ import trio
 from daemon.job.record.statements import NOTICE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, Notice, Proof
-from daemon.job.state.topics import PACE, PROGRAM, RESULTS, topic_named
+from daemon.job.state.topics import FINAL, PACE, PROGRAM, RESULTS, topic_named
 from overlay.membership.signatures import Forged
 from overlay.wire.codec import WireError
 
@@ -44,9 +44,10 @@ STORE_KEY = "notices"  # the key in the store
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
 # Overflow rule: further notices are ignored.
 MAX_BYTES = 16 << 20  # of all notices' texts
-MAX_TOPICS = 16  # of one member
+MAX_TOPICS = 32  # of one member, with room for those of later releases
 # Every member announces its version of gossipd on the topic PROGRAM, and each new link carries all
 # notices. So in a network with more members than this, only a member's neighbours get that notice.
+# The same holds for the topic FINAL.
 MAX_PROGRAMS = 200
 
 Key = tuple[str, str]  # member and topic
@@ -219,10 +220,10 @@ class Notices:
     def _send(self, peer: str, notice: Notice) -> None:
         """Send a notice to one neighbour, if its protocol version has notices.
 
-        A large network does not relay other members' PROGRAM notices; see MAX_PROGRAMS."""
+        A large network does not relay PROGRAM and FINAL notices; see MAX_PROGRAMS."""
         overlay = self._local.overlay
-        is_relayed_program = notice.topic == PROGRAM and notice.peer != overlay.my_id
-        if is_relayed_program and overlay.members.live_count > MAX_PROGRAMS:
+        is_relayed = notice.topic in (PROGRAM, FINAL) and notice.peer != overlay.my_id
+        if is_relayed and overlay.members.live_count > MAX_PROGRAMS:
             return
         if overlay.version_of(peer) >= FIRST_VERSION:
             self._local.send(peer, notice)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from daemon.job.exchange.interface import Exchange
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import STALLED
 from daemon.job.state.network_splits import TOGETHER, repeats, size_after
 from daemon.job.state.round_result import RoundResult
 
@@ -55,7 +56,9 @@ class RoundCounter:
         view = self._local.view
         if partners or not self._local.progress.position.was_joint:
             return True
-        return view.progress(mine.run) > mine.round and not self.leaders()
+        # A peer that hears a stalled neighbour is not cut off from it.
+        skips_partner = any(state.state == STALLED for state in view.states().values())
+        return (skips_partner or view.progress(mine.run) > mine.round) and not self.leaders()
 
     def end_round(self, number: int, *, counts: bool) -> None:
         """Round `number` is mixed."""

@@ -84,6 +84,7 @@ class Rounds:
         counter = self._counter
         await self._sizes.before_round(work)
         started = trio.current_time()
+        local.progress.waits.begin_round()
         before = self._unreported or (local.bytes_sent, local.bytes_received)
         restart = await self._exchange.before_training(number)
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
@@ -167,18 +168,16 @@ class Rounds:
 
         async def mix(gathered: Gathered, *, counts: bool) -> Averaged:
             arrived.set()
-            with self._work.exchanging(False):
-                if is_busy:
-                    await measured.wait()
-                if failed_ahead is not None:
-                    raise failed_ahead
-                if own is not None:
-                    await self._look_for_twins(own, gathered)
-                return await self._mix(trained.round, gathered, counts=counts)
+            if is_busy:
+                await measured.wait()
+            if failed_ahead is not None:
+                raise failed_ahead
+            if own is not None:
+                await self._look_for_twins(own, gathered)
+            return await self._mix(trained.round, gathered, counts=counts)
 
         async def exchange() -> Averaged:
-            with self._work.exchanging():
-                averaged = await self._exchange.average(trained, mix)
+            averaged = await self._exchange.average(trained, mix)
             # At once, so that no message from a neighbour meets a half-finished round.
             self._counter.end_round(trained.round, counts=averaged.counts)
             return averaged

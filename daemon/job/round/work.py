@@ -6,8 +6,7 @@ other commands are answered.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import TypeVar
 
 import trio
@@ -17,9 +16,7 @@ from daemon.job.monitors.monitors import Monitors
 from daemon.job.processes.learner_process import Learner
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.waiting import REPORT_S, STUCK_S
 from gossipd.messages import NO_MESSAGE, Message
-from learner.job.reasons import ENDED
 from learner.job.references import is_code_reference
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
@@ -40,13 +37,6 @@ from learner.protocol.shared_memory import Payload
 
 R = TypeVar("R", bound=Reply)
 
-# After this time without a step, the owner of a training script is told.
-NO_STEP_S = 60.0
-NO_STEP = Message(
-    "the training script has done no step for a minute",
-    "it has to call peer.step() after each optimizer step",
-)
-
 
 class Work:
     """The long commands of one run."""
@@ -66,15 +56,15 @@ class Work:
         self._checkpoints = checkpoints
         self._monitors = monitors
         self.ended = NO_MESSAGE  # in which round the training script has ended, if it has
-        self._moved_at = trio.current_time()
-        self._done_before = 0
-        self._is_exchanging = False
 
     async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
         """Do a round's local training. Raises LearnerFailed, LearnerDied."""
         done, vectors = await self.call(command, LocalDone)
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
+            self._local.touch()
+        if done.ended != self._local.progress.ending.has_script_ended:
+            self._local.progress.ending.has_script_ended = done.ended
             self._local.touch()
         if not done.ended:
             self.ended = NO_MESSAGE
@@ -96,7 +86,6 @@ class Work:
                 await gathered.wait()
             await self._between_batches(working)
 
-        self._moved_at = trio.current_time()
         await self._learner.call(RunAhead(), RanAhead, between=between)
 
     async def finish(self) -> bool:
@@ -114,36 +103,16 @@ class Work:
         self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
     ) -> tuple[R, Buffer]:
         """Send a command for long work, which pauses between batches."""
-        self._moved_at = trio.current_time()
         return await self._learner.call(command, answer, payload, between=self._between_batches)
-
-    @contextmanager
-    def exchanging(self, is_exchanging: bool = True) -> Iterator[None]:
-        """During an exchange, this peer counts as working although its learner is idle. The
-        exchange has its own time limits."""
-        before = self._is_exchanging
-        self._is_exchanging = is_exchanging
-        try:
-            yield
-        finally:
-            self._is_exchanging = before
-
-    async def report(self) -> None:
-        """During long rounds, tell the neighbours regularly that this peer is working."""
-        while True:
-            await trio.sleep(REPORT_S)
-            is_working = self._is_exchanging or trio.current_time() - self._moved_at < STUCK_S
-            if self._local.progress.state == "training" and is_working:
-                self._local.send_state()
 
     async def warn(self, kind: str, reason: Message | str) -> None:
         """Give the owner a warning that is new, also in the training script's terminal."""
         if self._monitors.warn(kind, Message.of(reason)):
             await self._learner.call(TellScript("say", str(reason)), ScriptTold)
 
-    def enter_training(self, reason: Message | str = "") -> None:
+    def enter_training(self) -> None:
         """Enter the state `training`; if the training script has ended, that is the reason."""
-        self._local.enter("training", self.ended or reason, ENDED if self.ended else "")
+        self._local.enter("training", self.ended)
 
     async def _between_batches(self, working: Working) -> None:
         local = self._local
@@ -151,11 +120,7 @@ class Work:
         local.progress.position.steps = working.steps
         if local.pause:
             await self._pause()
-        is_idle = self._job.trains_script and trio.current_time() - self._moved_at > NO_STEP_S
-        self.enter_training(NO_STEP if is_idle else "")
-        if working.done != self._done_before:  # a training script can be stuck in a step
-            self._moved_at = trio.current_time()
-            self._done_before = working.done
+        self.enter_training()
         if self._checkpoints.is_due():
             await self._checkpoints.save()
 
@@ -163,7 +128,8 @@ class Work:
         """Wait until the owner continues; a training script waits as well."""
         if self._job.trains_script:
             await self._learner.call(TellScript("pause"), ScriptTold)
-        await evaluate_last(self._local, self._learner, is_mixed=False)
+        if self._local.progress.health.stall is None:  # a stalled script would not answer
+            await evaluate_last(self._local, self._learner, is_mixed=False)
         while pause := self._local.pause:
             self._local.enter("paused", pause)
             await self._local.changed()

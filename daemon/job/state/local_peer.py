@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import trio
@@ -17,6 +17,7 @@ from daemon.job.state.gate import Gate
 from daemon.job.state.group import Group
 from daemon.job.state.messages import (
     NOTES,
+    STALLED,
     STATEMENTS_SINCE,
     JobOffer,
     JobState,
@@ -38,6 +39,7 @@ from daemon.storage.sent import SentLog
 from daemon.storage.store import PrivateSteps, StoreFailed
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.tasks.withholding import LEAST_RECORDS, TRAINING_LOSS, why_withheld
+from learner.job.settings import Job
 from learner.job.sizes import about
 from learner.protocol.messages import Judged
 from overlay.transfer.data_link import Blob
@@ -45,6 +47,7 @@ from overlay.wire.records import State
 
 log = logging.getLogger("gossipd.train")
 
+MAX_NAMED = 3  # members in a sentence
 SHARE_S = 2.0  # between two messages with metrics
 
 
@@ -86,12 +89,16 @@ class LocalPeer:
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
-        # Whether the training scripts of all other members have ended, and how many members have
-        # left after that (`daemon.job.posting.left_out`). No peer waits for them.
+        # Whether the scripts of all other members have ended or are `left_out`, and how many have
+        # left after their end (`daemon.job.posting.left_out`). No peer waits for them.
         self.others_ended = False
         self.ended_and_left = 0
         self.left_out = frozenset[str]()  # members that report that their models are not mixed
-        self.preparing = frozenset[str]()  # the other live ones of them that are about to join
+        self.ended = frozenset[str]()  # members whose training scripts have ended
+        self.stalled = frozenset[str]()  # other live members that make no progress
+        # The other live members of `left_out` that may soon train again, and since when (Trio).
+        self.interrupted: dict[str, float] = {}
+        self.preparing = frozenset[str]()  # other live ones of `left_out` that are about to join
         self.ready = frozenset[str]()  # members that count as ready without a link (`readiness`)
         self.older = frozenset[str]()  # members whose releases do not tell that; in the first job
         self.sites = Sites(overlay, store, self.remember)
@@ -137,6 +144,29 @@ class LocalPeer:
         machines from one image do."""
         return self.sites.name_of(peer)
 
+    def names_of(self, peers: Iterable[str]) -> str:
+        """Name some members in a sentence: 'a, b, c and 2 more'."""
+        names = sorted(map(self.name_of, peers))
+        text = ", ".join(names[:MAX_NAMED])
+        return f"{text} and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else text
+
+    def other_learners(self) -> set[str]:
+        """Return the other live members with a learner for this job, unless they are blocked."""
+        learners = {record.peer_id for record in self.overlay.members.live() if record.learner}
+        return {peer for peer in learners - {self.overlay.my_id} if not self.trust.blocks(peer)}
+
+    def ends_with_merge(self, job: Job) -> bool:
+        """Whether the job or an order of its author asks for the merge."""
+        is_ordered = self.merges_for_all and not job.training.merge
+        return job.merges or (job.can_merge and is_ordered)
+
+    def on_dropped_out(self) -> None:
+        """Record that the others train on without this peer. It is a group of one now, or they
+        would return to its round (`network_splits`)."""
+        position = self.progress.position
+        position.has_dropped_out = True
+        position.company = min(position.company, 1.0)
+
     def trainers(self) -> int:
         """An estimate of the live members that train or will train soon, including this peer.
 
@@ -149,10 +179,8 @@ class LocalPeer:
 
     def ready_trainers(self) -> int:
         """How many of them are known to be ready for this run; they count for `min_peers`."""
-        links = self.overlay.links
-        return self._count(
-            lambda peer: self.reports_ready(peer) or (peer not in links and peer in self.ready)
-        )
+        unlinked = self.ready - self.overlay.links.keys() - self.interrupted.keys()
+        return self._count(lambda peer: self.reports_ready(peer) or peer in unlinked)
 
     def reports_ready(self, peer: str) -> bool:
         """Whether a neighbour has said that it is ready for this run."""
@@ -277,6 +305,8 @@ class LocalPeer:
         progress.reason = reason
         progress.told = told
         if has_changed:
+            if state in ("paused", "no script"):
+                self.on_dropped_out()
             self.report("train.state", {"state": state, "reason": str(reason)})
             self.send_state()
         elif not is_told:
@@ -336,9 +366,10 @@ class LocalPeer:
             return TrainState(
                 run, state, 0, "", "", 0, progress.position.earlier, freezing=freezing
             )
+        stall = progress.health.stall
         return TrainState(
             progress.run,
-            progress.state,
+            STALLED if stall is not None and stall.is_skipped else progress.state,
             progress.position.round,
             progress.model.layout,
             progress.model.layout_text,

@@ -34,6 +34,9 @@ STATES = (
     "off", "idle", "starting", "bootstrapping", "waiting", "training", "paused", "stopped",
     "finished", "finished alone", "failed", "no script",
 )  # fmt: skip
+# Only neighbours see this state: the sender makes no progress, and rounds go on without it.
+STALLED = "stalled"
+STALLS_SINCE = 20
 
 
 class JobState(Packed, frozen=True, tag="job"):
@@ -116,7 +119,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     is_spent: Annotated[bool, since(JOINT_SINCE)] = False
 
     def __post_init__(self) -> None:
-        if self.state not in STATES:
+        if self.state not in STATES and self.state != STALLED:
             raise ValueError("unknown training state")
         if not all(
             0 <= n < 2**53 for n in (self.round, self.samples, self.trained, self.preparation)
@@ -170,6 +173,8 @@ class TrainState(Packed, frozen=True, tag="train"):
         """This state as it is sent to a peer with this protocol `version`. An older peer cannot
         compare preparations. If its preparation differs, it gets a changed `layout`, so that it
         refuses the trained model and shows the difference to its owner."""
+        if self.state == STALLED and version < STALLS_SINCE:
+            return msgspec.structs.replace(self, state="paused").for_version(version)
         if version >= PREPARATION_SINCE or not self.trained:
             return self
         if self.prepares_like(self.from_version(version)):

@@ -326,7 +326,7 @@ class View:
         assert neighbour.state is not None
         if mine.round + 1 in neighbour.announced:
             return True
-        if neighbour.state.state not in ACTIVE_STATES:
+        if neighbour.state.state not in ACTIVE_STATES or neighbour.merging is not None:
             return False
         return abs(neighbour.progress(mine.run) - mine.round) <= lead
 
@@ -337,7 +337,7 @@ class View:
             return False
         state = neighbour.state
         is_active = state is not None and state.run == run and state.state in ACTIVE_STATES
-        return is_active and neighbour.progress(run) < number
+        return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
     def leaders(self, mine: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
         """The rounds of the neighbours to whose round this peer jumps (`network_splits`).

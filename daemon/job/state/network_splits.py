@@ -1,8 +1,9 @@
 """Which round a peer continues with after a network split. Without I/O.
 
 Rules kept here and in `daemon.job.round.counter`:
-- a round counts only if this peer has partners in it, or a neighbour has already completed it. A
-  peer that is cut off repeats its round, so it neither runs ahead of the others nor ends their job;
+- a round counts only if this peer has partners in it, skips a stalled one, or a neighbour has
+  completed it. A peer that is cut off repeats its round, so it neither runs ahead of the others nor
+  ends their job;
 - a peer that has never trained this job with others does not wait for them: all its rounds count;
 - when two groups meet, the one that is behind jumps to the higher round. One exception: a small
   group that is far ahead returns to the round of the large one, whose model has seen more data.

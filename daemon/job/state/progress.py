@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
+from daemon.job.state.waits import Waits
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.quantities import duration
 from learner.protocol.messages import Evaluated
@@ -106,6 +107,7 @@ class Position:
     steps: int = 0
     company: float = 0.0  # how many peers have trained together lately (`network_splits`)
     was_joint: bool = False  # whether this peer has trained this run with others
+    has_dropped_out: bool = False  # by a stall, a pause or a lost script, until it catches up
     is_spent: bool = False  # see messages.TrainState
 
 
@@ -121,14 +123,23 @@ class Results:
     last: dict[str, Any] | None = None  # the same of the last model (`last_model`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
     # From the end of the last round on: how many models this peer has exchanged to merge them, and
-    # whether all peers have the same.
+    # whether all peers had the same then. The status compares them anew.
     merged: dict[str, Any] | None = None
 
 
 @dataclass(slots=True)
-class Health:
-    """What is wrong with the run. Written by `monitors` and `failures`."""
+class Stall:
+    """This peer's training makes no progress (`daemon.job.round.stalls`)."""
 
+    since: float  # Trio's time
+    is_skipped: bool = False  # whether the others go on without it
+
+
+@dataclass(slots=True)
+class Health:
+    """What is wrong with the run. Written by `monitors`, `stalls` and `failures`."""
+
+    stall: Stall | None = None
     warnings: list[Message] = field(default_factory=list)
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
@@ -146,6 +157,7 @@ class Ending:
     ends_at: int = 0  # the round in which this peer would end early
     last_round: int = 0  # the round in which all peers end early, once they have agreed
     patience_off: str = ""  # why `training.patience` does not count here, '' if it does
+    has_script_ended: bool = False
     may_resume: bool = False  # after `finished alone`: training goes on if the others return
 
 
@@ -182,6 +194,7 @@ class Progress:
     position: Position = field(default_factory=Position)
     results: Results = field(default_factory=Results)
     health: Health = field(default_factory=Health)
+    waits: Waits = field(default_factory=Waits)
     ending: Ending = field(default_factory=Ending)
     checkpoint: Checkpoint = field(default_factory=Checkpoint)
     sums: Sums | None = None  # None unless the run has masked sums
@@ -210,6 +223,7 @@ class Progress:
         self.position = Position()
         self.results = Results()
         self.health = Health()
+        self.waits = Waits()
         self.ending = Ending()
         self.checkpoint = Checkpoint()
         self.sums = None
@@ -226,6 +240,8 @@ class Progress:
             self.on_evaluated(result.seen, is_mixed=False)
         self.round_at = time.time()
         round_s = result.round_s or 0.0
+        if result.merged is None:
+            self.waits.end_round(round_s, result.wait_s or 0.0)
         self.results.pace_s += (round_s - self.results.pace_s) * (
             SMOOTHING if self.results.pace_s else 1.0
         )

@@ -39,6 +39,8 @@ END = _declare("end", Topic(is_stored=True, reveals_figures=True))
 RECORDS = _declare("records", Topic(is_stored=True, reveals_figures=True))
 # A member's part in a run, for its record.
 STATEMENT = _declare(statements.TOPIC, Topic(is_stored=True, reveals_figures=True))
+# That a member has done its rounds, and the hashes of its final model.
+FINAL = _declare("final", Topic(is_stored=True))
 # How many steps a member takes in a round by the clock.
 PACE = _declare("pace", Topic())
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).

@@ -15,12 +15,17 @@ import math
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from daemon.job.state.progress import Progress
+from learner.job.settings import Job
+
 # In long rounds, peers report every REPORT_S that they are working. Others wait for a peer until
 # they have heard nothing from it for SILENT_S, so that two reports may be late.
 REPORT_S, SILENT_S = 5.0, 15.0
-# If the learner has finished no batch for this long, this peer no longer reports that it is
-# working, and its neighbours continue without it. One batch of a large model may take minutes.
-STUCK_S = 600.0
+# A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
+# MIN_PATIENCE_S. A member that may return is awaited for RUN_SHARE of the run, if that is longer.
+PATIENCE_ROUNDS = 10
+MIN_PATIENCE_S = 60.0
+RUN_SHARE = 0.1
 # A transfer has stalled after STALL_S without data, but not before STALL_GAPS times its longest
 # gap: if several transfers share a slow connection, data arrives rarely. FIRST_GAP_S is assumed
 # until the first data arrive.
@@ -93,3 +98,14 @@ def straggler_deadline(began_s: float, others_s: float, work_s: float) -> float:
     `others_s`: as long again, plus twice this peer's own local work, because the duration of local
     work also varies."""
     return others_s + max(MIN_WAIT_S, others_s - began_s + 2 * work_s)
+
+
+def merge_patience_s(progress: Progress) -> float:
+    """Return how long a step of the merge waits for a partner that takes part."""
+    return max(MIN_PATIENCE_S, PATIENCE_ROUNDS * progress.results.pace_s)
+
+
+def end_patience_s(job: Job, progress: Progress) -> float:
+    """Return how long a member without progress is awaited, if no rounds can go on meanwhile."""
+    run_s = progress.position.round * progress.results.pace_s
+    return job.training.stall_s or max(merge_patience_s(progress), RUN_SHARE * run_s)

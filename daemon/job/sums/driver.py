@@ -8,11 +8,12 @@ Rules kept here:
   state makes the others forget them;
 - this peer takes part while it trains, waits or catches up. A pause takes effect after an open sum,
   which would otherwise cost all members their round;
-- if the learner makes no progress for STUCK_S, the others go on without this peer.
+- the others go on without a peer that is skipped for lack of progress (`daemon.job.round.stalls`).
 """
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections.abc import Collection
 
@@ -22,7 +23,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.neighbours import ACTIVE_STATES
 from daemon.job.state.sum_notes import GroupTerms, Ready, SumState
 from daemon.job.state.trust import SIZE
-from daemon.job.state.waiting import SILENT_S, STUCK_S
+from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
 from daemon.job.sums.events import Event, GiveUp, Mask, Tell
@@ -47,7 +48,6 @@ class Driver:
         self.mask: Mask | None = None
         self.given_up: GiveUp | None = None
         self.has_rounds = False  # whether this peer has a model, and will train it
-        self.waits = False  # for other members, while the learner is idle
         self._takes_part = self._is_summing = False
         self._terms: dict[str, GroupTerms] = {}
         self._standings: dict[str, tuple[SumState, float]] = {}  # and when each arrived
@@ -56,8 +56,6 @@ class Driver:
         self._listeners: set[str] = set()  # the members that get this peer's
         self._expected = frozenset[str]()
         self._has_donors = False
-        self._step = 0
-        self._moved_at = trio.current_time()
         self._timer = trio.CancelScope()
 
     async def run(self) -> None:
@@ -120,20 +118,15 @@ class Driver:
             self._approved = approved
             self.handle(events.Approved(approved))
         is_active = state in (*ACTIVE_STATES, "bootstrapping") and not local.pause
-        takes_part = self.has_rounds and (is_active or self._is_summing)
+        takes_part = self.has_rounds and ((is_active and self._works()) or self._is_summing)
         if takes_part != self._takes_part:
             self._takes_part = takes_part
-            self.on_moved()  # a pause is no lack of progress
             self.handle(events.TakesPart(takes_part))
 
     def withdraw(self) -> None:
         """Give an offered update up, and take no part until `follow` finds otherwise."""
         self._takes_part = False
         self.handle(events.TakesPart(False))
-
-    def on_moved(self) -> None:
-        """The learner has answered, or gets new work."""
-        self._moved_at = trio.current_time()
 
     # Other members.
 
@@ -171,6 +164,10 @@ class Driver:
         """How long before `now` more than half of these members were ready, 0 if they were not."""
         since_s = sorted((now - self._ready_at.get(peer, now) for peer in peers), reverse=True)
         return max(0.0, since_s[len(peers) // 2])
+
+    def last_ready(self, peers: Collection[str]) -> tuple[float, str]:
+        """Return when the last of these members had done its training, and which one that was."""
+        return max((self._ready_at.get(peer, -math.inf), peer) for peer in peers)
 
     def still_summing(self, mask: Mask) -> list[str]:
         """The members of a sum that are heard, and have neither completed it nor given it up."""
@@ -210,11 +207,8 @@ class Driver:
             self.handle(events.Gone(peer))
 
     def _works(self) -> bool:
-        progress = self._local.progress
-        if self.waits or progress.state != "training" or progress.position.step != self._step:
-            self._step = progress.position.step
-            self.on_moved()
-        return trio.current_time() - self._moved_at < STUCK_S
+        stall = self._local.progress.health.stall
+        return stall is None or not stall.is_skipped
 
 
 def _can_be_masked(ready: Ready) -> bool:

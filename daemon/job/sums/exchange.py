@@ -141,7 +141,6 @@ class SumExchange:
             self._state_at = now + STATE_S
             self._local.send_state()
         self._driver.has_rounds = True
-        self._driver.on_moved()
         self._driver.follow()
         return False
 
@@ -275,6 +274,8 @@ class SumExchange:
             early_s=driver.early_s(others, began),
             summed=others,
         )
+        ready_at, slowest = driver.last_ready(others)
+        self._local.progress.waits.charge(slowest, ready_at - began - self._facts.idle_s)
         self._facts.on_summed(mask, incoming.slow(trained.local_s))
         self._served.keep_slice()
         averaged = await mix(gathered, counts=True)
@@ -311,23 +312,18 @@ class SumExchange:
         """Wait for other members. Returns False if the agreement has given the update up."""
         driver = self._driver
         shown_at = trio.current_time() + SHOWN_S
-        driver.waits = True
-        try:
-            while driver.given_up is None and not is_done():
-                if trio.current_time() >= shown_at:
-                    shown_at = trio.current_time() + SHOWN_S
-                    self._facts.show((waiting or driver.agreement.waiting)())
-                with trio.move_on_at(shown_at):
-                    await self._local.changed()
-        finally:
-            driver.waits = False
+        while driver.given_up is None and not is_done():
+            if trio.current_time() >= shown_at:
+                shown_at = trio.current_time() + SHOWN_S
+                self._facts.show((waiting or driver.agreement.waiting)())
+            with trio.move_on_at(shown_at):
+                await self._local.changed()
         self._facts.show_nothing()
         return driver.given_up is None
 
     async def _call(
         self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
     ) -> tuple[R, Buffer]:
-        self._driver.on_moved()
         return await self._setup.learner.call(command, answer, payload)
 
     async def _describe(self, completed: int) -> Joint:

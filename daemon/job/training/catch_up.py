@@ -5,7 +5,8 @@ Rules kept here:
 - a new run of training scripts starts from the weights of one of them (`first_weights`);
 - a peer that was away jumps to the round of the others (`daemon.job.state.network_splits`). If the
   algorithm can mix models that have trained apart, the peer keeps its own model. Then no model is
-  fetched, and what each peer has learnt counts as much as before.
+  fetched, and what each peer has learnt counts as much as before;
+- a peer that took no steps meanwhile takes the others' model, because its own would set them back.
 
 Where all members have one model, `daemon.job.training.joint_model` does this instead.
 """
@@ -24,6 +25,8 @@ from daemon.job.training.first_weights import FirstWeights
 # A peer that failed to catch up with its neighbours trains on its own model this long, then
 # retries.
 RETRY_S = 30.0
+# A model that has missed so few rounds sets the others back about as much as its last steps add.
+MAX_MISSED_ROUNDS = 3
 
 
 class CatchUp:
@@ -49,6 +52,8 @@ class CatchUp:
     async def start(self, mine: TrainState) -> None:
         """Choose the first model and round: the neighbours' average, or this peer's own model."""
         bootstrapper = self._bootstrapper
+        if self._job.trains_script:  # the steps that a script takes without its learner are lost
+            self._local.on_dropped_out()
         if (round := bootstrapper.round_of_less_trained(mine)) is None:
             leaders = bootstrapper.leaders(mine, lead=1) if mine.round else ()
             if leaders and self._keeps_model(leaders):
@@ -99,11 +104,16 @@ class CatchUp:
 
     def _keeps_model(self, leaders: tuple[str, ...]) -> bool:
         """Whether the next rounds can mix this peer's model with those of the `leaders`: it has
-        trained with others before, and there are rounds left."""
-        states = [self._local.view.state(peer) for peer in leaders]
+        trained with others before, it is not outdated, and there are rounds left."""
+        view = self._local.view
+        position = self._local.progress.position
+        missed = max(map(view.round_of, leaders)) - position.round
+        if position.has_dropped_out and missed > MAX_MISSED_ROUNDS:
+            return False
+        states = [view.state(peer) for peer in leaders if view.merging(peer) is None]
         return (
             self._job.exchanges_over_rounds
-            and self._local.progress.position.was_joint
+            and position.was_joint
             and any(state is not None and state.state in ACTIVE_STATES for state in states)
         )
 

@@ -2,16 +2,27 @@
 
 Rules kept here:
 - rounds that a peer has repeated alone count towards the job's rounds;
+- a run of training scripts ends when all of them have ended. A member that is interrupted then (it
+  is stalled or paused, or has lost its script) is awaited for a limited time;
+- a peer whose script has ended does no round ahead of those that train. Its rounds take no time, so
+  it would use up the job;
+- a peer ends at once if most members have finished with one model, which would replace its own;
 - a run with a joint model also ends when too few members can still add an update. It would wait
   for ever otherwise: ended scripts and peers without a privacy budget hide nobody in a sum.
 """
 
 from __future__ import annotations
 
+import math
+
+import trio
+
 from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.monitors.monitors import Monitors
+from daemon.job.posting.final_models import FinalModels
 from daemon.job.round.counter import RoundCounter
-from daemon.job.round.work import Work
+from daemon.job.state.waiting import end_patience_s
+from learner.job.merging import why_models_differ
 
 TOO_FEW_UPDATES = (
     "after {} rounds, fewer than {} members could still add an update; the others have finished,"
@@ -29,14 +40,14 @@ class Ending:
         *,
         counter: RoundCounter,
         monitors: Monitors,
-        work: Work,
+        final_models: FinalModels,
     ) -> None:
         self._local = setup.local
         self._job = setup.job
         self._exchange = exchange
         self._counter = counter
         self._monitors = monitors
-        self._work = work
+        self._final_models = final_models
 
     def is_due(self) -> bool:
         """Whether training ends."""
@@ -44,23 +55,57 @@ class Ending:
         is_over = done >= self._job.training.rounds or self._monitors.stop
         return is_over or self.is_agreed or self._lacks_updates
 
+    def awaited_by_idle_peer(self) -> set[str]:
+        """Return the members without whom a peer whose script has ended begins no further round."""
+        local = self._local
+        if not local.progress.ending.has_script_ended:
+            return set()
+        if local.others_ended:
+            return self._may_return()
+        if not self._exchange.lockstep or self._exchange.is_joint:
+            return set()
+        mine = local.train_state()
+        not_ended = local.other_learners() - local.ended - local.left_out
+        linked = not_ended & local.overlay.links.keys()
+        training = local.view.partners(mine, linked, lead=math.inf)
+        if any(local.view.round_of(peer) >= mine.round - self._exchange.lead for peer in training):
+            return set()
+        done = {peer for peer in linked if local.view.merging(peer) is not None}
+        return set() if done or local.view.finished(mine, linked) else linked
+
+    def awaited_by_merge(self) -> set[str]:
+        """Return the members whose rounds an async job's merge waits for."""
+        if self._exchange.lockstep or self._have_most_finished:
+            return set()
+        return self._final_models.training() | self._may_return()
+
+    def _may_return(self) -> set[str]:
+        """Return the interrupted members that are still awaited."""
+        local = self._local
+        earliest = trio.current_time() - end_patience_s(self._job, local.progress)
+        return {peer for peer, since in local.interrupted.items() if since > earliest}
+
     @property
     def reason(self) -> str:
         """Why the run ends before its last round, '' if it does not or has converged."""
         job = self._job
         done = self._local.progress.position.round
         if self._have_scripts_ended:
+            if self._local.interrupted:
+                return f"the training scripts have ended or stand still, after {done} rounds"
             return f"all training scripts have ended, after {done} rounds"
         if self.is_early:
             return f"no model has got better for {job.training.patience} rounds"
         if done < job.training.rounds and self._lacks_updates and not self._monitors.stop:
             return TOO_FEW_UPDATES.format(done, job.peers_needed)
+        if done < job.training.rounds and self._have_most_finished:
+            return "the others have finished meanwhile"
         return ""
 
     @property
     def is_agreed(self) -> bool:
         """Whether all peers have agreed to end here."""
-        return self.is_early or self._have_scripts_ended
+        return self.is_early or self._have_scripts_ended or self._have_most_finished
 
     @property
     def is_early(self) -> bool:
@@ -74,7 +119,24 @@ class Ending:
 
     @property
     def _have_scripts_ended(self) -> bool:
-        return bool(self._work.ended) and self._local.others_ended
+        local = self._local
+        have_ended = local.progress.ending.has_script_ended and local.others_ended
+        return have_ended and not self._may_return()
+
+    @property
+    def _have_most_finished(self) -> bool:
+        local = self._local
+        job = self._job
+        finished = {
+            peer for peer, state in local.view.states().items() if state.state == "finished"
+        }
+        if not finished or job.training.on_converged == "stop" or self._exchange.is_joint:
+            return False
+        if why_models_differ(job, is_merged=local.ends_with_merge(job)):
+            return False
+        holders = self._final_models.prevailing()
+        are_most = len(holders) > 1 + len(self._final_models.training())
+        return are_most and not finished.isdisjoint(holders)
 
     @property
     def _lacks_updates(self) -> bool:

@@ -12,7 +12,7 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,10 +22,12 @@ import trio
 from daemon.config.settings import PrivacySettings
 from daemon.job.exchange.interface import Exchange, NeedsGroup, Setup
 from daemon.job.merging.merge import MergeAtEnd
+from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.last_model import evaluate_last
 from daemon.job.monitors.monitors import Monitors
 from daemon.job.posting.board import PostedJob
+from daemon.job.posting.final_models import FinalModels
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import (
     Between,
@@ -48,12 +50,9 @@ from daemon.job.training.features import FirstRound
 from daemon.job.training.first_weights import FirstWeights
 from daemon.job.training.joint_model import JointModel
 from gossipd.messages import Message
-from learner.job.reasons import ENDED
 from learner.protocol.messages import (
     AwaitScript,
     Configured,
-    HashModel,
-    ModelHashed,
     ScriptAttached,
     ScriptTold,
     TellScript,
@@ -70,6 +69,8 @@ OTHER_LAYERS = (
 # A peer that continues a run waits at most this long for the first links. Without them it would do
 # short rounds alone.
 FIRST_LINK_S = 10.0
+CHECK_S = 1.0  # how often a wait with a time limit is checked
+TAKEN = "the model is that of the others, who merged separately"
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +101,7 @@ class Loop:
         checkpoints: Checkpoints,
         ledger: Ledger,
         paces: Paces,
+        final_models: FinalModels,
         round_lock: trio.Lock,
     ) -> None:
         """`round_lock` is held during each round and during the merge."""
@@ -109,7 +111,6 @@ class Loop:
         ready = start.ready
         self._local = local
         self._learner = learner
-        self._nursery = setup.nursery
         self._run = setup.run
         self._job = job
         self._ready = ready
@@ -130,7 +131,9 @@ class Loop:
         self._counter = counter = RoundCounter(
             local, exchange, rounds=job.training.rounds, history=history
         )
-        self._ending = Ending(setup, exchange, counter=counter, monitors=self._monitors, work=work)
+        self._ending = Ending(
+            setup, exchange, counter=counter, monitors=self._monitors, final_models=final_models
+        )
         self._rounds = Rounds(
             setup, exchange, work=work, counter=counter, ledger=ledger, paces=paces, lies=start.lies
         )
@@ -150,13 +153,15 @@ class Loop:
             if exchange.is_joint
             else CatchUp(setup, exchange, counter, self._bootstrapper, first)
         )
+        self._final_models = final_models
+        self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.start_from)
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
         self._first_round = FirstRound(local, setup.run, job)
 
     async def train(self) -> None:
         """See `Run.train`."""
         progress = self._local.progress
-        self._nursery.start_soon(self._work.report)
+        self._final_models.withdraw()
         await self._begin()
         reason = self._why_already_finished()
         while not self._ending.is_due():
@@ -168,8 +173,9 @@ class Loop:
                     return
                 if await self._catch_up.follow(leaders):
                     continue
-            if self._has_no_next_sum:
+            if self._has_no_next_round:
                 continue
+            progress.position.has_dropped_out = False
             before = progress.position.round
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
@@ -179,7 +185,15 @@ class Loop:
         await self._end(reason)
         if self._exchange.is_joint:
             await self._follow_after_end(reason)
-        await self._until_others_return()
+        elif self._may_resume:
+            await self._until_others_return()
+        else:
+            await self._follow_prevailing_model()
+
+    async def on_imported(self) -> None:
+        """The owner has replaced the model. If it was final, the others have to know."""
+        if self._final_models.compare() is not None:
+            await self._one_model.post()
 
     async def _begin(self) -> None:
         mine = self._local.train_state()
@@ -213,7 +227,7 @@ class Loop:
                 continue
             if pause := local.pause:
                 local.enter("paused", pause)
-            elif self._has_no_next_sum:
+            elif self._has_no_next_round:
                 return
             elif unsure:
                 local.enter("failed", unsure)
@@ -231,6 +245,9 @@ class Loop:
                 with trio.move_on_at(self._first_round.until):
                     await local.changed()
                 continue
+            elif training := self._ending.awaited_by_idle_peer():
+                await self._wait_briefly("the script has ended here, but not at", training)
+                continue
             elif self._needs_group and (why := self._needs_group.why_wait()):
                 local.enter("waiting", why)
             elif ready < wanted:
@@ -246,9 +263,18 @@ class Loop:
         self._work.enter_training()
 
     @property
-    def _has_no_next_sum(self) -> bool:
-        """Whether this peer's joint model is outdated, or the last one: it need not wait."""
-        return self._exchange.is_joint and (bool(self._catch_up.leaders()) or self._ending.is_due())
+    def _has_no_next_round(self) -> bool:
+        """Whether the run is over, or this peer's joint model is outdated: it need not wait."""
+        return self._ending.is_due() or (self._exchange.is_joint and bool(self._catch_up.leaders()))
+
+    async def _wait_briefly(self, text: str, peers: Collection[str]) -> None:
+        """Enter the state `waiting` with a text that ends in the `peers`, and wait for a change."""
+        local = self._local
+        local.enter("waiting", f"{text} {local.names_of(peers)}")
+        local.progress.waits.wait_for(peers, trio.current_time())
+        with trio.move_on_after(CHECK_S):
+            await local.changed()
+        local.progress.waits.wait_for((), trio.current_time())
 
     def _expects_links(self, present: int) -> bool:
         """Whether this peer has just started, and none of the others has reported its state."""
@@ -355,12 +381,11 @@ class Loop:
 
     async def _end(self, reason: str) -> None:
         """After the last round: complete the open exchanges, finish, merge, save, and report."""
-        job = self._job
-        progress = self._local.progress
         is_joint = self._exchange.is_joint
         while is_joint and (leaders := self._catch_up.leaders()):
             await self._catch_up.follow(leaders)
         reason = self._ending.reason or reason
+        self._one_model.rounds = self._local.progress.position.round + self._counter.repeats
         if self._ending.is_agreed:
             self._counter.repeats = 0
             self._monitors.forget_rounds_alone()
@@ -369,18 +394,25 @@ class Loop:
             self._monitors.forget_rounds_alone()
         async with self._round_lock:
             has_finished = await self._work.finish()
-        is_ordered = self._local.merges_for_all and not job.training.merge
-        if not is_joint and (job.merges or (job.can_merge and is_ordered)):
+        if not is_joint and self._local.ends_with_merge(self._job):
             await self._merge()
+        await self._conclude(reason, is_new_model=is_joint or has_finished)
+
+    async def _conclude(self, reason: str, *, is_new_model: bool) -> None:
+        """Evaluate, save and report the final model. `is_new_model`: no recorded round made it."""
+        job = self._job
+        progress = self._local.progress
         seen = await evaluate_last(self._local, self._learner)
-        if (is_joint or has_finished) and seen is not None:  # no round of this peer has made it
+        if is_new_model and seen is not None:
             await self._best.see_taken(seen)
         self._monitors.on_finished(seen.scores if seen else None)
         await self._checkpoints.save()
-        final, _ = await self._learner.call(HashModel(), ModelHashed)
+        final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
         if job.trains_script:
             done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
+            if differences := self._final_models.differences(job):
+                done = f"{done}; {differences}"
             await self._learner.call(TellScript("finish", done), ScriptTold)
         self._report_end(reason)
 
@@ -395,10 +427,30 @@ class Loop:
             if self._local.progress.state == "bootstrapping":  # the model has arrived
                 await self._end(reason)
 
+    async def _follow_prevailing_model(self) -> None:
+        """Take the model of a larger group that has merged out of reach, until cancelled. A study
+        keeps the model that it has evaluated, and so does a peer that never trained with others."""
+        local = self._local
+        job = self._job
+        is_promised = local.ends_with_merge(job) and self._one_model.is_expected
+        if not is_promised or job.study.sites or not local.progress.position.was_joint:
+            await trio.sleep_forever()
+        while True:
+            await self._one_model.until_outvoted()
+            async with self._round_lock:
+                has_arrived = await self._one_model.take()
+            if has_arrived:
+                self._counter.repeats = 0
+                self._monitors.on_merged()
+                await self._conclude(TAKEN, is_new_model=True)
+
     async def _merge(self) -> None:
         """Merge the peers' models, and record the last round again with the new metrics."""
+        self._final_models.post_merging()
+        while training := self._ending.awaited_by_merge():
+            await self._wait_briefly("the rounds are done here, but not at", training)
         async with self._round_lock:
-            merged = await self._merging.run(self._bootstrapper.start_from)
+            merged = await self._merging.run(self._bootstrapper.start_from, self._one_model)
         if merged is not None:
             self._counter.repeats = 0
             self._monitors.on_merged()
@@ -419,20 +471,18 @@ class Loop:
             data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
             local.report("train.finished_alone", data)
         else:
-            local.enter("finished", reason, ENDED if self._work.ended else "")
+            local.enter("finished", reason)
             local.report("train.finished", {"round": number, "reason": reason})
 
     @property
     def _may_resume(self) -> bool:
         """A training script has ended, so it does not go on."""
-        is_over = self._monitors.stop or self._ending.is_early or self._job.trains_script
+        is_over = self._monitors.stop or self._ending.is_agreed or self._job.trains_script
         return not is_over and self._local.progress.position.round < self._job.training.rounds
 
     async def _until_others_return(self) -> None:
         """After a job that this peer finished alone, wait until it can go on with others."""
         local = self._local
-        if not self._may_resume:
-            await trio.sleep_forever()
         met = self._finished_alone()
         while not self._counter.partners() and self._finished_alone() <= met:
             if self._counter.leaders():

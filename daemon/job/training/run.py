@@ -26,6 +26,7 @@ from daemon.job.merging.exchange import STREAM as MERGE
 from daemon.job.merging.exchange import MergeExchange
 from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.posting.final_models import FinalModels
 from daemon.job.posting.notices import Notices
 from daemon.job.privacy.ledger import IMPORT, Ledger
 from daemon.job.processes.learner_process import (
@@ -38,6 +39,7 @@ from daemon.job.processes.reach import readable, written_for
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.modes import exchange_of
 from daemon.job.round.paces import Paces
+from daemon.job.round.stalls import WatchedLearner
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.bootstrap import (
     TENSORS,
@@ -98,6 +100,8 @@ class Run:
         self._waiting: set[trio.CancelScope] = set()  # requests that came ahead of their message
         self._has_ended = False
         public = replace(ready, samples=0 if job.privacy.active else about(ready.samples))
+        # Requests from outside the run are not watched: a long export is no lack of progress.
+        learner = self._watched = WatchedLearner(local, learner, job)
         setup = Setup(local, learner, nursery, run, job, public, self._take_model)
         self.exchange = exchange_of(job)(setup)
         merging = MergeAtEnd(local, learner, run=run, job=job, ready=ready, lies=start.lies)
@@ -115,6 +119,7 @@ class Run:
             checkpoints=self.checkpoints,
             ledger=self.ledger,
             paces=Paces(local, notices, job, run),
+            final_models=FinalModels(local, notices),
             round_lock=self._round_lock,
         )
 
@@ -131,7 +136,9 @@ class Run:
         progress.position.earlier = ready.trained - ready.round
         progress.is_ready = True
         progress.results.last = None
+        progress.results.merged = None
         progress.position.is_spent = False
+        progress.ending.has_script_ended = False
         local.touch()
         if ready.round:
             self._restart_sums()
@@ -145,11 +152,13 @@ class Run:
         """Train all rounds, then enter the state `finished`. Returns if the run has to begin anew
         from its checkpoint: the others are at an earlier round, or return to a job that was
         finished without them."""
+        self._nursery.start_soon(self._watched.watch)
         try:
             await mark_if_new(self._local.store, self._folder.parents[1], self.run, self._job)
             await self._loop.train()
         finally:
             self.ledger.release()
+            self._local.progress.waits.wait_for((), trio.current_time())
             self._has_ended = True
             for scope in self._waiting:
                 scope.cancel()
@@ -253,6 +262,7 @@ class Run:
             imported = replace(imported, path=path)
             local.contribution.on_imported()
             self.exchange.on_model_replaced()
+            await self._loop.on_imported()
             self._restart_sums()
             if self._job.privacy.active:
                 await self.ledger.note_uncounted(IMPORT)

@@ -20,8 +20,8 @@ class Training:
     rounds: int = setting(100, "number of rounds", minimum=1, maximum=100_000_000, continues=True)
     merge: str = setting(
         "",
-        "sync only. end: after the last round, peers average their models until all have the same"
-        " one; never: they do not. A new job that says neither ends with one model as well",
+        "end: after the last round, peers average their models until all have the same one; never:"
+        " they do not. A new sync job that says neither ends with one model as well",
         choices=("", "end", "never"),
         since=15,
         continues=True,
@@ -90,6 +90,15 @@ class Training:
         " members when the job is submitted",
         minimum=1,
         maximum=10_000,
+        continues=True,
+    )
+    stall_s: float = setting(
+        0.0,
+        "seconds without a step after which the others go on without a peer, until it rejoins (at"
+        " least 2 are used); 0: the limit follows the observed steps and rounds",
+        minimum=0,
+        maximum=7 * 86_400,
+        since=20,
         continues=True,
     )
     evaluate_every: int = setting(

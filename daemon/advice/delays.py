@@ -1,0 +1,115 @@
+"""Tell the owner who holds training up: a peer without progress, a long wait, or slower peers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from daemon.advice.finding import Finding
+from daemon.job.local_job import LocalJob
+from gossipd.messages import ASK_OPERATOR, Message, Remedy
+from gossipd.quantities import duration
+from learner.job.combinations import allows_clock
+from learner.job.settings import Job
+
+# A wait is long after LONG_ROUNDS times a usual round, but not before MIN_LONG_S.
+LONG_ROUNDS = 2
+MIN_LONG_S = 5.0
+
+ASK_THERE = Remedy(
+    "the owner there sees more with: gossipctl status", page="the owner there sees more on its page"
+)
+
+
+def hold_up(job: LocalJob) -> Finding | None:
+    """Return who keeps this peer from training now, or trains no further itself."""
+    local = job.local
+    progress = local.progress
+    if progress.health.stall is not None:
+        return Finding("progress", "problem", _own_stall(job, progress.health.stall.since))
+    if progress.state not in ("training", "waiting"):
+        return None
+    if local.stalled:
+        text = f"training makes no progress at {local.names_of(local.stalled)}"
+        if progress.state == "waiting":
+            effect = f"it waits here too: {progress.reason}"
+        elif local.stalled <= local.left_out:
+            effect = "the others go on meanwhile"
+            return Finding("progress", "note", Message(text, effect, ASK_THERE))
+        else:
+            effect = "the others wait for it a limited time"
+        return Finding("progress", "problem", Message(text, effect, ASK_THERE))
+    waits = progress.waits
+    if not waits.awaited or progress.state != "training":
+        return None
+    waited_s = trio.current_time() - waits.since
+    if waited_s < max(MIN_LONG_S, LONG_ROUNDS * progress.results.pace_s):
+        return None
+    what = "the round" if progress.results.merged is None else "the final averaging"
+    text = f"{what} has waited {duration(waited_s)} for {local.names_of(waits.awaited)}"
+    return Finding("progress", "note", Message(text, ASK_THERE))
+
+
+def _own_stall(job: LocalJob, since: float) -> Message:
+    lasted = duration(trio.current_time() - since)
+    if job.posted is not None and job.posted.job.trains_script:
+        return Message(
+            f"the training script has made no progress for {lasted}",
+            "after a long validation or checkpoint, it rejoins by itself",
+            "otherwise start it again, and check that it calls peer.step() after each step",
+        )
+    return Message(
+        f"training has made no progress here for {lasted}",
+        Remedy(
+            "check this machine's memory and disks; if it lasts, restart gossipd",
+            page=f"if it lasts, {ASK_OPERATOR} to check the machine",
+        ),
+    )
+
+
+def slower_peers(job: LocalJob) -> Finding | None:
+    """Return for whom this peer waits much of its time, and the setting that helps."""
+    progress = job.local.progress
+    waits = progress.waits
+    is_training = progress.state == "training" and progress.results.merged is None
+    if job.posted is None or not is_training or not waits.are_others_slower:
+        return None
+    if progress.ending.has_script_ended:
+        return None
+    slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
+    text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
+    change = _shorter_waits(job.posted.job)
+    who = progress.author or "you"
+    remedy = Remedy(f"to wait less, {who} can submit the job with {change}", page="")
+    message = Message(f"this peer {text}", remedy, page=f"this site {text}")
+    return Finding("waiting", "note", message)
+
+
+def _shorter_waits(job: Job) -> str:
+    """Name the change of a job with which fast peers wait less for slow ones."""
+    if job.training.round_s:  # a single step takes longer there
+        return "a longer training.round_s"
+    if allows_clock(job):
+        return "training.round_s"
+    if job.privacy.secure_aggregation:
+        return "a smaller model"
+    return 'training.mode = "async"'
+
+
+def waiting_to_json(job: LocalJob) -> dict[str, Any]:
+    """Return the key `waiting` of the training's status."""
+    local = job.local
+    progress = local.progress
+    slower = slower_peers(job)
+    awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
+    return {
+        "share": progress.waits.share,
+        "peers": [
+            {"peer": peer, "name": local.name_of(peer), "share": share}
+            for peer, share in progress.waits.shares_by_peer().items()
+        ],
+        "now": sorted(map(local.name_of, awaited)),
+        "stalled": sorted(map(local.name_of, local.stalled)),
+        "advice": slower.remedy if slower else "",
+    }

@@ -1,0 +1,200 @@
+"""Compare the models with which the members end a run.
+
+Each member posts a notice on the topic FINAL: MERGING when its rounds are done, then the hashes of
+its final model. Only equal hashes count as the same model.
+
+Rules kept here:
+- members are compared by the tensors that they exchange. Personal layers and counters may differ;
+- release 0.3 posts no such notice, but its final statement has the hash of its whole model;
+- if a merge has left several models, one prevails: that of the most members, then that with the
+  most rounds, then the first. All members compute this from the same notices.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+import msgspec
+
+from daemon.job.posting.notices import Notices
+from daemon.job.record.statements import Statement
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.neighbours import ACTIVE_STATES
+from daemon.job.state.topics import FINAL, STATEMENT
+from gossipd.messages import NO_MESSAGE, Message
+from learner.job.merging import why_models_differ
+from learner.job.settings import Job
+from learner.protocol.messages import ModelHashed
+
+MERGING = "merging"
+HASHES_AND_ROUNDS = re.compile(r"([0-9a-f]{64}) ([0-9a-f]{64}) ([0-9]{1,10})")
+
+
+@dataclass(frozen=True, slots=True)
+class FinalModel:
+    """A member's notice of its final model."""
+
+    shared_sha256: str
+    sha256: str  # of all tensors, as in an export
+    rounds: int  # including those that the member repeated alone
+    at: int  # Unix time
+
+
+@dataclass(slots=True)
+class Comparison:
+    """The ids of the other members of a run, by how their models compare with this peer's."""
+
+    same: list[str] = field(default_factory=list)
+    different: list[str] = field(default_factory=list)
+    unknown: list[str] = field(default_factory=list)  # live, but without a final hash so far
+    away: list[str] = field(default_factory=list)  # gone before they had one
+    has_own_tensors: bool = False  # whether some of `same` differ in tensors that are not shared
+
+    @property
+    def is_equal(self) -> bool:
+        """Whether all members that are not `away` have this peer's shared tensors."""
+        return bool(self.same) and not (self.different or self.unknown)
+
+
+class FinalModels:
+    """Posts and reads the notices about the end of a job's current run."""
+
+    def __init__(self, local: LocalPeer, notices: Notices) -> None:
+        self._local = local
+        self._notices = notices
+
+    # This peer.
+
+    def post_merging(self) -> None:
+        """Tell the others that this peer has done its rounds."""
+        self._post(MERGING)
+
+    def post_model(self, hashed: ModelHashed, rounds: int) -> None:
+        """Tell the others with which model this peer ends, after so many rounds."""
+        self._post(f"{hashed.shared_sha256} {hashed.sha256} {rounds}")
+
+    def withdraw(self) -> None:
+        """Tell the others that this peer's model may change again."""
+        self._post("")
+
+    def _post(self, text: str) -> None:
+        run = self._local.progress.run
+        last = self._notices.own(FINAL)
+        last_text = last.text if last is not None and last.run == run else ""
+        if text != last_text:
+            # At once, because `gossipd run` stops its daemon after the end.
+            self._notices.send(self._notices.signed(FINAL, text, run=run), at_once=True)
+
+    # The others.
+
+    def posted(self) -> dict[str, FinalModel]:
+        """Return the final models by member, including this peer's."""
+        models = {}
+        for notice in self._notices.about(FINAL, self._local.progress.run):
+            if match := HASHES_AND_ROUNDS.fullmatch(notice.text):
+                shared, whole, rounds = match.groups()
+                models[notice.peer] = FinalModel(shared, whole, int(rounds), notice.proof.at)
+        return models
+
+    def merging(self) -> set[str]:
+        """Return the other members that take part in the merge, and have no final model yet."""
+        local = self._local
+        notices = self._notices.about(FINAL, local.progress.run)
+        peers = {notice.peer for notice in notices if notice.text == MERGING}
+        return (peers & local.other_learners()) - local.left_out
+
+    def training(self) -> set[str]:
+        """Return the other members that are known to have rounds left, and to train them."""
+        local = self._local
+        run = local.progress.run
+        peers = {peer for peer, sha256 in self._stated_hashes().items() if not sha256}
+        for peer, state in local.view.states().items():  # a neighbour's state is more recent
+            if state.run == run and state.state in (*ACTIVE_STATES, "bootstrapping"):
+                peers.add(peer)
+            elif state.state != "starting":
+                peers.discard(peer)
+        done = {notice.peer for notice in self._notices.about(FINAL, run)}
+        return (peers & local.other_learners()) - local.left_out - done
+
+    def prevailing(self) -> list[str]:
+        """Return the members that have the model which prevails, among those of live members."""
+        models = self.posted()
+        holders = defaultdict(list)
+        for peer, model in sorted(models.items()):
+            holders[model.shared_sha256].append(peer)
+
+        def rank(peers: list[str]) -> tuple[int, int, int, str]:
+            rounds = max(models[peer].rounds for peer in peers)
+            first_at = min(models[peer].at for peer in peers)
+            return len(peers), rounds, -first_at, peers[0]
+
+        is_live = self._local.overlay.members.is_live
+        available = [peers for peers in holders.values() if any(map(is_live, peers))]
+        return max(available, key=rank, default=[])
+
+    def compare(self) -> Comparison | None:
+        """Compare the others' final models with this peer's; None while it has none."""
+        local = self._local
+        models = self.posted()
+        mine = models.get(local.overlay.my_id)
+        if mine is None:
+            return None
+        stated = self._stated_hashes()
+        live = local.other_learners()
+        members = {*models, *stated, *local.interrupted, *(live - local.left_out)}
+        comparison = Comparison()
+        for peer in sorted(members - {local.overlay.my_id}):
+            if peer in models and models[peer].shared_sha256 == mine.shared_sha256:
+                comparison.same.append(peer)
+                comparison.has_own_tensors |= models[peer].sha256 != mine.sha256
+            elif peer in models:
+                comparison.different.append(peer)
+            elif stated.get(peer) == mine.sha256:
+                comparison.same.append(peer)
+            elif peer in live:
+                comparison.unknown.append(peer)
+            else:
+                comparison.away.append(peer)
+        return comparison
+
+    def verdict(self, job: Job) -> Message:
+        """Say whether all have this peer's final model; empty before the end, or without others."""
+        comparison = self.compare()
+        if comparison is None or not comparison.is_equal or comparison.away:
+            return self.differences(job)
+        same = "the same shared weights" if comparison.has_own_tensors else "the same model"
+        return Message(f"all peers have {same}", page=f"all sites have {same}")
+
+    def differences(self, job: Job) -> Message:
+        """Say who is not known to have this peer's final model, and why; empty if all have it."""
+        comparison = self.compare()
+        if comparison is None:
+            return NO_MESSAGE
+        names_of = self._local.names_of
+        cause = why_models_differ(job, is_merged=self._local.ends_with_merge(job))
+        if cause and (comparison.different or comparison.unknown):
+            return Message(
+                f"the peers' models may differ, because {cause}",
+                page="the sites' models may differ, because this study does not make them equal",
+            )
+        clauses = []
+        if comparison.different:
+            clauses.append(f"the model is another one at {names_of(comparison.different)}")
+        if comparison.unknown:
+            clauses.append(f"the final model is not confirmed by {names_of(comparison.unknown)}")
+        if comparison.away:
+            clauses.append(f"the run has ended without {names_of(comparison.away)}")
+        return Message("; ".join(clauses))
+
+    def _stated_hashes(self) -> dict[str, str]:
+        """Return the hash in the statement of each member that has trained; '' before its end."""
+        hashes = {}
+        for notice in self._notices.about(STATEMENT, self._local.progress.run):
+            try:
+                statement = msgspec.json.decode(notice.text, type=Statement)
+            except msgspec.DecodeError:
+                continue
+            hashes[notice.peer] = statement.model_sha256
+        return hashes

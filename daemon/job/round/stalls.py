@@ -1,0 +1,185 @@
+"""Notice that this peer's training makes no progress, and tell the others when to go on without it.
+
+Theory of operation. A daemon stays responsive while its learner or its training script hangs, so
+each peer judges itself, and all members hear one verdict. Progress is a training step, or the end
+of a command. A stall has two stages:
+1. stalled: no progress for several times the usual gap. All owners read it; the others still wait;
+2. skipped: a round's time later, the peer reports the state `stalled`, and rounds go on without it.
+With its next step the peer takes part again, and catches up (`daemon.job.training.catch_up`).
+
+Rules kept here:
+- each kind of command has its own usual gap, so a slow step or a slow evaluation is no stall;
+- the others wait longer where skipping gains little: if the job lacks `min_peers` without this
+  peer, and from the last round on;
+- while all peers are stalled, none is skipped. Scripts often validate after the same step;
+- `training.stall_s` replaces the time until a peer is skipped.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import median_high
+from typing import TypeVar
+
+import trio
+
+from daemon.job.processes.learner_process import Between, Learner, LearnerDied
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.progress import Stall
+from daemon.job.state.waiting import REPORT_S, end_patience_s
+from learner.job.settings import Job
+from learner.protocol.channel import Buffer
+from learner.protocol.messages import Command, Reply, RunLocal, Working
+from learner.protocol.shared_memory import Payload
+
+R = TypeVar("R", bound=Reply)
+
+# A command is stalled after GAP_FACTOR times the median of the longest gaps in its RECENT calls,
+# but not before MIN_STALL_S: a busy machine or a slow disk stops a process for a second or two.
+GAP_FACTOR = 4.0
+RECENT = 5
+MIN_STALL_S = 5.0
+# The first call of a kind may compile the model or fill caches. A guess.
+FIRST_STALL_S = 60.0
+# How often progress is checked. A training script reports its steps once a second.
+CHECK_S = 1.0
+
+
+@dataclass(slots=True, eq=False)
+class _Call:
+    """A command that the learner has not answered yet. Times are Trio's."""
+
+    limit_s: float
+    moved_at: float
+    done: int = 0  # steps
+    longest_gap_s: float = 0.0
+    interrupted_at: float | None = None  # while the daemon keeps the learner between two batches
+
+    def gap_s(self) -> float:
+        """Return how long the learner has worked on it without progress."""
+        now = trio.current_time() if self.interrupted_at is None else self.interrupted_at
+        return now - self.moved_at
+
+
+class WatchedLearner:
+    """A `Learner` whose lack of progress shows in `Progress.health.stall`."""
+
+    def __init__(self, local: LocalPeer, learner: Learner, job: Job) -> None:
+        self._local = local
+        self._learner = learner
+        self._job = job
+        self._calls: list[_Call] = []
+        self._gaps_s: defaultdict[type, deque[float]] = defaultdict(lambda: deque(maxlen=RECENT))
+        self._all_stalled_at: float | None = None  # the last such time in the current stall
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        return self._learner.pid
+
+    async def died(self) -> LearnerDied:
+        """See `Learner.died`."""
+        return await self._learner.died()
+
+    async def call(
+        self,
+        command: Command,
+        answer: type[R],
+        payload: Sequence[Payload] = (),
+        between: Between | None = None,
+    ) -> tuple[R, Buffer]:
+        """See `Learner.call`."""
+        gaps_s = self._gaps_s[type(command)]
+        call = _Call(self._limit_s(gaps_s), trio.current_time())
+        # In an async job, a peer whose script has ended lets the time of a turn pass.
+        is_idle = isinstance(command, RunLocal) and self._local.progress.ending.has_script_ended
+
+        async def between_batches(working: Working) -> None:
+            is_excused = working.no_script or (is_idle and self._job.training.mode == "async")
+            if working.done != call.done or is_excused:
+                call.done = working.done
+                self._on_progress(call)
+            if between is not None:
+                call.interrupted_at = trio.current_time()
+                await between(working)
+                call.moved_at += trio.current_time() - call.interrupted_at
+                call.interrupted_at = None
+
+        self._calls.append(call)
+        try:
+            return await self._learner.call(command, answer, payload, between=between_batches)
+        finally:
+            self._calls.remove(call)
+            self._on_progress(call)
+            gaps_s.append(call.longest_gap_s)
+
+    async def watch(self) -> None:
+        """Check the progress, and report this peer's state during long rounds, until cancelled."""
+        local = self._local
+        report_at = trio.current_time() + REPORT_S
+        while True:
+            while local.progress.state.startswith("finished"):
+                await local.news()
+            await trio.sleep(CHECK_S)
+            self._judge()
+            if trio.current_time() >= report_at:
+                report_at = trio.current_time() + REPORT_S
+                if local.progress.state == "training":
+                    local.send_state()
+
+    def _limit_s(self, gaps_s: Sequence[float]) -> float:
+        """Return the gap from which a command is stalled, given those of its last calls."""
+        limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
+        if stall_s := self._job.training.stall_s:
+            return min(limit_s, max(stall_s, 2 * CHECK_S))
+        return limit_s
+
+    def _on_progress(self, call: _Call) -> None:
+        call.longest_gap_s = max(call.longest_gap_s, call.gap_s())
+        call.moved_at = trio.current_time()
+        if self._local.progress.health.stall is not None:
+            self._judge()
+
+    def _judge(self) -> None:
+        """Begin a stall, move it to its second stage, or end it."""
+        local = self._local
+        health = local.progress.health
+        position = local.progress.position
+        overdue = next((call for call in self._calls if call.gap_s() >= call.limit_s), None)
+        if overdue is None:
+            if health.stall is not None:
+                seconds = round(trio.current_time() - health.stall.since, 1)
+                health.stall = None
+                local.report("train.stall_ended", {"round": position.round, "seconds": seconds})
+                local.send_state()
+            return
+        if health.stall is None:
+            health.stall = Stall(since=overdue.moved_at)
+            self._all_stalled_at = None
+            local.report("train.stalled", {"round": position.round})
+        if not health.stall.is_skipped and self._is_time_to_skip(overdue):
+            health.stall.is_skipped = True
+            local.on_dropped_out()
+            local.send_state()
+            local.touch()
+
+    def _is_time_to_skip(self, call: _Call) -> bool:
+        """Whether the others have waited long enough for a stalled command."""
+        local = self._local
+        job = self._job
+        progress = local.progress
+        now = trio.current_time()
+        if not local.other_learners() - local.left_out - local.stalled:
+            self._all_stalled_at = now
+        if self._all_stalled_at is not None:
+            return now - self._all_stalled_at >= end_patience_s(job, progress)
+        is_needed = local.ready_trainers() <= job.peers_needed
+        is_at_end = (
+            progress.position.round + 1 >= job.training.rounds
+            or progress.results.merged is not None
+        )
+        if job.training.stall_s or is_needed or is_at_end:
+            return call.gap_s() >= end_patience_s(job, progress)
+        return call.gap_s() >= call.limit_s + progress.results.pace_s + CHECK_S

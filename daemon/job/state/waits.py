@@ -1,0 +1,87 @@
+"""How much of its time this peer waits for others, and for whom. Times are arguments."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Collection
+from dataclasses import dataclass
+
+KEPT_ROUNDS = 20
+# Other peers are slower if this one has waited for their training for over LARGE_SHARE of the time,
+# in USUAL of the kept rounds. One long wait is a stall, and MIN_ROUNDS and MIN_LOST_S exclude the
+# jitter of very short rounds.
+LARGE_SHARE = 1 / 3
+USUAL = 0.75
+MIN_ROUNDS = 3
+MIN_LOST_S = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Round:
+    round_s: float
+    wait_s: float  # for training and for transfers
+    by_peer: dict[str, float]  # for each peer's training
+
+
+class Waits:
+    """The current wait, and those of the last rounds."""
+
+    def __init__(self) -> None:
+        self.awaited: tuple[str, ...] = ()  # the members for whose work this peer waits now
+        self.since = 0.0  # when that wait began
+        self._changed_at = 0.0
+        self._by_peer: defaultdict[str, float] = defaultdict(float)  # in the current round
+        self._rounds: deque[_Round] = deque(maxlen=KEPT_ROUNDS)
+
+    def wait_for(self, peers: Collection[str], now: float) -> None:
+        """Record for whom this peer waits from `now` on; they share the time equally."""
+        for peer in self.awaited:
+            self.charge(peer, (now - self._changed_at) / len(self.awaited))
+        if not self.awaited:
+            self.since = now
+        self.awaited = tuple(sorted(peers))
+        self._changed_at = now
+
+    def charge(self, peer: str, seconds: float) -> None:
+        """Record that the current round has waited so long for a peer's training."""
+        if seconds > 0:
+            self._by_peer[peer] += seconds
+
+    def begin_round(self) -> None:
+        """Forget the waits that belong to no complete round."""
+        self._by_peer.clear()
+
+    def end_round(self, round_s: float, wait_s: float) -> None:
+        """Record a round of `round_s`, of which it has waited `wait_s`."""
+        if round_s > 0:
+            self._rounds.append(_Round(round_s, wait_s, dict(self._by_peer)))
+
+    @property
+    def share(self) -> float | None:
+        """The share of the last rounds' time that was spent waiting; None before the first."""
+        if not self._rounds:
+            return None
+        return min(1.0, sum(round.wait_s for round in self._rounds) / self._total_s)
+
+    def shares_by_peer(self) -> dict[str, float]:
+        """Return the parts of `share` spent on each peer's training, the largest first."""
+        shares: defaultdict[str, float] = defaultdict(float)
+        for round in self._rounds:
+            for peer, seconds in round.by_peer.items():
+                shares[peer] += seconds / self._total_s
+        return dict(sorted(shares.items(), key=lambda entry: -entry[1]))
+
+    @property
+    def are_others_slower(self) -> bool:
+        """Whether most rounds lose much time to other peers' training."""
+        lost_s = []
+        for round in self._rounds:
+            seconds = sum(round.by_peer.values())
+            if seconds > LARGE_SHARE * round.round_s:
+                lost_s.append(seconds)
+        is_usual = len(lost_s) >= max(MIN_ROUNDS, USUAL * len(self._rounds))
+        return is_usual and sum(lost_s) >= MIN_LOST_S
+
+    @property
+    def _total_s(self) -> float:
+        return sum(round.round_s for round in self._rounds)
