@@ -53,6 +53,7 @@ def attach(
     privately: Privately | None = None,
     in_trainer: bool = False,
     has_trained: bool = False,
+    whole_turns: bool = False,
 ) -> Peer:
     """Make this script a peer of the network. Returns when its first turn begins, with the weights
     from which the network trains.
@@ -73,7 +74,8 @@ def attach(
     exported folder. `data_dir` is the data directory of the daemon, by default as for gossipctl.
     `alone` (or GOSSIPD_ALONE=1) trains without a daemon. `privately` is for gossipd.private,
     `in_trainer` for the callbacks of trainers. `has_trained`: the weights were trained on this
-    owner's records, so a run with secure aggregation must not start from them.
+    owner's records, so a run with secure aggregation must not start from them. `whole_turns` is
+    for gossipd.flower, whose turns have no single steps.
 
     Tensors that training changes and that are not exchanged are reported. `shared` adds them to the
     exchange, `personal` says that they may differ between owners. Both list modules (a loss with
@@ -106,6 +108,7 @@ def attach(
         evaluates=evaluate is not None,
         agree=agree,
         tokenizer=tokenizer,
+        whole_turns=whole_turns,
         privately=privately,
     )
     place = take_place(target.socket_path, optimizers)
@@ -153,6 +156,7 @@ class _Script:
     evaluates: bool
     agree: Mapping[str, Any] | None
     tokenizer: Any
+    whole_turns: bool
     privately: Privately | None
 
     def connect(self, target: Target) -> Attachment:
@@ -192,6 +196,7 @@ class _Script:
             "facts": facts_of(model, self.agree, self.ranks, but=changing),
             "frozen": marks_of(model, self.ranks, but=changing),
             "meaning": told_by(model, self.tokenizer),
+            "by_clock": not self.whole_turns,
             "nesterov": has_nesterov_momentum(self.optimizers),
         }
 

@@ -35,6 +35,7 @@ class GossipHandler:
         self.peer: Peer | None = None
         self._model, self._optimizer, self._options = model, optimizer, options
         self._planned = 0  # the trainer's own optimizer steps; 0 if its data do not tell
+        self._iterations = 0  # and its iterations, before any were added
         self._schedules: list[tuple[Schedule, bool]] = []  # and whether it counts epochs
         self._has_begun = False
 
@@ -69,7 +70,9 @@ class GossipHandler:
                 f"this {type(engine).__name__} does not say what it trains: add"
                 " GossipHandler(model, optimizer) to the trainer"
             )
-        self._planned, self._has_begun = _steps(engine, _planned_iterations(engine.state)), True
+        self._iterations = _planned_iterations(engine.state)
+        self._planned = _steps(engine, self._iterations)
+        self._has_begun = True
         resumed_at = _steps(engine, engine.state.iteration)
         usual: dict[str, Any] = _sizes(engine)
         if "steps" not in self._options:
@@ -101,7 +104,7 @@ class GossipHandler:
         the run's length."""
         if self.peer is None or not self.peer.is_in_job:
             return
-        done = self.peer.steps_done * _planned_iterations(engine.state) // self.peer.steps
+        done = self.peer.steps_done * self._iterations // self.peer.steps
         for schedule, counts_epochs in self._schedules:
             schedule.move_to(done // engine.state.epoch_length if counts_epochs else done)
 
@@ -109,6 +112,8 @@ class GossipHandler:
         """If the run ends within an epoch, the handlers of that epoch's end still get called."""
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
+        if self.peer.round_s and self.peer.is_in_job:
+            _prolong(engine.state)
         if engine.state.iteration == _planned_iterations(engine.state):
             self._wait(engine)
         if self.peer.finished:
@@ -154,6 +159,14 @@ def _handlers(engine: Any) -> dict[Any, list[Any]]:
 def _planned_iterations(state: Any) -> int:
     """0 if the data do not tell."""
     return getattr(state, "max_iters", 0) or (state.max_epochs or 0) * (state.epoch_length or 0)
+
+
+def _prolong(state: Any) -> None:
+    """Keep the trainer's limits just ahead of it, so that only the run's end stops it."""
+    if state.epoch == state.max_epochs:
+        state.max_epochs += 1
+    if state.iteration == getattr(state, "max_iters", None):
+        state.max_iters += 1
 
 
 def _steps(engine: Any, iterations: int) -> int:

@@ -19,6 +19,8 @@ from gossipd.script.speaking import say
 from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 
+BY_CLOCK = "gossipd_by_clock"  # a key in checkpoints
+
 
 def _callback_of_both_packages() -> type:
     """Lightning is installed under two names, and each Trainer takes its own callbacks only."""
@@ -47,6 +49,7 @@ class GossipCallback(Callback):
         self._planned = 0  # the Trainer's own optimizer steps; 0 if they have no end
         self._schedules: list[tuple[Schedule, Any]] = []  # with Lightning's configuration
         self._has_begun = False
+        self._own_limits: tuple[int | None, int] | None = None  # epochs and steps, once raised
         self._ends_in_batch = False  # whether the last checkpoint can have the joint model
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
@@ -57,7 +60,9 @@ class GossipCallback(Callback):
         """Attach, and wait for the first turn."""
         data = getattr(trainer.train_dataloader, "dataset", None)
         batch = getattr(trainer.train_dataloader, "batch_size", None) or 0
-        self._planned, self._has_begun = _planned_steps(trainer), True
+        limits = self._own_limits or (trainer.max_epochs, trainer.max_steps)
+        self._planned = _planned_steps(trainer, *limits)
+        self._has_begun = True
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         tokenizers = (getattr(one, "tokenizer", None) for one in (pl_module, trainer.datamodule))
         usual: dict[str, Any] = {
@@ -103,6 +108,8 @@ class GossipCallback(Callback):
         if loss is not None and pl_module.automatic_optimization:
             loss = loss * trainer.accumulate_grad_batches
         self.peer.step(loss=loss)
+        if self.peer.round_s and self.peer.is_in_job and not trainer.fast_dev_run:
+            self._prolong(trainer, trainer.current_epoch, trainer.global_step)
         is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
         if 0 <= trainer.max_steps <= trainer.global_step or (
             is_last_epoch and trainer.is_last_batch
@@ -111,6 +118,25 @@ class GossipCallback(Callback):
         if self.peer.finished:
             self._ends_in_batch = True
             _stop(trainer)
+
+    def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
+        """Mark a checkpoint that may lie beyond the Trainer's own limits."""
+        if self._own_limits is not None:
+            checkpoint[BY_CLOCK] = True
+
+    def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
+        """Raise the limits again, or Lightning would refuse to resume beyond them."""
+        if checkpoint.get(BY_CLOCK):
+            self._prolong(trainer, checkpoint["epoch"], checkpoint["global_step"])
+
+    def _prolong(self, trainer: Any, epoch: int, step: int) -> None:
+        """Keep the Trainer's limits just ahead of it, so that only the run's end stops it."""
+        if self._own_limits is None:
+            self._own_limits = (trainer.max_epochs, trainer.max_steps)
+        if 0 < (trainer.max_epochs or 0) <= epoch + 1:
+            trainer.fit_loop.max_epochs = epoch + 2
+        if 0 <= trainer.max_steps <= step:
+            trainer.fit_loop.epoch_loop.max_steps = step + 1
 
     def on_validation_end(self, trainer: Any, pl_module: Any) -> None:
         """Report what the module has logged."""
@@ -150,13 +176,13 @@ def _epoch_steps(trainer: Any) -> float:
     return max(1, math.ceil(batches / trainer.accumulate_grad_batches))
 
 
-def _planned_steps(trainer: Any) -> int:
+def _planned_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
     """`max_steps` counts the steps of all optimizers, the run those of one."""
     limits = [math.inf]
-    if trainer.max_steps > 0:
-        limits.append(trainer.max_steps // max(1, len(trainer.optimizers)))
-    if (trainer.max_epochs or -1) > 0:
-        limits.append(trainer.max_epochs * _epoch_steps(trainer))
+    if max_steps > 0:
+        limits.append(max_steps // max(1, len(trainer.optimizers)))
+    if max_epochs is not None and max_epochs > 0:
+        limits.append(max_epochs * _epoch_steps(trainer))
     return 0 if math.isinf(min(limits)) else int(min(limits))
 
 

@@ -58,8 +58,11 @@ class Peer:
         """The current round, from 1."""
         self.rounds = 0
         """The job's number of rounds."""
+        self.round_s = 0.0
+        """The seconds of a round if the job's rounds go by the clock, else 0."""
         self.steps = steps
-        """The optimizer steps of the whole run."""
+        """The optimizer steps of the whole run. By the clock, each round counts as the job's
+        `training.local_steps`, however many this script takes."""
         self.part, self.parts = _part_from_environment()
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._handover = Handover(trained, optimizers)

@@ -3,10 +3,14 @@
 The Trainer's epochs or `max_steps` found the run, its schedule follows the run, and `train()`
 returns with the network's final model (`gossipd.trainers.run`). Without a network
 (GOSSIPD_ALONE=1), the Trainer does what it would do without the callback.
+
+The Trainer fixes its number of epochs before it tells a callback that training begins. So for
+rounds by the clock, its `max_steps` are raised when it is built, and put back at that beginning.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sized
 from functools import partial
 from typing import Any
@@ -15,10 +19,23 @@ import torch
 from transformers import TrainerCallback, get_scheduler
 
 from gossipd.attaching import attach
+from gossipd.client import locate
 from gossipd.peer import Peer
+from gossipd.script.attached import is_alone
+from gossipd.script.plan import goes_by_clock
+from gossipd.script.ranks import current_ranks
 from gossipd.script.speaking import say
-from gossipd.trainers.run import founding_steps, tell_plan, wait_for_joint_model
+from gossipd.trainers.run import ENDLESS_STEPS, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
+
+# Eleven days at ten steps a second. No more, because a scheduler that a subclass of Trainer makes
+# for this length may have to be stepped through all of it.
+MAX_STEPS_BY_CLOCK = 10 * ENDLESS_STEPS
+MAY_END_EARLY = (
+    "this Trainer stops after its own {} steps, perhaps long before the run, because it was built"
+    " before it knew of the rounds by the clock. Start the script again now that the daemon has the"
+    " job, with Trainer(…, callbacks=[GossipCallback()])"
+)
 
 
 class GossipCallback(TrainerCallback):
@@ -34,11 +51,33 @@ class GossipCallback(TrainerCallback):
         self._is_joint = False  # whether this training is in a network
         self._schedule: _RunSchedule | None = None
         self._holds_best_back = False
+        self._own_max_steps: int | None = None  # of the arguments, while they are raised
+        self._can_go_on = False  # beyond its own steps
+        self._has_own_scheduler = False  # one that the script gave to the Trainer
+
+    def on_init_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
+        """Raise the Trainer's limit if the job's rounds go by the clock."""
+        if self._options.get("alone") or is_alone() or args.max_steps >= MAX_STEPS_BY_CLOCK:
+            return
+        ranks = current_ranks()
+        target = locate(data_dir=self._options.get("data_dir"))
+        if ranks.share(ranks.is_first and goes_by_clock(target)):
+            self._own_max_steps = args.max_steps
+            self._has_own_scheduler = context.get("lr_scheduler") is not None
+            args.max_steps = MAX_STEPS_BY_CLOCK
 
     def on_train_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Attach, and wait for the first turn."""
         loader = context.get("train_dataloader")
         data = getattr(loader, "dataset", None)
+        self._can_go_on = state.max_steps >= ENDLESS_STEPS
+        scheduled_steps = state.max_steps
+        if self._own_max_steps is not None:
+            args.max_steps = self._own_max_steps
+            self._own_max_steps = None
+            _return_to_own_plan(args, state, loader)
+        if self._has_own_scheduler:
+            scheduled_steps = state.max_steps
         usual: dict[str, Any] = {
             "samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": args.train_batch_size
@@ -62,14 +101,20 @@ class GossipCallback(TrainerCallback):
             tell_plan(peer, planned=state.max_steps, resumed_at=state.global_step)
         if not peer.is_in_job:
             return
+        if peer.round_s and not self._can_go_on:
+            say(MAY_END_EARLY.format(state.max_steps))
         if can_follow(scheduler := context.get("lr_scheduler")):
-            self._schedule = _RunSchedule(scheduler, args, state.max_steps)
+            self._schedule = _RunSchedule(scheduler, args, scheduled_steps)
         elif scheduler is not None:
             say(f"{type(scheduler).__name__} follows this Trainer alone, not the run")
 
     def on_step_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """Set the learning rate that the run has reached."""
-        if self._schedule is not None and self.peer is not None and self.peer.is_in_job:
+        """Set the learning rate that the run has reached. By the clock, plan a further step."""
+        if self.peer is None or not self.peer.is_in_job:
+            return
+        if self.peer.round_s and self._can_go_on:
+            state.max_steps = max(state.max_steps, state.global_step + 2)
+        if self._schedule is not None:
             self._schedule.follow(self.peer)
 
     def on_pre_optimizer_step(self, args: Any, state: Any, control: Any, **context: Any) -> None:
@@ -170,6 +215,23 @@ class _RunSchedule:
             scheduler_specific_kwargs=args.lr_scheduler_kwargs,
         )
         return getattr(made, "lr_lambdas", [None])[0]
+
+
+def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
+    """Give the state the lengths and intervals that the Trainer derives from its own arguments."""
+    try:
+        epoch_steps = max(1, math.ceil(len(loader) / args.gradient_accumulation_steps))
+    except TypeError:  # a stream, for which the Trainer demands max_steps
+        epoch_steps = args.max_steps
+    if args.max_steps > 0:
+        state.max_steps = args.max_steps
+    else:
+        state.max_steps = math.ceil(args.num_train_epochs * epoch_steps)
+    state.num_train_epochs = math.ceil(state.max_steps / epoch_steps)
+    for name in ("logging_steps", "eval_steps", "save_steps"):
+        interval = getattr(args, name)
+        if interval is not None and interval < 1:  # a share of all steps
+            setattr(state, name, math.ceil(interval * state.max_steps))
 
 
 def _is_same(one: Any, other: Any) -> bool:

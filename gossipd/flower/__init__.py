@@ -3,7 +3,8 @@
     parameters = gossipd.flower.run(MyClient(), rounds=20)
 
 Rules kept here:
-- one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are;
+- one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. So a job
+  with `training.round_s` refuses the client;
 - peers need each other's weights before the first exchange, and only `fit` tells them. So the
   client fits once before it attaches. That is its first round if the network starts from the same
   parameters, and is dropped otherwise;
@@ -93,6 +94,7 @@ def run(
         alone=alone,
         in_trainer=True,
         has_trained=training.starts_from_fit,
+        whole_turns=True,
     )
     with contextlib.closing(peer):
         if weighted and not alone:

@@ -7,6 +7,8 @@ weights. `gossipd.script.unshared` finds what is trained and not exchanged.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from gossipd.script.connection import Attachment
 from gossipd.script.copies import make_equal, moving_along
 from gossipd.script.optimizers import Optimizers, weights_in
@@ -14,6 +16,9 @@ from gossipd.script.speaking import say
 from gossipd.script.tensors import Ranges, Weights
 from gossipd.script.unfreezing import Trained
 from gossipd.script.unshared import Unshared
+
+if TYPE_CHECKING:
+    import torch
 
 # Calls of `peer.step` without a counted step, between two looks at the weights: each waits for the
 # device.
@@ -36,6 +41,10 @@ class Handover:
     @property
     def _weights(self) -> Weights:
         return self._trained.weights
+
+    def exchanged(self) -> list[torch.Tensor]:
+        """Return the torch tensors that take part."""
+        return self._trained.exchanged()
 
     def on_attached(self, to: Attachment) -> None:
         """A learner has welcomed the script."""

@@ -73,6 +73,24 @@ class QuasiGlobalMomentum:
                         self._replace(weight, optimizer.state[weight], rate, mu)
                 rates[:] = [0.0] * len(optimizer.param_groups)
 
+    @property
+    def beta(self) -> float:
+        """The optimizer's momentum factor, 0 if its momentum is not replaced."""
+        return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._fits else 0.0
+
+    def rescale(self, *, carry: float, counts: float) -> None:
+        """End a turn by the clock, of which each step `counts` as so many.
+
+        The learner scales the turn's whole change, but the part that m has caused must be equal at
+        all sites. So the weights first move by −carry·Ση·m."""
+        for optimizer, rates in zip(self._optimizers, self._rates, strict=True):
+            for group, rate in zip(optimizer.param_groups, rates, strict=False):
+                for weight in group["params"]:
+                    if carry and weight in self._momentum:
+                        momentum = self._momentum[weight].to(weight.device)
+                        local_part(weight).sub_(momentum, alpha=carry * float(rate))
+            rates[:] = [rate * counts for rate in rates]
+
     def _replace(self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float) -> None:
         momentum, before = self._momentum.get(weight), self._before.get(weight)
         now = local_part(weight).to("cpu", copy=True)

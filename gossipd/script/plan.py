@@ -30,7 +30,13 @@ def plan_run(target: Target, steps: int) -> None:
     except ControlError as error:
         say(f"the run keeps the length of its job: {error}")
         return
-    say(f"this run has {length['rounds']} rounds of {local_steps} steps, as the script plans")
+    if round_s := job["training"].get("round_s"):
+        say(
+            f"this run has {length['rounds']} rounds of {round_s:g} s, one for each {local_steps}"
+            " steps that the script plans. For another length, set training.rounds in the job"
+        )
+    else:
+        say(f"this run has {length['rounds']} rounds of {local_steps} steps, as the script plans")
 
 
 def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
@@ -72,6 +78,12 @@ def check_weighting(target: Target) -> None:
             "this job does not weigh peers by their numbers of examples, as FedAvg does; for that,"
             ' it needs algorithm.weighting = "samples"'
         )
+
+
+def goes_by_clock(target: Target) -> bool:
+    """Check whether the daemon has a job for scripts with `training.round_s`."""
+    job, _ = _script_job(target)
+    return bool(job and job["training"].get("round_s"))
 
 
 def _script_job(target: Target) -> tuple[dict[str, Any], bool]:

@@ -16,13 +16,15 @@ From the script:
   `meaning` (as `facts`, but compared only with peers that know them too);
   `batch_size` (0: not told); `stepped` (whether the weights have steps on the owner's records),
   `untrained` (whether the layers that have just `grown` have none);
+  `by_clock` (whether it can end a turn after some `seconds`);
   `rest`: what exports need besides (`gossipd.script.tensors`);
 - folder, with a file descriptor: how a library saves the model (`gossipd.exports.archive`);
 - ready: the initial weights are in `model`;
 - step: `steps` of the turn are done;
 - done: the turn is over, after `steps`, with mean `loss` or null and `figures`; `finite`: whether
   all weights are; `ends`: whether the script trains no further. It may have done no step then;
-  `samples`: unless 0, the size of its training set from now on;
+  `samples`: unless 0, the size of its training set from now on; `share`: by what its learning
+  rate was multiplied; `momentum`: the factor of the momentum that `mu` replaces;
 - written: the answer to `write`;
 - figures: the answer to `evaluate`: `figures`, and perhaps `predictions` or `counted`
   (`gossipd.script.evaluations`).
@@ -37,8 +39,10 @@ From the learner:
 - turn: do `steps` optimizer steps in round `round` of `rounds`, and take in the next model after
   `delay` steps; in a private job with this `noise`, relative to the norm `clip`; with `mu` > 0,
   replace the optimizer's momentum first (`gossipd.script.momentum`); with `discards`, the last
-  turn was undone, and the optimizer must not repeat it;
-- write: write the weights to `model`, after `done` with at least one step;
+  turn was undone, and the optimizer must not repeat it; with `seconds` > 0, train for that long
+  instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`);
+- write: write the weights to `model`, after `done` with at least one step; by the clock, first
+  apply `carry` and `counts` (`gossipd.script.momentum`);
 - evaluate: evaluate the model;
 - pause, resume: the owner pauses training;
 - say: `reason` is something for the script's owner;

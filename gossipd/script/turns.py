@@ -4,7 +4,8 @@ Theory of operation. The learner gives the script turns (`gossipd.script.protoco
 of a turn, the script writes its weights to shared memory and waits, while the learner exchanges
 them with the neighbours and mixes. The next turn begins with the mixed weights. With
 `training.delay`, the script does not wait: it trains on, and adds the change that the exchange made
-when that many steps are done.
+when that many steps are done. With `training.round_s`, the clock ends a turn
+(`gossipd.script.by_clock`).
 
 Rules kept here:
 - between exchanges, a step only counts and looks for messages;
@@ -22,6 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from gossipd.script.attached import Attached, forget
+from gossipd.script.by_clock import Deadline, RateShare
 from gossipd.script.connection import Attachment, Connection
 from gossipd.script.handover import Handover
 from gossipd.script.losses import Losses, Reported
@@ -36,6 +38,10 @@ TRAINS_ON = (
     "this script trains on after the job's end, so its model is no longer the joint one. Leave the"
     " loop when peer.finished is true (for Keras and skorch: gossipd manual scripts), or use"
     " gossipctl model export"
+)
+BY_CLOCK = (
+    "the job's rounds go by the clock, so this machine may manage more or fewer than this script's"
+    " {} steps. Loop until peer.finished is true, and let schedules follow peer.progress"
 )
 # Between two looks for messages: each costs several microseconds.
 LOOK_S = 0.001
@@ -59,6 +65,7 @@ class ScriptPeer(Attached, Protocol):
     reason: str
     round: int
     rounds: int
+    round_s: float
     steps: int
     part: int
     parts: int
@@ -95,7 +102,9 @@ class Turns:
         self._advises = advises
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         self._done = 0  # steps of the run
-        self._turn_steps = 1
+        self._turn_steps = 1  # by the clock, schedules count so many
+        self._deadline: Deadline | None = None
+        self._rate_share = RateShare(optimizers)
         self._delay = 0
         self._awaits_turn = False
         self._is_new_turn = False
@@ -123,21 +132,28 @@ class Turns:
 
     def has_done_turn(self) -> bool:
         """Check whether the turn's steps are done, without those that a scaler has skipped."""
-        if self.new_steps < self._turn_steps or self._awaits_turn or self._peer.finished:
+        needed = self._turn_steps if self._deadline is None else 1
+        if self.new_steps < needed or self._awaits_turn or self._peer.finished:
+            return False
+        if self._deadline is not None and not self._deadline.is_over(self.new_steps):
             return False
         if self._optimizers is not None:
             self.new_steps -= self._optimizers.take_skipped()
-        return self.new_steps >= self._turn_steps
+        return self.new_steps >= needed
 
     @property
     def steps_done(self) -> int:
-        """The steps of the run so far. The number never falls."""
+        """The steps of the run so far. The number never falls. By the clock, peers take different
+        steps, so all stand at the middle of their round."""
         if self._connection.attach is None and not self._peer.round:
             return self.new_steps
         if self._peer.finished:
             return self._done
         rounds = self._peer.round if self._awaits_turn else max(0, self._peer.round - 1)
-        now = rounds * self._turn_steps + min(self.new_steps, self._turn_steps)
+        in_turn = min(self.new_steps, self._turn_steps)
+        if self._deadline is not None and not self._awaits_turn:
+            in_turn = (self._turn_steps - 1) // 2
+        now = rounds * self._turn_steps + in_turn
         self._done = min(
             self._peer.steps, max(self._done, now)
         )  # a peer may have to repeat a round
@@ -199,11 +215,11 @@ class Turns:
 
     def compare_plans(self, steps: int) -> None:
         """Tell the owner at the beginning if the job ends before the script's own plan."""
-        if (
-            steps > (left := self._peer.steps - self.steps_done)
-            and not self._peer.finished
-            and self._advises
-        ):
+        if not steps or self._peer.finished or not self._advises:
+            return
+        if self._deadline is not None:
+            say(BY_CLOCK.format(steps))
+        elif steps > (left := self._peer.steps - self.steps_done):
             say(
                 f"the job ends after {left} more steps, before this script's {steps}: save the"
                 " model when peer.finished is true"
@@ -231,6 +247,8 @@ class Turns:
             finite=finite,
             ends=ends,
             samples=samples,
+            share=self._rate_share.end_turn(),
+            momentum=0.0 if self._momentum is None else self._momentum.beta,
         )
         self.new_steps = 0
         self._awaits_turn = True
@@ -282,6 +300,8 @@ class Turns:
                 self._begin_turn(message)
             case "write":
                 assert self._attachment is not None
+                if self._deadline is not None and self._momentum is not None:
+                    self._momentum.rescale(carry=message["carry"], counts=message["counts"])
                 self._handover.write(self._attachment, self._turn_steps)
                 self._connection.tell("written")
             case "evaluate":
@@ -307,12 +327,15 @@ class Turns:
     def _begin_turn(self, message: Message) -> None:
         self._peer.round = message["round"]
         self._peer.rounds = message["rounds"]
+        self._peer.round_s = message.get("seconds", 0.0)
         self._turn_steps = message["steps"]
         self._delay = message["delay"]
         self._peer.steps = self._peer.rounds * self._turn_steps
         if self._peer.round == self._peer.rounds > 1 and self._advises:
+            seconds = self._peer.round_s
+            length = f"{seconds:g} s" if seconds else f"{self._turn_steps} more steps"
             say(
-                f"the last round begins. After {self._turn_steps} more steps, peer.finished"
+                f"the last round begins. After {length}, peer.finished"
                 " is true: save your model then"
             )
         if message.get("discards") and self._optimizers is not None:
@@ -320,8 +343,15 @@ class Turns:
         self._begin_momentum(message.get("mu", 0.0))
         if self._privately is not None:
             self._begin_private_turn(self._privately, message)
+        if self._peer.round_s:  # after the momentum, whose hook has to see the script's own rate
+            self._rate_share.begin_turn(message["share"], self._handover.exchanged())
+        self._start_clock()
         self._awaits_turn = False
         self._is_new_turn = True
+
+    def _start_clock(self) -> None:
+        seconds = self._peer.round_s
+        self._deadline = Deadline(seconds, self._ranks) if seconds else None
 
     def _take_in(self, model: int, changed: Ranges | None) -> None:
         """Continue from the learner's model of this version. None: take in the whole model, and
@@ -384,6 +414,7 @@ class Turns:
                 self.new_steps = 0
                 self.losses = Losses()
                 self._awaits_turn = False
+                self._start_clock()
         except Refused as error:  # another job, which this script does not fit
             self._peer.finished = True
             self._peer.reason = str(error)
@@ -391,5 +422,6 @@ class Turns:
 
     def _disconnect(self) -> None:
         self._connection.drop()
+        self._rate_share.end_turn()
         self._held = None
         self._is_paused = False

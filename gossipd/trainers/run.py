@@ -3,6 +3,8 @@
 Rules kept here:
 - a trainer never does more steps than its script has planned. If these end before the run, or it
   stops early, it waits, and its daemon goes on mixing;
+- but in rounds by the clock, the plan only shapes the schedule, and training lasts as long as the
+  run. Otherwise the fastest machine's data would be missing from most rounds;
 - when training returns, the model is the network's final one, or the owner is told that it is not.
 """
 
@@ -51,7 +53,9 @@ def tell_plan(
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
     own, left = planned - resumed_at, peer.steps - peer.steps_done
-    if planned and own < left:
+    if peer.round_s:
+        say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
+    elif planned and own < left:
         say(
             f"this trainer's own steps end after {max(0, own)} of the run's {left} remaining ones."
             " It then waits for the joint model. To train on your data until the end,"

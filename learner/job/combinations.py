@@ -4,6 +4,7 @@ written from these checks. No torch."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from gossipd.tasks import TASKS
@@ -189,9 +190,6 @@ def check_clock(job: Job, source: str) -> list[Problem]:
     if job.privacy.active:
         reason = "a private job keeps fixed steps, because its noise is planned for their number"
         found.append((reason, f"{without}, and set training.local_steps"))
-    if job.trains_script:
-        reason = "a training script's schedule and end count fixed steps"
-        found.append((reason, f'{without}; with training.mode = "async", no script waits'))
     if training.mode != "sync":
         found.append(("is for sync mode: in async mode, no peer waits anyway", without))
     if is_code_reference(name):
@@ -206,6 +204,12 @@ def check_clock(job: Job, source: str) -> list[Problem]:
             reason = f"does not go with training.{key}, which needs a known number of steps"
             found.append((reason, "leave one of them out"))
     return [Problem(source, "training.round_s", *problem) for problem in found]
+
+
+def allows_clock(job: Job) -> bool:
+    """Check whether a job could have `training.round_s` without any other change."""
+    training = replace(job.training, round_s=LEAST_ROUND_S)
+    return not check_clock(replace(job, training=training), "job")
 
 
 def check_scaling(job: Job, source: str) -> list[Problem]:

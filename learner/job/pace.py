@@ -38,6 +38,11 @@ MOST_SLOWER = 4
 # repeats it after both REPEAT_ROUNDS and REPEAT_S. It expires after EXPIRY times as long.
 RECENT, TOLERANCE = 3, 0.15
 REPEAT_ROUNDS, REPEAT_S, EXPIRY = 10, 10.0, 2
+# A script's turn is cut short if it has less than this share of the steps of its best remembered
+# turn. Both are guesses: a busy machine varies by less, and a script that validates in five
+# successive turns probably does so in all.
+MIN_WHOLE_SHARE = 0.5
+REMEMBERED_TURNS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +91,22 @@ class OwnPace:
                 return None
         self._told = Pace(round + 1, usual, told.steps if told else 0)
         return self._told
+
+
+class ScriptTurns:
+    """Decides which turns of a script show its pace.
+
+    Unlike the built-in trainer, a script also compiles, validates, saves or hangs in its turns. So
+    the first one does not count, nor one with far fewer steps than the recent ones."""
+
+    def __init__(self) -> None:
+        self._recent: deque[int] = deque(maxlen=REMEMBERED_TURNS)
+
+    def add(self, steps: int) -> bool:
+        """Record a turn with at least one step, and return whether it was a whole one."""
+        is_whole = bool(self._recent) and steps >= MIN_WHOLE_SHARE * max(self._recent)
+        self._recent.append(steps)
+        return is_whole
 
 
 def effect(steps: int, momentum: float) -> float:

@@ -33,6 +33,7 @@ from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.script import folder
 from learner.script.answers import evaluation_of, finite, privacy_warnings
+from learner.script.by_clock import Scaling, TurnClock
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
 from learner.script.shared_model import NamedTensors, SharedModel
@@ -82,6 +83,7 @@ class ScriptTrainer:
         regularly meanwhile, with the reason. Raises LearnerError."""
         self.samples: tuple[int, ...] = (1,)
         self.model = RunModel(job, known)
+        self.clock = TurnClock() if job.training.round_s else None
         self.between_steps: Callable[[], None] = lambda: None
         self._job, self._part, self._run = job, part, run
         self._round = 0
@@ -183,6 +185,8 @@ class ScriptTrainer:
             )
         if self._mu and not hello.get("nesterov"):
             raise LearnerError("script", NO_MOMENTUM)
+        if self.clock is not None:
+            self.clock.admit(hello)
         memory = self.model.admit(hello)
         if memory is not self.model.memory:  # of more layers
             return self._welcome(memory, starts=True)
@@ -231,7 +235,9 @@ class ScriptTrainer:
 
     @property
     def round_steps(self) -> int:
-        """Optimizer steps per round."""
+        """Optimizer steps per round; by the clock, as many as are expected."""
+        if self.clock is not None:
+            return max(self.steps_done + 1, self.clock.usual_steps)
         return self._job.training.local_steps
 
     @property
@@ -252,7 +258,7 @@ class ScriptTrainer:
     @property
     def steps_left(self) -> int:
         """All of them: a script repeats an interrupted turn."""
-        return 0 if self._rests else self.round_steps
+        return 0 if self._rests else self._job.training.local_steps
 
     @property
     def rate(self) -> float:
@@ -268,6 +274,8 @@ class ScriptTrainer:
         if rests and not self._rests and not self._has_ended:
             self.tell("say", RESTS)
         self._round, self._rests = round, rests
+        if self.clock is not None:
+            self.clock.begin_round()
 
     def repeat(self) -> None:
         """No-op: a script does all steps of a turn anyway."""
@@ -287,9 +295,18 @@ class ScriptTrainer:
         training = self._job.training
         delay = 0 if self._rate else training.delay
         self._send(
-            "turn", round=self._round, rounds=training.rounds, steps=steps, delay=delay,
-            noise=self._noise, clip=self._job.privacy.clip, mu=self._mu, discards=self._discards,
-        )  # fmt: skip
+            "turn",
+            round=self._round,
+            rounds=training.rounds,
+            steps=steps,
+            delay=delay,
+            noise=self._noise,
+            clip=self._job.privacy.clip,
+            mu=self._mu,
+            discards=self._discards,
+            seconds=training.round_s,
+            share=1.0 if self.clock is None else self.clock.rate_share,
+        )
         self._discards = False
         self._is_working, began = True, time.monotonic()
         try:
@@ -298,8 +315,7 @@ class ScriptTrainer:
             if self._rate and done["steps"] > steps:
                 self._refuse(TOO_MANY_STEPS.format(done["steps"], steps))
             if done["steps"]:
-                self._server.send("write")
-                self._server.receive("written")
+                self._take_weights(done)
         finally:
             self._is_working = False
         self._has_ended, self._turn_s = done.get("ends", False), time.monotonic() - began
@@ -309,6 +325,17 @@ class ScriptTrainer:
         has_loss = done["loss"] is not None and math.isfinite(done["loss"])
         losses = torch.tensor([done["loss"]]) if has_loss else None
         self._progress = Progress(losses, done["steps"], finite(done["figures"]))
+
+    def _take_weights(self, done: Message) -> None:
+        """Let the script write its weights. By the clock, scale the change of its parameters:
+        averaged buffers are statistics, and no sum of steps."""
+        scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
+        parameters = self.x[:, : self.layout.trained]
+        start = None if scaling.stretch == 1 else parameters.clone()
+        self._server.send("write", carry=scaling.carry, counts=scaling.counts)
+        self._server.receive("written")
+        if start is not None:
+            self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
 
     def _let_others_train(self) -> None:
         """An asynchronous peer waits for nobody. Without its own training, it would have done all

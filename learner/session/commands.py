@@ -94,7 +94,7 @@ class Session:
             used = self._trainer.x.device
             self._device_warning = missing_gpu(command.device, used, command.last_device)
         self._algorithm = algorithms.build(self._trainer, self._job)
-        if self._job.training.round_s:
+        if self._job.training.round_s and self._script is None:
             clock = RoundClock(self._trainer, self._job, lambda: self._pauses.worked_s)
             self._algorithm.clock = clock
         folder, attacker = Path(command.checkpoint_dir), _attacker(self._job, command)
@@ -193,7 +193,8 @@ class Session:
         self._run_data.write()
         self._joining.drop_unused_copy()
         self._exchange.forget()
-        if (clock := self._algorithm.clock) is not None:
+        clock = self._algorithm.clock if self._script is None else self._script.clock
+        if clock is not None:
             clock.effective = command.effective_steps
         with on_error(self._exchange.begin_round()):
             if command.restart:
@@ -215,13 +216,10 @@ class Session:
             progress.ended,
             samples=self._trainer.samples[0] if self._job.trains_script else 0,
         )
-        if clock is not None:  # a resumed round counts its earlier steps, too
-            reply = dataclasses.replace(
-                reply,
-                steps=self._trainer.steps_done,
-                effective_steps=clock.counted,
-                scale=clock.scale,
-            )
+        if clock is not None:
+            reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)
+            if isinstance(clock, RoundClock):  # a resumed round counts its earlier steps, too
+                reply = dataclasses.replace(reply, steps=self._trainer.steps_done)
         return reply, sent
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:

@@ -79,9 +79,9 @@ class LearnerThread:
         assert not isinstance(reply, Failed), reply
         return reply
 
-    def round(self, number, theirs=None):
+    def round(self, number, theirs=None, **options):
         """Run a round, and mix with a neighbour's message at equal weights."""
-        done, sent = self.ask(RunLocal(number))
+        done, sent = self.ask(RunLocal(number, **options))
         if isinstance(done, Failed):
             return done, None
         weights, payload = ((0.5,), theirs.numpy().tobytes()) if theirs is not None else ((), b"")

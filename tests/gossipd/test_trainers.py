@@ -29,7 +29,7 @@ def _libraries():
     torchvision()
 
 
-def beside(learner, train, *, rounds=3, first=1):
+def beside(learner, train, *, rounds=3, first=1, **training):
     """The result of `train()` in a thread, while the learner runs its rounds from the `first` with
     a neighbour whose weights are all zero; and the learner's final weights."""
     results = []
@@ -45,7 +45,7 @@ def beside(learner, train, *, rounds=3, first=1):
     learner.losses = []
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
-    ready = learner.configure(rounds=rounds)
+    ready = learner.configure(rounds=rounds, **training)
     for number in range(first, rounds + 1):
         done, _ = learner.round(number, theirs=torch.zeros(ready.dimension))
         learner.losses.append(done.loss)
@@ -391,8 +391,8 @@ def test_accelerate_accumulates_and_saves_the_peer_with_the_rest(learner, folder
     assert torch.equal(found, weights)
 
 
-@pytest.mark.parametrize("kind", ["ddp", "fsdp"])
-def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind):
+@pytest.mark.parametrize(("kind", "round_s"), [("ddp", 0), ("fsdp", 0), ("ddp", 0.2)])
+def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind, round_s):
     if kind == "fsdp" and torch.__version__ < "2.7":
         pytest.skip("FSDP2 of PyTorch 2.6 does not run on the CPU")
     script = Path(__file__).with_name("distributed_script.py")
@@ -408,5 +408,5 @@ def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind)
         assert done.returncode == 0, done.stderr[-3000:]
         return [literal_eval((folder / f"weights-{rank}").read_text()) for rank in (0, 1)]
 
-    (first, second), weights = beside(learner, train)
+    (first, second), weights = beside(learner, train, round_s=round_s)
     assert first == second == weights.tolist()

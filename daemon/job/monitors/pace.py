@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from daemon.job.monitors.monitor import Verdict
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message, Remedy
+from learner.job.combinations import allows_clock
 from learner.job.pace import MOST_SCALE
 from learner.job.settings import Job
 
@@ -149,11 +150,17 @@ class Pace:
         )
 
     def _work_reason(self, local_s: float, early_s: float) -> Message:
-        remedy = 'fewer training.local_steps, a smaller model, or training.mode = "async"'
-        if self.job.privacy.secure_aggregation:  # it refuses the async mode
-            remedy = "fewer training.local_steps, a smaller model, or training.round_s"
-        if self.job.training.round_s:  # a single step takes longer
+        job = self.job
+        if job.training.round_s and job.trains_script:
+            remedy = "a longer training.round_s: one step or validation of this script takes longer"
+        elif job.training.round_s:  # a single step takes longer
             remedy = "a longer training.round_s, or a smaller training.batch_size"
+        elif allows_clock(job):
+            remedy = "fewer training.local_steps, a smaller model, or training.round_s"
+        elif job.privacy.secure_aggregation:  # it refuses the async mode
+            remedy = "fewer training.local_steps, or a smaller model"
+        else:
+            remedy = 'fewer training.local_steps, a smaller model, or training.mode = "async"'
         times = (
             f"its local work takes {local_s:.1f} s, and they finished theirs {early_s:.1f} s"
             " earlier"

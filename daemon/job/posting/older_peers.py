@@ -61,6 +61,8 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
     """List the uses of settings that `version` knows, but does not support in this way."""
     unknown = []
     base = job.model.pinned  # describes the pretrained model, if the job has one
+    if version < 20 and job.training.round_s and job.trains_script:
+        unknown.append("training.round_s with a training script")
     if version < 19 and base.get("gated"):
         unknown.append("a gated base")
     if version < 19 and PROCESSOR in base.get("files", ()):

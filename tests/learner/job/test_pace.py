@@ -85,7 +85,6 @@ def test_a_site_tells_lasting_changes_and_repeats_its_pace_before_it_expires():
     ("table", "reason"),
     [
         ({"privacy": {"mechanism": "records"}}, "a private job keeps fixed steps"),
-        ({"model": {"name": "script"}}, "a training script"),
         ({"training": {"mode": "async"}}, "is for sync mode"),
         ({"training": {"passes": 5}}, "training.passes"),
         ({"training": {"local_epochs": 1}}, "training.local_epochs"),

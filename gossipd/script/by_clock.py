@@ -1,0 +1,108 @@
+"""A script's turns in a job with `training.round_s`: when they end, and their learning rate.
+
+The learner scales a turn's change to the common number of steps (`learner.job.pace`).
+
+Rules kept here:
+- a turn has at least one step, and a further one if that is expected to end in time;
+- the clock is read at most once a step, so no turn ends between accumulated batches;
+- of several processes, the first one reads the clock, and names the step at which all ask again. A
+  turn of n steps takes about 1.5·log₂ n such broadcasts;
+- the learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
+  checkpoints see the script's own rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from time import monotonic
+from typing import Any
+
+from gossipd.script.optimizers import Optimizers, weights_in
+from gossipd.script.ranks import Ranks
+
+# Processes take at most so many times the steps that they have timed before they ask again. A GPU
+# queues its work, so the first steps of a turn can look much faster than they are.
+MAX_EXTRAPOLATION = 3
+# The optimizers of torch whose step is proportional to the current learning rate.
+PROPORTIONAL = ("SGD", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Adagrad")
+
+
+class Deadline:
+    """Decides after which step a turn ends. The turn begins when this is created."""
+
+    def __init__(self, seconds: float, ranks: Ranks) -> None:
+        self._seconds = seconds
+        self._ranks = ranks
+        self._began = monotonic()
+        self._next_look = 1  # the step after which the clock is read
+        self._is_over = False
+
+    def is_over(self, steps: int) -> bool:
+        """Check whether the turn ends after so many steps. All processes have to call this."""
+        if not self._is_over and steps >= self._next_look:
+            further: int = self._ranks.share(self._further_steps(steps))
+            self._next_look = steps + further
+            self._is_over = not further
+        return self._is_over
+
+    def _further_steps(self, steps: int) -> int:
+        """Return how many steps to take before the next look at the clock, 0 to end the turn."""
+        elapsed_s = monotonic() - self._began
+        if elapsed_s * (steps + 1) > self._seconds * steps:
+            return 0
+        if self._ranks.count == 1 or not elapsed_s:
+            return 1
+        fitting = int((self._seconds - elapsed_s) * steps / elapsed_s)
+        return max(1, min(fitting // 2, MAX_EXTRAPOLATION * steps))
+
+
+class RateShare:
+    """Multiplies the learning rate of a script's optimizers during their steps."""
+
+    def __init__(self, optimizers: Optimizers | None) -> None:
+        self._optimizers = optimizers
+        self._share = 1.0
+        self._hooked: list[Any] = []
+        self._own_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
+
+    def begin_turn(self, share: float, parameters: Iterable[Any]) -> None:
+        """Use this share from now on, if that scales the steps of all trained `parameters`."""
+        optimizers = self._optimizers
+        self._share = 1.0
+        if optimizers is None or not all(map(_is_proportional, optimizers.with_wrappers)):
+            return
+        trained = {id(weight) for weight in parameters if weight.requires_grad}
+        if not trained <= weights_in(optimizers.all):
+            return
+        self._share = share
+        for optimizer in optimizers.all:
+            if optimizer not in self._hooked:
+                optimizers.hooks.append(optimizer.register_step_pre_hook(self._scale))
+                optimizers.hooks.append(optimizer.register_step_post_hook(self._restore))
+        self._hooked = optimizers.all
+
+    def end_turn(self) -> float:
+        """Return to the script's own rate. Returns the share that the turn's steps had."""
+        self._restore()
+        share = self._share
+        self._share = 1.0
+        is_replaced = self._optimizers is not None and self._optimizers.all != self._hooked
+        return 1.0 if is_replaced else share
+
+    def _scale(self, optimizer: Any, *_: Any) -> None:
+        self._restore()  # the last step may have raised an error
+        if self._share == 1:
+            return
+        for group in optimizer.param_groups:
+            self._own_rates.append((group, group["lr"]))
+            group["lr"] = group["lr"] * self._share
+
+    def _restore(self, *_: Any) -> None:
+        while self._own_rates:
+            group, rate = self._own_rates.pop()
+            group["lr"] = rate
+
+
+def _is_proportional(optimizer: Any) -> bool:
+    kind = type(optimizer)
+    return kind.__module__.startswith("torch.optim") and kind.__name__ in PROPORTIONAL

@@ -1,0 +1,92 @@
+"""The scaling of a script's turns in a job with `training.round_s` (`learner.job.pace`).
+
+The script ends its turns itself (`gossipd.script.by_clock`). A turn that was cut short, also by the
+script's end, is scaled no more than a whole one. So it counts by the work that was done.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from statistics import median_high
+
+from gossipd.messages import Message as OwnerMessage
+from gossipd.script.protocol import Message
+from learner.errors import LearnerError
+from learner.job import pace
+
+FIXED_STEPS = "submit the job without training.round_s"
+TOO_OLD = OwnerMessage(
+    "the job has training.round_s, and the script's gossipd is too old to end a turn by the clock",
+    f"upgrade gossipd in the script's environment, or {FIXED_STEPS}",
+)
+WHOLE_TURNS = OwnerMessage(
+    "the job has training.round_s, but the fit of a Flower client cannot be ended by the clock",
+    f'{FIXED_STEPS}; with training.mode = "async", no client waits for another',
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Scaling:
+    """The learner multiplies a turn's change by `stretch`. For `carry` and `counts`, see
+    `gossipd.script.momentum.QuasiGlobalMomentum.rescale`."""
+
+    stretch: float = 1.0
+    carry: float = 0.0
+    counts: float = 1.0
+
+
+class TurnClock:
+    """Computes how a script's turns are scaled. `effective`, `counted` and `scale` are those of
+    `learner.algorithms.by_clock.RoundClock`."""
+
+    def __init__(self) -> None:
+        self.effective = 0
+        self.counted = 0
+        self.scale = 1.0
+        self._momentum = 0.0  # of the script's optimizer, if it begins anew in each round
+        self._turns = pace.ScriptTurns()
+        self._whole: deque[int] = deque(maxlen=pace.RECENT)  # the steps of the last whole turns
+
+    def admit(self, hello: Message) -> None:
+        """Raise LearnerError (script) if a new script cannot follow the clock."""
+        if "by_clock" not in hello:
+            raise LearnerError("script", TOO_OLD)
+        if not hello["by_clock"]:
+            raise LearnerError("script", WHOLE_TURNS)
+
+    @property
+    def usual_steps(self) -> int:
+        """The steps of a whole turn, 0 before the first one."""
+        return median_high(self._whole) if self._whole else 0
+
+    @property
+    def rate_share(self) -> float:
+        """By what the script should multiply its learning rate in the next turn."""
+        return pace.rate_share(self._usual_scale())
+
+    def begin_round(self) -> None:
+        """Forget the last turn's figures, because this round may have no steps."""
+        self.counted = 0
+        self.scale = 1.0
+
+    def end_turn(self, done: Message) -> Scaling:
+        """Compute the scaling of a turn with at least one step, from the script's `done`."""
+        steps = done["steps"]
+        beta = done["momentum"]
+        self._momentum = beta
+        is_whole = self._turns.add(steps)
+        self.counted = self.effective or steps
+        self.scale = pace.scale(steps, self.counted, beta)
+        if done["ends"] or not is_whole:
+            self.scale = min(self.scale, self._usual_scale())
+        else:
+            self._whole.append(steps)
+        stretch = self.scale / done["share"]
+        missing = pace.carried(self.counted, beta) - self.scale * pace.carried(steps, beta)
+        return Scaling(stretch, carry=missing / stretch / steps, counts=self.counted / steps)
+
+    def _usual_scale(self) -> float:
+        if not (self._whole and self.effective):
+            return 1.0
+        return pace.scale(self.usual_steps, self.effective, self._momentum)
