@@ -1,0 +1,1 @@
+"""How much healthy training scripts get done beside slow, hung and killed ones."""
