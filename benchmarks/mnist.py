@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.local.daemons import LocalPeer, interrupt_on_sigterm, local_peer, wait_until
+from gossipd.cores import usable_cores
 from learner.job.reading import job_from_toml
 
 PEERS = 3
@@ -106,7 +106,7 @@ def measure(data: Path, owners: int, rounds: int) -> dict[str, Any]:
             for name, rows in history.items()
         },
         "wall_s": wall_s,
-        "cores": os.cpu_count(),
+        "cores": usable_cores(),
     }
 
 

@@ -14,7 +14,6 @@ import argparse
 import gc
 import json
 import multiprocessing
-import os
 import statistics
 import sys
 from collections.abc import Callable, Sequence
@@ -22,6 +21,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Any
 
+from gossipd.cores import usable_cores
 from overlay.simulator.report import Settings, simulate
 from overlay.simulator.scenarios import Options
 
@@ -142,7 +142,7 @@ def _run(case: Case, seeds: int) -> list[dict[str, Any]]:
     """Simulate all seeds, one per core at a time."""
     todo = [replace(case.settings, seed=seed) for seed in range(1, seeds + 1)]
     # Without garbage collection, like the command line of the simulator.
-    context, cores = multiprocessing.get_context("spawn"), len(os.sched_getaffinity(0))
+    context, cores = multiprocessing.get_context("spawn"), usable_cores()
     with ProcessPoolExecutor(min(cores, seeds), context, initializer=gc.disable) as pool:
         reports = list(pool.map(simulate, todo))
     values = [(bound, bound.figure(reports)) for bound in case.bounds]

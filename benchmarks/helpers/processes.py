@@ -19,6 +19,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from gossipd.cores import usable_cores
+
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 # proc(5): utime and stime are fields 14 and 15 of stat; the name, field 2, may hold spaces.
 STATE, UTIME, STIME, CUTIME, CSTIME = 3, 14, 15, 16, 17
@@ -94,7 +96,7 @@ def cpu_s_total(pids: Iterable[int]) -> float:
 
 def cores() -> int:
     """The cores that this process may use."""
-    return len(os.sched_getaffinity(0))
+    return usable_cores()
 
 
 def machine() -> dict[str, Any]:

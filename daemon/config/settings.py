@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from gossipd.cores import usable_cores
 from gossipd.tasks.withholding import LEAST_RECORDS
 from learner.schema import found, section, setting
 
@@ -139,7 +140,8 @@ class LearnerSettings:
     )  # fmt: skip
     threads: int = setting(
         0,
-        "torch threads, also of a script that the daemon starts; 0 uses all cores",
+        "torch threads, also of a script that the daemon starts; 0 uses all cores that the CPU"
+        " quota and the affinity allow",
         minimum=0,
         maximum=1024,
     )
@@ -187,10 +189,10 @@ class LearnerSettings:
 
     @property
     def threads_of_each(self) -> int:
-        """The threads of one learner; 0: all cores."""
+        """The threads of one learner; 0: all usable cores (`gossipd.cores`)."""
         if self.threads or self.jobs_at_once == 1:
             return self.threads
-        return max(1, (os.cpu_count() or 1) // self.jobs_at_once)
+        return max(1, usable_cores() // self.jobs_at_once)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import functools
 import math
-import os
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -18,13 +17,14 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import torch
 from torch import Tensor
 
+from gossipd.cores import usable_cores
 from learner.data.batches import Batches
 from learner.data.disk.readers import Epoch, Inputs, Reader
 from learner.data.poisson import PoissonBatches
 
 # Decoding an image releases Python's global lock, so threads are as fast as processes here. They
 # need no shared memory and end with the learner.
-AHEAD = min(8, os.cpu_count() or 1)
+AHEAD = min(8, usable_cores())
 # Evaluation reads portions of about this many values: 64 MiB.
 EVALUATED_VALUES = 1 << 24
 

@@ -16,6 +16,7 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from typing import Any, Literal, TypeVar
 
+from gossipd.cores import usable_cores
 from gossipd.printable import escape_output
 from learner.errors import LearnerError
 
@@ -33,7 +34,7 @@ def completed(
     """(number, result) of each task as it ends: in `workers` processes (default: one per core), or
     in this process for a single task, which gets `on_round`. A task that fails does not stop the
     others: the first error is raised at the end."""
-    count = workers or _cores()
+    count = workers or usable_cores()
     if engine == "ray" and tasks:
         ended = _on_ray(tasks)
     elif count == 1 or len(tasks) <= 1:
@@ -50,13 +51,6 @@ def completed(
             yield number, result
     if errors:
         raise errors[min(errors)]
-
-
-def _cores() -> int:
-    """The processor cores that this process may use."""
-    if hasattr(os, "sched_getaffinity"):  # macOS has none
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
 
 
 Ended = Iterator[tuple[int, Callable[[], T]]]

@@ -25,6 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from gossipd.cores import thread_variables
 from gossipd.launch import module_command
 from learner.sandbox import landlock, readable, seccomp
 from learner.sandbox.landlock import version as _landlock_level
@@ -73,11 +74,12 @@ def environment(reach: Reach | None = None) -> dict[str, str]:
     """The environment variables for such a program. One that is confined gets no others' secrets,
     and a home and a place for temporary files where it can write."""
     if reach is None:
-        return dict(os.environ)
+        return {**os.environ, **thread_variables()}
     own = reach.write[0]
     needed = {k: v for k, v in os.environ.items() if k in NEEDED or k.startswith(NEEDED_BY)}
     return {
         **needed,
+        **thread_variables(),
         "HOME": own,
         "TMPDIR": own,
         "PYTHONPATH": os.pathsep.join(readable.search_path()),

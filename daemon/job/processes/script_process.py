@@ -23,6 +23,7 @@ from daemon.config.settings import Config
 from daemon.job.posting.board import JobBoard
 from daemon.job.processes.process_log import bound_log, last_line
 from daemon.job.state.local_peer import LocalPeer
+from gossipd.cores import script_thread_variables
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 
 NO_SCRIPT = "no script"  # the state of training while the learner waits for a script
@@ -165,6 +166,8 @@ class ScriptProcess:
         if threads := self._config.learner.threads:
             # Several processes are slow if each of them uses all cores.
             found["OMP_NUM_THREADS"] = str(threads)
+        else:
+            found |= script_thread_variables(shlex.split(self._config.learner.script))
         if part is not None and posted is not None:
             found["GOSSIPD_DATA_PART"] = f"{part + 1}/{posted.job.partition.parts}"
         return found
