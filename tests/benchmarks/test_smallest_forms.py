@@ -94,6 +94,10 @@ FORMS = [
     ),
     Form("footprint --peers 2 --idle-s 0.1 --calls 1", "rss mb max: #…status s median: #"),
     Form("fragments --seeds 1 --steps 16", "1/8 every 4 steps, dpsgd: #"),
+    Form(
+        "goodput --only gossipd --seeds 1 --rounds 6 --step-s 0.003 --hang-s 0.3",
+        "fixed steps, median # # # # # # # #…round_s, median # # # # #",
+    ),
     Form("harmful_neighbours --trials 1", "flipped, slow 50 mean loss #"),
     Form("honesty --trials 1 values neighbours", "PAID…values # # of #…mean loss # of 1"),
     Form("honesty.survival --trials 5 --fresh 1000", "5 rows each # % # % # % # % # %"),
@@ -196,7 +200,7 @@ FORMS = [
     ),
 ]
 # Programs that benchmarks start.
-HELPERS = ("helpers.", "rounds.flower_app", "rounds.line")
+HELPERS = ("helpers.", "goodput.programs", "rounds.flower_app", "rounds.line")
 # These have their long tests in other files.
 ELSEWHERE = {
     "real_tables": "tests/benchmarks/test_real_tables.py",
