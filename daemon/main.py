@@ -12,6 +12,7 @@ import logging
 import random
 import resource
 import secrets
+import signal
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
@@ -80,6 +81,9 @@ async def run_node(
     `ready` is called when the daemon can be used, `read_config` on SIGHUP. Raises AlreadyRunning or
     StartFailed.
     """
+    # A scheduler's warning is for training scripts, but may reach all processes of its job. The
+    # learner and all other children inherit this.
+    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     let_tasks_run_soon()
     _allow_many_files()
     with _own(config.data_dir):

@@ -21,14 +21,16 @@ async def handle_signals(
     """Stop on the first SIGTERM or SIGINT, exit at once on the second; reload on SIGHUP."""
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         task_status.started()
+        # Not `node.stopping`: a scheduler's SIGTERM may follow the stop by `gossipd run`.
+        was_signalled = False
         async for number in signals:
-            was_stopping = node.stopping
             await note(node.config.data_dir, "signal", name=signal.Signals(number).name)
             if number == signal.SIGHUP:
                 await _reload(node)
                 continue
-            if was_stopping:
+            if was_signalled:
                 os._exit(128 + number)
+            was_signalled = True
             log.info(
                 "leaving after %s: the model is saved first; a second signal exits at once",
                 signal.Signals(number).name,

@@ -5,7 +5,8 @@ Rules kept here:
 - otherwise one is started. It ends with the script, and saves the model first;
 - a script may end before the job. Its daemon then goes on until the others have ended as well, so
   that nobody waits for it;
-- signals that end this program end the script first. The exit code is that of the script.
+- after a scheduler's signal (`foreground`), it waits for the script and for no other peer;
+- the exit code is that of the script, or 128 + n if signal n came before the script's start.
 """
 
 from __future__ import annotations
@@ -14,27 +15,27 @@ import argparse
 import contextlib
 import itertools
 import json
-import os
+import select
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import FrameType
 
 from cli.local.daemons import end_process
-from gossipd.client import USAGE, ControlError, locate
+from cli.peer.foreground import noted_signals, run_command, say
+from gossipd.client import USAGE, ControlError, Target, locate
 from gossipd.daemon import Daemon, connect
 from gossipd.launch import module_command
+from gossipd.messages import Message
 from learner.job.reading import default_script_job, read_table
 from learner.job.settings import Job
 from learner.schema import as_table
 
 # How long a daemon may take to save the model and leave its network.
 STOP_S = 60.0
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 # States in which a daemon still takes part in the job, and how often they are looked at.
 MIXING, POLL_S, QUIET_POLLS = ("bootstrapping", "training", "waiting", "paused"), 0.3, 5
 # Settings that a script may decide.
@@ -44,34 +45,48 @@ ONLY_AT_START = ("config", "name", "listen", "join")
 
 
 class NotStarted(Exception):
-    """The daemon did not start; it has said why."""
+    """The script was not started: a signal came first, or the daemon failed and has said why."""
 
 
 def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
     """Run the script with its arguments, and return its exit code. `job` is that of --job."""
+    with noted_signals() as signals:
+        try:
+            code = _run_with_daemon(arguments, job, signals)
+        except ControlError as error:
+            say(str(error))
+            code = 128 + signals[0] if signals else error.exit_code
+        except NotStarted:
+            code = 128 + signals[0] if signals else 1
+        if signals:
+            name = signal.Signals(signals[0]).name
+            say(Message(f"stopped by {name}", "to continue, run the same command again"))
+        return code
+
+
+def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, signals: list[int]) -> int:
+    """Run the script, and wait for the other peers. Raises NotStarted, ControlError."""
     command = list(arguments.script)
     if command[0].endswith(".py"):
         command.insert(0, sys.executable)
-    try:
-        with _running_daemon(arguments) as (daemon, is_new):
-            if not arguments.join:
-                _submit_job(daemon, job, arguments.job)
-            socket = str(daemon.target.socket_path)
-            code = _run(command, {**os.environ, "GOSSIPD_SOCKET": socket})
-            if code == 0 and _end_totals(daemon, waits=is_new):
-                return code
-            if is_new and code == 0:
-                _let_others_finish(daemon)
+    with _running_daemon(arguments, signals) as (daemon, is_new):
+        if not arguments.join:
+            _submit_job(daemon, job, arguments.job)
+        if signals:
+            raise NotStarted
+        code = run_command(command, daemon.target.socket_path, signals)
+        if code != 0 or signals:
             return code
-    except ControlError as error:
-        print(f"gossipd run: {error}", file=sys.stderr)
-        return error.exit_code
-    except NotStarted:
-        return 1
+        is_done = _end_totals(daemon, signals, waits=is_new)
+        if is_new and not is_done:
+            _let_others_finish(daemon, signals)
+        return code
 
 
 @contextmanager
-def _running_daemon(arguments: argparse.Namespace) -> Iterator[tuple[Daemon, bool]]:
+def _running_daemon(
+    arguments: argparse.Namespace, signals: list[int]
+) -> Iterator[tuple[Daemon, bool]]:
     """The daemon with this data directory, and whether it is new: then it ends with the block.
     Raises NotStarted, or ControlError for flags that a running daemon cannot follow."""
     try:
@@ -79,7 +94,7 @@ def _running_daemon(arguments: argparse.Namespace) -> Iterator[tuple[Daemon, boo
     except ControlError:
         daemon = None
     if daemon is None:
-        with _new_daemon(arguments) as daemon:
+        with _new_daemon(arguments, signals) as daemon:
             yield daemon, True
         return
     given = [name for name in ONLY_AT_START if getattr(arguments, name)]
@@ -91,7 +106,7 @@ def _running_daemon(arguments: argparse.Namespace) -> Iterator[tuple[Daemon, boo
 
 
 @contextmanager
-def _new_daemon(arguments: argparse.Namespace) -> Iterator[Daemon]:
+def _new_daemon(arguments: argparse.Namespace, signals: list[int]) -> Iterator[Daemon]:
     """Start a daemon, and end it with the block. Raises NotStarted."""
     flags: list[str] = []
     # A daemon that joins posts its job only if the network has none.
@@ -107,14 +122,35 @@ def _new_daemon(arguments: argparse.Namespace) -> Iterator[Daemon]:
     )
     assert process.stdout is not None
     try:
+        while not select.select([process.stdout], [], [], POLL_S)[0]:
+            if signals:
+                raise NotStarted
         line = process.stdout.readline()
         if not line:
             raise NotStarted
         socket = json.loads(line)["control"][0].removeprefix("unix:")
-        yield Daemon(locate(socket_path=socket))
+        try:
+            yield Daemon(locate(socket_path=socket))
+        finally:
+            _stop_daemon(process, Path(socket))
     finally:
-        end_process(process, STOP_S)
+        end_process(process)
         process.stdout.close()
+
+
+def _stop_daemon(process: subprocess.Popen[bytes], socket: Path) -> None:
+    """Ask the daemon to stop, and wait for it. A scheduler may have sent it SIGTERM already, and
+    after a second one it would not save."""
+    if process.poll() is not None:
+        return
+    process.send_signal(signal.SIGCONT)
+    with contextlib.suppress(ControlError):  # it is stopping already
+        Daemon(Target(socket)).call("node.stop")
+    try:
+        process.wait(STOP_S)
+    except subprocess.TimeoutExpired:
+        finding = f"the daemon has not stopped within {STOP_S:g} s, and is ended"
+        say(Message(finding, "gossipctl model list shows its last checkpoint"))
 
 
 def _submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
@@ -137,56 +173,31 @@ def _submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
         daemon.call("job.submit", job=table)
 
 
-def _end_totals(daemon: Daemon, *, waits: bool) -> bool:
+def _end_totals(daemon: Daemon, signals: list[int], *, waits: bool) -> bool:
     """Say that the script needs no more totals. A daemon that would end `waits` until the other
     sites have theirs, or a signal. Returns whether the job has nothing else to do."""
-    for number in SIGNALS:
-        signal.signal(number, signal.default_int_handler)
     asked = {}
     try:
         asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})
         for polls in itertools.count():
             sites = daemon.call("job.end_totals")["waits_for"] if asked.get("script") else []
-            if not (sites and waits):
+            if signals or not (sites and waits):
                 return bool(asked.get("only"))
             if polls == QUIET_POLLS:
-                text = f"{', '.join(sites)} may still need this site's totals; Ctrl-C leaves"
-                print(f"gossipd run: {text}", file=sys.stderr, flush=True)
+                say(f"{', '.join(sites)} may still need this site's totals; Ctrl-C leaves")
             time.sleep(POLL_S)
-    except (ControlError, KeyboardInterrupt) as error:
-        if isinstance(error, ControlError) and asked.get("script"):
-            text = f"other sites may still wait for totals ({error}); run the script again"
-            print(f"gossipd run: {text}", file=sys.stderr, flush=True)
+    except ControlError as error:
+        if asked.get("script"):
+            say(f"other sites may still wait for totals ({error}); run the script again")
     return True
 
 
-def _let_others_finish(daemon: Daemon) -> None:
+def _let_others_finish(daemon: Daemon, signals: list[int]) -> None:
     """The script may have ended before the job: wait until this is finished, or a signal."""
-    for number in SIGNALS:
-        signal.signal(number, signal.default_int_handler)
-    with contextlib.suppress(ControlError, KeyboardInterrupt):
+    with contextlib.suppress(ControlError):
         for polls in itertools.count():
-            if daemon.call("train.status")["state"] not in MIXING:
+            if signals or daemon.call("train.status")["state"] not in MIXING:
                 return
             if polls == QUIET_POLLS:
-                text = "the others still train, and this peer's last model is mixed; Ctrl-C leaves"
-                print(f"gossipd run: {text}", file=sys.stderr, flush=True)
+                say("the others still train, and this peer's last model is mixed; Ctrl-C leaves")
             time.sleep(POLL_S)
-
-
-def _run(command: Sequence[str], environment: dict[str, str]) -> int:
-    """The exit code of a command in the foreground; 128 + n if signal n ended it."""
-    try:
-        process = subprocess.Popen(command, env=environment)
-    except OSError as error:
-        print(f"gossipd run: cannot start {command[0]}: {error.strerror}", file=sys.stderr)
-        return 127
-
-    def hand_on(number: int, _frame: FrameType | None) -> None:
-        if number != signal.SIGINT:  # the terminal has sent that one to the script as well
-            process.send_signal(number)
-
-    for number in SIGNALS:
-        signal.signal(number, hand_on)
-    code = process.wait()
-    return code if code >= 0 else 128 - code
