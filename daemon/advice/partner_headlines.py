@@ -51,6 +51,8 @@ def concern(job: LocalJob) -> Headline | None:
     """Return the most important problem with other peers while training goes on."""
     if separation := cut_off(job):
         return separation
+    if job.local.progress.results.merged is not None:  # all have stopped training
+        return None
     message = _many_away(job) or _other_meaning(job) or _left_out(job) or _harmful(job)
     return Headline("attention", message) if message else None
 
@@ -112,7 +114,7 @@ def _other_meaning(job: LocalJob) -> Message | None:
 def _left_out(job: LocalJob) -> Message | None:
     """Name the first other member that does not train, or is slow."""
     others = left_out(job)
-    if not others or job.local.progress.results.merged is not None:
+    if not others:
         return None
     message = others[0].message
     goes_on = Remedy(

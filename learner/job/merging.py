@@ -40,7 +40,12 @@ def robust_exchanges(count: int) -> int:
 def merging_job(job: Job) -> Job:
     """The job whose exchanges merge the models of `job`."""
     wire = "int8" if job.gossip.sends_changes else "fp32"
-    return replace(job, algorithm=Algorithm(name="dpsgd"), gossip=replace(job.gossip, wire=wire))
+    return replace(
+        job,
+        algorithm=Algorithm(name="dpsgd"),
+        training=replace(job.training, mode="sync"),
+        gossip=replace(job.gossip, wire=wire),
+    )
 
 
 def why_models_differ(job: Job, *, is_merged: bool) -> str:

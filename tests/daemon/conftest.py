@@ -300,6 +300,7 @@ class Peer:
         self.work_s, self.configure_s, self.mix_s = 0.1, 0.0, 0.0
         self.faults = {}
         self.on_configured = None
+        self.on_started = lambda learner: None
         self._network = network
         self._scope = trio.CancelScope()
 
@@ -307,6 +308,7 @@ class Peer:
     async def _start_learner(self, run, reach=None):
         learner = InlineLearner(self, 1000 + len(self.learners))
         self.learners.append(learner)
+        self.on_started(learner)
         try:
             yield learner
         finally:

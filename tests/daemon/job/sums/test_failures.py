@@ -9,7 +9,7 @@ import shutil
 import pytest
 import trio
 
-from daemon.job.state.waiting import SILENT_S
+from daemon.job.state.waiting import MIN_PATIENCE_S, SILENT_S
 from learner.protocol.messages import Mix, RunLocal
 from learner.protocol.sums import AddShares, Mask, OfferSum, OpenSum
 from tests.daemon.job.sums import test_exchange
@@ -25,7 +25,7 @@ from tests.daemon.job.sums.test_exchange import (
 from tests.daemon.test_slow_lines import rows_of
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
-WORK_S, STUCK_S = 5.0, 10.0
+WORK_S = 5.0
 job = test_exchange.job
 
 
@@ -107,16 +107,13 @@ async def test_a_member_that_is_cut_off_costs_one_round_and_returns(peers, job, 
 
 
 @pytest.mark.parametrize("step", steps(AddShares))
-async def test_a_learner_that_hangs_costs_one_round_and_follows_later(
-    peers, job, step, monkeypatch
-):
-    monkeypatch.setattr("daemon.job.sums.driver.STUCK_S", STUCK_S)
+async def test_a_learner_that_hangs_costs_one_round_and_follows_later(peers, job, step):
     async with peers() as start:
         *others, d = four = await begin(start, "abcd", job)
         wakes = trio.Event()
         await in_step(d, step, 2, wakes.wait)
         await others[0].until(
-            lambda: others[0].progress.position.round >= 3, STUCK_S + 3 * SILENT_S
+            lambda: others[0].progress.position.round >= 3, MIN_PATIENCE_S + 3 * SILENT_S
         )
         wakes.set()
         await finish(four)
