@@ -11,6 +11,7 @@ import numpy as np
 import trio
 
 import gossipd
+from learner.job.reading import job_from_table
 from learner.protocol.messages import AwaitScript, Configure, RunLocal, Working
 
 STEPS = 2  # of a round
@@ -102,6 +103,11 @@ class Owner:
         headline = (await self.peer.call("node.status"))["headline"]
         return f"{headline['sentence']} {headline['advice']}"
 
+    def last_reason(self):
+        """What the script reads after `peer.wait()`."""
+        self.script.join(60)
+        return self.script.peer.reason
+
     def _prepare(self, peer):
         self.peer = peer
         peer.on_started = self._take_over
@@ -158,6 +164,17 @@ class Owner:
         finally:
             self.hung_at = None
             self.woke_at = trio.current_time() + self.work_s / STEPS
+
+
+def owners_of(names, sections=(), **training):
+    table = {"algorithm": "dpsgd", "model": {"name": "script"}, **dict(sections)}
+    table["training"] = {"local_steps": STEPS, **training}
+    job = job_from_table(table, source="test")
+    return [Owner(name, job) for name in names]
+
+
+async def finish(owners, within_s=300.0):
+    await owners[0].peer.until(lambda: all(owner.is_finished for owner in owners), within_s)
 
 
 async def begin(start, owners):

@@ -175,7 +175,8 @@ class WatchedLearner:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
-        is_needed = local.ready_trainers() <= job.peers_needed
+        # If the other scripts have ended, their peers wait by themselves (`training.ending`).
+        is_needed = local.ready_trainers() <= job.peers_needed and not local.others_ended
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None
