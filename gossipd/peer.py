@@ -65,7 +65,7 @@ class Peer:
         `training.local_steps`, however many this script takes."""
         self.part, self.parts = _part_from_environment()
         """This peer's part of a shared data set, from 0, and the number of parts."""
-        self._handover = Handover(trained, optimizers)
+        self._handover = Handover(trained, optimizers, ranks)
         self._connection = Connection(attach, ranks)
         self._evaluations = Evaluations(evaluate, trained.modules)
         self._optimizers = optimizers

@@ -6,6 +6,7 @@ use: `Peer.step` reads the current arrays from it and puts new ones into it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, MutableMapping
 from typing import Any
 
@@ -62,6 +63,14 @@ class Arrays:
 
     def are_finite(self, *, buffers: bool) -> bool:
         return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in self._names)
+
+    def distance(self, given: memoryview | None) -> float:
+        with np.errstate(over="ignore", invalid="ignore"):
+            distances = [
+                float(np.linalg.norm(np.asarray(self._arrays[name], np.float32) - part))
+                for name, part in self._parts(given)
+            ]
+        return math.hypot(*distances)
 
     def sample(self) -> list[float]:
         largest = max(self._names, key=lambda name: int(np.size(self._arrays[name])))

@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING
 from gossipd.script.connection import Attachment
 from gossipd.script.copies import make_equal, moving_along
 from gossipd.script.optimizers import Optimizers, weights_in
+from gossipd.script.outliers import Recovery
+from gossipd.script.protocol import Message
+from gossipd.script.ranks import Ranks
 from gossipd.script.speaking import say
 from gossipd.script.tensors import Ranges, Weights
 from gossipd.script.unfreezing import Trained
@@ -28,7 +31,8 @@ IDLE_CALLS = 20
 class Handover:
     """Writes what a script trains for the learner, and takes in the learner's model."""
 
-    def __init__(self, trained: Trained, optimizers: Optimizers | None) -> None:
+    def __init__(self, trained: Trained, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self._recovery = Recovery(trained, optimizers, ranks)
         self._trained, self._optimizers = trained, optimizers
         self._optimized: dict[str, int] = {}  # the ids of the parameters that an optimizer has
         self._idle: list[float] | None = None  # values when no step had counted for a while
@@ -48,6 +52,8 @@ class Handover:
 
     def on_attached(self, to: Attachment) -> None:
         """A learner has welcomed the script."""
+        if to.facts.get("guards"):
+            self._recovery.on_attached(to)
         if to.facts.get("joint"):
             self._trained.keep_originals()
         if self._unshared is None and to.line is not None and self._trained.exchanged():
@@ -60,7 +66,16 @@ class Handover:
     def after_step(self) -> None:
         """The script has taken a step."""
         self._trained.after_step()
+        self._recovery.after_step()
         self._check_optimizer()
+
+    def measure(self, to: Attachment) -> Message | None:
+        """Return the sizes of a turn, if the learner judges them."""
+        return self._recovery.measure(to) if to.facts.get("guards") else None
+
+    def undo(self) -> None:
+        """Undo the rest of a turn that was held back, after `take_in` has replaced the weights."""
+        self._recovery.undo()
 
     def has_grown(self) -> bool:
         """Whether the script trains more layers than before."""
@@ -82,6 +97,8 @@ class Handover:
         segments, buffers = to.segments, to.facts["buffers"]
         self._check_replaced()
         has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
+        if to.facts.get("guards"):
+            self._recovery.keep(to)
         if segments is None:
             return
         if self._unshared is not None:
@@ -109,6 +126,8 @@ class Handover:
                 self._weights.replace(given, buffers=buffers, ranges=changed)
         if changed is None:
             make_equal(self._optimizers)
+        if of.facts.get("guards"):
+            self._recovery.on_mixed(of)
         if given is not None and sent is not None:
             sent[:] = given  # later changes are relative to this model
         self._mixed, self._idle = (before, self._weights.sample()), None

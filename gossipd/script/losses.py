@@ -20,6 +20,7 @@ class Losses:
     def __init__(self) -> None:
         self._sums: dict[str, Any] = {}  # by name; '' for the whole loss
         self._count = 0
+        self._first: Any = None
 
     def add(self, loss: Any) -> None:
         """A step's loss. Raises TypeError for anything but numbers, tensors with one value, and
@@ -31,7 +32,13 @@ class Losses:
             total = sum(values.values())
             for name, value in [("", total), *values.items()]:
                 self._add(name, value)
+        if not self._count:
+            self._first = self._sums.get("")
         self._count += 1
+
+    def first(self) -> float | None:
+        """Return the first loss since `take`, None without any."""
+        return float(self._first) if self._count and self._first is not None else None
 
     def take(self) -> tuple[float | None, dict[str, float]]:
         """The mean loss since the last call, None without any, and the means by name."""

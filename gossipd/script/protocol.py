@@ -24,8 +24,10 @@ From the script:
 - done: the turn is over, after `steps`, with mean `loss` or null and `figures`; `finite`: whether
   all weights are; `ends`: whether the script trains no further. It may have done no step then;
   `samples`: unless 0, the size of its training set from now on; `share`: by what its learning
-  rate was multiplied; `momentum`: the factor of the momentum that `mu` replaces;
-- written: the answer to `write`;
+  rate was multiplied; `momentum`: the factor of the momentum that `mu` replaces; `first_loss`;
+  `sizes`, for a learner that `guards`: the norms of the parameters' `change`, of the optimizers'
+  `moments`, and of BatchNorm's `statistics` and `mixed_statistics`, and the mean learning `rate`;
+- written, undone: the answers to `write` and `undo`;
 - figures: the answer to `evaluate`: `figures`, and perhaps `predictions` or `counted`
   (`gossipd.script.evaluations`).
 
@@ -34,7 +36,8 @@ From the learner:
   (whether the script's weights are the initial ones), `ends` (whether the daemon goes on without a
   script that has ended), `grows` (whether it accepts layers that are unfrozen later), `compares`
   (whether it compares `facts`), `meanings` (and `meaning`), `folders` (whether it takes the
-  message `folder`), `joint` (whether other peers may see sums only);
+  message `folder`), `joint` (whether other peers may see sums only), `guards` (whether it holds
+  back outliers);
 - refuse: `reason`;
 - turn: do `steps` optimizer steps in round `round` of `rounds`, and take in the next model after
   `delay` steps; in a private job with this `noise`, relative to the norm `clip`; with `mu` > 0,
@@ -43,12 +46,13 @@ From the learner:
   instead, if possible with this `share` of the learning rate (`gossipd.script.by_clock`);
 - write: write the weights to `model`, after `done` with at least one step; by the clock, first
   apply `carry` and `counts` (`gossipd.script.momentum`);
+- undo: in place of `write`, the turn is held back (`gossipd.script.outliers`);
 - evaluate: evaluate the model;
 - pause, resume: the owner pauses training;
 - say: `reason` is something for the script's owner;
 - finish: `reason`.
 
-turn, evaluate and finish have the version `model` of the shared model. The script takes in a
+turn, undo, evaluate and finish have the version `model` of the shared model. The script takes in a
 version that it does not have: the values in `changed`, a list of ranges [start, stop]. With
 `replace`, it takes in the whole model, and its own steps since `done` are dropped.
 

@@ -11,6 +11,7 @@ Rules kept here:
 from __future__ import annotations
 
 import datetime
+import math
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -36,6 +37,10 @@ class Ranks:
     def all(self, is_true: bool) -> bool:
         """Whether something is true in all processes."""
         return is_true
+
+    def largest(self, values: list[float]) -> list[float]:
+        """Return the largest of each value over all processes. NaN counts as infinite."""
+        return [math.inf if math.isnan(value) else value for value in values]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
         """Raise Refused if `whole` and `spread` cannot work with a model's tensors."""
@@ -70,6 +75,11 @@ class DistributedRanks(Ranks):
         answers = [is_true] * self.count
         self._distributed.all_gather_object(answers, is_true, group=self._group)
         return False not in answers
+
+    def largest(self, values: list[float]) -> list[float]:
+        answers = [values] * self.count
+        self._distributed.all_gather_object(answers, super().largest(values), group=self._group)
+        return [max(column) for column in zip(*answers, strict=True)]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
         if any(getattr(tensor, "_fsdp_flattened", False) for tensor in tensors):

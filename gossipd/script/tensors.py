@@ -48,6 +48,7 @@ ORDINARY = (
 )
 # The last bits of a float32 that may depend on the order in which a peer has averaged.
 UNSURE_BITS = 6
+CHUNK_VALUES = 1 << 18  # a megabyte of differences stays in the CPU's cache
 WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER.values()))
 
 
@@ -75,6 +76,9 @@ class Weights(Protocol):
 
     def are_finite(self, *, buffers: bool) -> bool:
         """Whether this process's weights have no NaN or infinity."""
+
+    def distance(self, given: memoryview | None) -> float:
+        """Compute the Euclidean distance of the parameters from those in `given`; 0 for None."""
 
     def sample(self) -> list[float]:
         """A few values, to see whether the weights have changed."""
@@ -170,6 +174,14 @@ class Tensors:
                 return False
         return True
 
+    def distance(self, given: memoryview | None) -> float:
+        distances = []
+        for tensor, part in self._parts(given, False):
+            whole = self._ranks.whole(tensor)
+            if part is not None:
+                distances.append(distance(whole, part))
+        return math.hypot(*distances)
+
     def sample(self) -> list[float]:
         local = local_part(max(self._trained(), key=lambda tensor: tensor.numel()))
         values: list[float] = local.flatten()[:64].float().tolist()
@@ -261,6 +273,14 @@ class Tensors:
             start, at = at, at + tensor.numel()
             if overlaps(start, at, ranges):
                 yield tensor, None if flat is None else flat[start:at].view(tensor.shape)
+
+
+def distance(tensor: torch.Tensor, other: torch.Tensor) -> float:
+    """Compute the Euclidean distance from `other`, float32 on the CPU, without a large copy."""
+    values = tensor.reshape(-1)
+    others = other.reshape(-1)
+    parts = (slice(at, at + CHUNK_VALUES) for at in range(0, len(values), CHUNK_VALUES))
+    return math.hypot(*(float((values[part].cpu() - others[part]).norm()) for part in parts))
 
 
 def local_part(tensor: torch.Tensor) -> torch.Tensor:

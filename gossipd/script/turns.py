@@ -236,6 +236,7 @@ class Turns:
             self._attach_again()
             return
         steps = self.new_steps
+        first_loss = self.losses.first()
         loss, parts = self.losses.take()
         finite = not steps or self._ranks.all(self._handover.are_finite(self._attachment))
         figures = parts | self.figures.take()
@@ -243,6 +244,8 @@ class Turns:
             "done",
             steps=steps,
             loss=loss,
+            first_loss=first_loss,
+            sizes=self._handover.measure(self._attachment) if steps else None,
             figures=figures,
             finite=finite,
             ends=ends,
@@ -282,7 +285,7 @@ class Turns:
                 return
             self._held = None
             self._answer(message)
-            if wait and message["kind"] in ("turn", "write", "finish"):
+            if wait and message["kind"] in ("turn", "write", "undo", "finish"):
                 return
         if wait:
             self._attach_again()
@@ -304,6 +307,9 @@ class Turns:
                     self._momentum.rescale(carry=message["carry"], counts=message["counts"])
                 self._handover.write(self._attachment, self._turn_steps)
                 self._connection.tell("written")
+            case "undo":
+                self._handover.undo()
+                self._connection.tell("undone")
             case "evaluate":
                 self._connection.tell("figures", **self._peer.evaluated())
             case "pause" | "resume" as word:

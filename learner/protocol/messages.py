@@ -138,7 +138,8 @@ class LocalDone:
     `loss` is the mean training loss, None without training; `seconds` exclude the pauses; `figures`
     are those that a training script reported; `ended`: it trains no further, and the next rounds
     only mix; `samples`: its training records now, 0 for other trainers. By the clock, the steps
-    count as `effective_steps`, for which their change was multiplied by `scale`."""
+    count as `effective_steps`, for which their change was multiplied by `scale`. `outlier`: what
+    the owner has to know of `training.guard`. Steps that it has held back are not in `steps`."""
 
     round: int
     loss: float | None
@@ -149,6 +150,7 @@ class LocalDone:
     samples: int = 0
     effective_steps: int = 0
     scale: float = 1.0
+    outlier: OwnerMessage = NO_MESSAGE
 
 
 @dataclass(frozen=True, slots=True)
@@ -644,6 +646,7 @@ _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
 _OWNER_MESSAGES: dict[type[Any], str] = {
     Failed: "message",
     Configured: "device_warning",
+    LocalDone: "outlier",
     PrivacyPlanned: "reason",
 }
 

@@ -76,6 +76,7 @@ class SumOffered:
     digest: str
     counts: bool
     repeats: str = ""
+    is_held_back: bool = False  # it does not count, but training the round again may mend that
 
 
 @dataclass(frozen=True, slots=True)

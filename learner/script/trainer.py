@@ -6,6 +6,7 @@ Rules kept here:
 - at the end of a turn the script writes its weights to `x`. A turn that fails before changes
   nothing. If the script ends while it writes, some tensors of `x` are those of this turn;
 - a script that has ended before the job leaves its last model, which further rounds mix;
+- a turn that the guard holds back changes nothing, and has no steps;
 - of a private script, no more steps are taken in than the daemon has counted for the turn.
 """
 
@@ -24,6 +25,7 @@ from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
 from gossipd.script.protocol import VERSION, Message
+from gossipd.script.tensors import distance
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -34,6 +36,7 @@ from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.script import folder
 from learner.script.answers import evaluation_of, finite, privacy_warnings
 from learner.script.by_clock import Scaling, TurnClock
+from learner.script.outliers import TurnGuard
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
 from learner.script.shared_model import NamedTensors, SharedModel
@@ -84,6 +87,8 @@ class ScriptTrainer:
         self.samples: tuple[int, ...] = (1,)
         self.model = RunModel(job, known)
         self.clock = TurnClock() if job.training.round_s else None
+        self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
+        self.is_held_back = False  # this round's turn
         self.between_steps: Callable[[], None] = lambda: None
         self._job, self._part, self._run = job, part, run
         self._round = 0
@@ -137,6 +142,8 @@ class ScriptTrainer:
                 wait(f"{NO_SCRIPT}; the last one was refused: {refused}" if refused else NO_SCRIPT)
             elif model.grown is not None and self._server.take("ready"):
                 model.grow()
+                if self.guard is not None:
+                    self.guard.forget()
             elif not model.has_weights and self._server.take("ready"):
                 with contextlib.suppress(LearnerError):
                     self._check_script(all(finite_rows(self.x)))
@@ -212,6 +219,7 @@ class ScriptTrainer:
             "compares": True,
             "meanings": True,
             "folders": True,
+            "guards": self.guard is not None,
             "joint": self.model.is_joint,
         }, memory.descriptors
 
@@ -274,6 +282,7 @@ class ScriptTrainer:
         if rests and not self._rests and not self._has_ended:
             self.tell("say", RESTS)
         self._round, self._rests = round, rests
+        self.is_held_back = False
         if self.clock is not None:
             self.clock.begin_round()
 
@@ -311,11 +320,12 @@ class ScriptTrainer:
         self._is_working, began = True, time.monotonic()
         try:
             done = self._server.receive("done", self.between_steps)
-            self._check_script(done["finite"])
+            self._check_script(done["finite"] or bool(done.get("sizes")))  # else the guard judges
             if self._rate and done["steps"] > steps:
                 self._refuse(TOO_MANY_STEPS.format(done["steps"], steps))
-            if done["steps"]:
-                self._take_weights(done)
+            if done["steps"] and not self._take_turn(done):
+                self.is_held_back = True
+                done |= {"steps": 0, "loss": None, "figures": {}}
         finally:
             self._is_working = False
         self._has_ended, self._turn_s = done.get("ends", False), time.monotonic() - began
@@ -325,6 +335,37 @@ class ScriptTrainer:
         has_loss = done["loss"] is not None and math.isfinite(done["loss"])
         losses = torch.tensor([done["loss"]]) if has_loss else None
         self._progress = Progress(losses, done["steps"], finite(done["figures"]))
+
+    def _take_turn(self, done: Message) -> bool:
+        """Take in the script's weights. Returns False if the guard holds them back."""
+        if self.guard is None:
+            self._take_weights(done)
+            return True
+        if not done.get("sizes"):
+            return self._take_unmeasured_turn(done, self.guard)
+        if not self.guard.holds_back(done, float(self.x[0, : self.layout.trained].norm())):
+            self._take_weights(done)
+            return True
+        if self.guard.has_diverged:
+            self.guard.take_warning(self._round)  # the refusal says more
+            self._refuse(NOT_FINITE)
+        self._replaces = True
+        self._version += 1
+        self._send("undo")
+        self._server.receive("undone")  # the mixing must not change `x` while the script reads it
+        return False
+
+    def _take_unmeasured_turn(self, done: Message, guard: TurnGuard) -> bool:
+        """Do `_take_turn` for a script with an older gossipd, which needs a copy of the model."""
+        start = self.x.clone()
+        self._take_weights(done)
+        before = start[0, : self.layout.trained]
+        sizes = {"change": distance(self.x[0, : self.layout.trained], before)}
+        if not guard.holds_back(done | {"sizes": sizes}, float(before.norm())):
+            return True
+        self.put(start)
+        self.discard_steps()
+        return False
 
     def _take_weights(self, done: Message) -> None:
         """Let the script write its weights. By the clock, scale the change of its parameters:
@@ -408,7 +449,9 @@ class ScriptTrainer:
 
     def losses_so_far(self) -> Tensor:
         """The mean loss of the turn, float32 [1]. Raises LearnerError (job) if the script reports
-        none."""
+        none. A round without steps has an infinite loss, so that its quality is 0."""
+        if not self._progress.steps:
+            return torch.tensor([math.inf])
         if self._progress.losses is None:
             raise LearnerError("job", "this job needs the losses: call peer.step(loss=loss)")
         return self._progress.losses
@@ -422,6 +465,8 @@ class ScriptTrainer:
     def state(self, *, copy: bool = True) -> State:
         """The model or a copy of it, and the size of the script's training set."""
         own = {SAMPLES: torch.tensor(self.samples), ENDED: torch.tensor(self._has_ended)}
+        if self.guard is not None:
+            own |= self.guard.state()
         return {**self.model.state(copy=copy), **own}
 
     def restore(self, state: State) -> None:
@@ -433,6 +478,8 @@ class ScriptTrainer:
         if SAMPLES in state:
             self.samples = (int(state[SAMPLES]),)
         self.model.restore(state)
+        if self.guard is not None:
+            self.guard.restore(state)
         self._has_ended = ENDED in state and bool(state[ENDED]) and not self._server.is_attached
 
     def module(self) -> nn.Module:

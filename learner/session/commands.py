@@ -40,6 +40,7 @@ from learner.protocol.channel import Received
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
 from learner.schema import SchemaError
+from learner.script.outliers import TurnGuard
 from learner.script.shared_model import stored_layout
 from learner.script.trainer import ScriptTrainer
 from learner.session.figures import why_not_chosen
@@ -54,6 +55,7 @@ from learner.training import assembly
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks
 from learner.training.local_training import FollowsSites, LocalTraining, Progress
+from learner.training.outliers import BatchGuard
 from learner.training.private_plan import choose_noise
 
 
@@ -83,12 +85,18 @@ class Session:
             self._data = training_data(self._data, command.lie)
         self._script = self._script_trainer(command) if self._job.trains_script else None
         self._trainer: LocalTraining
+        self._guard: BatchGuard | TurnGuard | None
         if self._script is not None:
             self._trainer = self._script
+            self._guard = self._script.guard
         else:
-            self._trainer = assembly.one_peer(
+            trainer = assembly.one_peer(
                 self._job, self._data, command.part, command.device, Secret()
             )
+            if self._job.training.guard and not self._job.privacy.active:
+                trainer.guard = BatchGuard(trainer)
+            self._trainer = trainer
+            self._guard = trainer.guard
         self._device_warning = NO_MESSAGE
         if self._script is None:
             used = self._trainer.x.device
@@ -215,6 +223,7 @@ class Session:
             progress.figures,
             progress.ended,
             samples=self._trainer.samples[0] if self._job.trains_script else 0,
+            outlier=self._guard.take_warning(command.round) if self._guard else NO_MESSAGE,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)

@@ -36,6 +36,7 @@ from learner.job.settings import Job
 from learner.protocol import messages, sums
 from learner.protocol.channel import Received
 from learner.protocol.shared_memory import Pool
+from learner.script.trainer import ScriptTrainer
 from learner.sums import masked_sum
 from learner.sums.masked_sum import Bytes, SumFailed, Update
 from learner.sums.repeats import MaskedUpdates, least_distance, why_repeated
@@ -207,7 +208,10 @@ class SumExchange:
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
         counts = round.steps > 0 and max(update.exponents) > sums.LEAST_EXPONENT
         repeats = why_repeated(self._job, **self._length) if counts else ""
-        return sums.SumOffered(update.key, update.exponents, self._joint_digest(), counts, repeats)
+        is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
+        return sums.SumOffered(
+            update.key, update.exponents, self._joint_digest(), counts, repeats, is_held_back
+        )
 
     def _mask(self, round: _Round, update: Update, command: sums.Mask) -> memoryview:
         group, digest = command.group, self._joint_digest()

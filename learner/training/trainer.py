@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import dataclass
 
 import torch
@@ -42,6 +43,7 @@ from learner.training.evaluation import Evaluation
 from learner.training.gradients import Computation
 from learner.training.local_training import Progress, State
 from learner.training.optimizers import Penalty, rate
+from learner.training.outliers import Batch, BatchGuard
 from learner.training.private_gradients import PrivateGradients
 
 DIVERGED = Message(
@@ -116,6 +118,7 @@ class Trainer:
         self._rests = False
         self.drawn = 0  # samples of the first peer, since the round began or was resumed
         self.lr_share = 1.0  # of the schedule's rate; a round by the clock sets it for its steps
+        self.guard: BatchGuard | None = None  # only a peer in the network gets one
         self._ahead: Ahead | None = None
         self._told: tuple[int, int] | None = None
         self._take_sites(None)
@@ -356,13 +359,13 @@ class Trainer:
         """The clipped gradients on the next batch of each peer, plus those of the penalty, float32
         [n, d]."""
         self.between_steps()
-        drawn = [next(batches) for batches in self._batches]
-        gradients, losses = self.compute.gradients_and_losses(self.x, drawn)
-        self.drawn += len(drawn[0])
+        batch = self._draw() if self.guard is None else self.guard.sound_batch(self._draw)
+        gradients = batch.gradients
+        losses = batch.losses
+        self.drawn += batch.records
         if not bool(torch.isfinite(losses).all()):
             raise LearnerError("model", DIVERGED)
         self._losses.append(losses)
-        gradients = clipped(gradients, self._settings.clip_norm)
         if self._penalty is None:
             return gradients
         gradients = self._penalty.added(
@@ -371,6 +374,20 @@ class Trainer:
         if self._frozen is not None:
             gradients[:, self._frozen] = 0
         return gradients
+
+    def _draw(self) -> Batch:
+        drawn = [next(batches) for batches in self._batches]
+        gradients, losses = self.compute.gradients_and_losses(self.x, drawn)
+        return Batch(clipped(gradients, self._settings.clip_norm), losses, len(drawn[0]))
+
+    @contextmanager
+    def peeking(self) -> Iterator[None]:
+        """Give back the batches and random numbers that this block draws."""
+        sources: list[Computation | Batches | PoissonBatches] = [self.compute, *self._batches]
+        states = [deepcopy(source.state()) for source in sources]
+        yield
+        for source, state in zip(sources, states, strict=True):
+            source.restore(state)
 
     def _decayed(self, gradients: Tensor) -> Tensor:
         decay, trained = self._settings.weight_decay, self.layout.trained

@@ -33,7 +33,7 @@ def test_three_owners_save_one_adapter_although_one_joins_late(tmp_path):
     for name in ("owner0", "owner1", "owner2", "test"):
         rows = [f"{topic} {chance.randrange(10)},{topic}" for topic in TOPICS * 16]
         (tmp_path / f"{name}.csv").write_text("\n".join(["text,category", *rows]))
-    options = ["--base", tmp_path / "base", "--steps", str(STEPS)]
+    options = ["--base", tmp_path / "base", "--steps", str(STEPS), "--into", tmp_path / "out"]
     done = subprocess.run(
         [sys.executable, EXAMPLE / "run.py", tmp_path, *options],
         capture_output=True,
@@ -42,6 +42,9 @@ def test_three_owners_save_one_adapter_although_one_joins_late(tmp_path):
         check=False,
     )
     assert "The adapters are equal:" in done.stdout, done.stdout + done.stderr
+    logs = [file.read_text() for file in (tmp_path / "out").rglob("*.log")]
+    assert any("gossipd: finished" in log for log in logs)
+    assert not any("held back" in log for log in logs)
     rows = re.findall(r"^(\S+) +(\d+) +([\d.]+)$", done.stdout, re.MULTILINE)
     steps = {way: int(count) for way, count, _ in rows}
     assert len(steps) == 7, done.stdout + done.stderr

@@ -46,3 +46,6 @@ def test_owners_with_unequal_data_end_with_one_model(name, owners):
     found = trial(name, owners)
     assert found.is_equal
     assert found.together < found.alone[1]
+    for owner in owners:
+        warnings = owner.call("events.list", prefix="train.warning")["events"]
+        assert "outlier" not in [event["data"]["kind"] for event in warnings]

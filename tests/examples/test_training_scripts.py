@@ -39,4 +39,6 @@ def test_the_scripts_train_together(example, figure, tmp_path):
     summary = json.loads(done.stdout)
     assert summary["finished"]
     assert summary["consensus_distance"] < 1e-5
+    for peer in summary["peers"]:  # a round that the guard holds back has no loss
+        assert {row["round"] for row in peer["history"] if row.get("loss")} == {1, 2}
     assert all(figure in peer["history"][-1]["reported"] for peer in summary["peers"])

@@ -24,7 +24,8 @@ else:
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 peer = gossipd.attach(model, evaluate=lambda: {"loss": 1.0})
 while not peer.finished:
-    loss = model(torch.ones(2, 4)).square().mean()
+    has_accident = peer.round == 2 and distributed.get_rank() == 1
+    loss = model(torch.full((2, 4), 999999.0 if has_accident else 1.0)).square().mean()
     loss.backward()
     optimizer.step()
     optimizer.zero_grad()

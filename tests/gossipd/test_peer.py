@@ -241,7 +241,7 @@ def test_a_script_whose_weights_are_not_finite_has_to_start_anew(learner, script
         one.model["w"] *= float("inf") if one.taken == 3 else 1
 
     one = script(after=explode)
-    learner.configure()
+    learner.configure(guard=False)
     learner.round(1)
     done, _ = learner.round(2)
     assert (done.kind, "not finite" in str(done.message)) == ("script", True)

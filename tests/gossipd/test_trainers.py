@@ -410,3 +410,6 @@ def test_several_processes_are_one_peer(learner, folder, wait_for_learner, kind,
 
     (first, second), weights = beside(learner, train, round_s=round_s)
     assert first == second == weights.tolist()
+    # The second process has an accident in round 2, which is held back.
+    assert [loss is None for loss in learner.losses] == [False, True, False]
+    assert weights.abs().max() < 1

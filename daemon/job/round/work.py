@@ -76,6 +76,8 @@ class Work:
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
             self._local.touch()
+        if done.outlier:
+            await self.warn("outlier", done.outlier)
         if not done.ended:
             self.ended = NO_MESSAGE
         elif not self.ended:

@@ -164,7 +164,7 @@ class SumExchange:
             self._offer(number, offered)
             incoming.ask(driver.agreement.proposed)
             with self._facts.waiting():
-                problem = await self._sum(trained, incoming, repeats=bool(offered.repeats))
+                problem = await self._sum(trained, incoming, offered)
             if problem:
                 driver.handle(events.Failed())
             if driver.given_up is None:
@@ -201,17 +201,25 @@ class SumExchange:
         self._driver.follow()
         self._driver.handle(events.Offered(joint, ready, bool(offered.repeats)))
 
-    async def _sum(self, trained: Trained, incoming: Incoming, *, repeats: bool) -> str:
+    async def _sum(self, trained: Trained, incoming: Incoming, offered: commands.SumOffered) -> str:
         """Agree on a group, and go on until the learner has the sum or the agreement has given up.
         Returns the problem that this peer has found, or ''."""
         driver = self._driver
         number = trained.round
-        await self._wait(lambda: driver.mask is not None or trained.is_run_over())
+
+        def is_decided() -> bool:
+            # If no group is large enough without this peer's update, it trains the round again.
+            is_needed = offered.is_held_back and not driver.agreement.proposed
+            return driver.mask is not None or is_needed or trained.is_run_over()
+
+        await self._wait(is_decided)
         if driver.mask is None and driver.given_up is None:
             driver.withdraw()
+            if offered.is_held_back:
+                driver.follow()  # the others have to wait for its next update
         if (mask := driver.mask) is None or driver.given_up:
             return ""
-        if problem := self._close_approval(mask, repeats=repeats):
+        if problem := self._close_approval(mask, repeats=bool(offered.repeats)):
             return problem
         incoming.on_group(mask)
 

@@ -145,6 +145,13 @@ class Training:
         since=16,
         continues=True,
     )
+    guard: bool = setting(
+        True,
+        "a peer holds back an update that is far beyond its earlier ones, as after an extreme value"
+        " in its data, and tells its owner (gossipd manual robustness)",
+        since=20,
+        continues=True,
+    )
 
 
 @dataclass(frozen=True, slots=True)
