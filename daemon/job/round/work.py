@@ -63,6 +63,8 @@ class Work:
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
             self._local.touch()
+        if done.outlier:
+            await self.warn("outlier", done.outlier)
         if done.ended != self._local.progress.ending.has_script_ended:
             self._local.progress.ending.has_script_ended = done.ended
             self._local.touch()
