@@ -1,10 +1,11 @@
 """How much do healthy training scripts get done beside a slow, a hung and a killed one?
 
-    python -m benchmarks.goodput [--only gossipd|flower]
+    python -m benchmarks.goodput [--only pytorch numpy flower]
 
 Four sites train a linear model on digits (Dirichlet 0.1), weighted by their records. A step sleeps
 20 ms. One site is steady, one is ten times slower, one hangs from second 10 to 40, and one's script
 is killed at second 45 and started again at 55. Daemons and Flower's processes are real, with TLS.
+gossipd has two kinds of scripts: `pytorch` passes its optimizer to `attach`, and `numpy` has none.
 
     fixed steps    50 rounds of 10 steps, for which the slow site needs 2 s
     round_s        50 rounds of these 2 s
@@ -24,7 +25,7 @@ final accuracy of the same system and seed with fixed steps and no timeout, less
     ratio    `reaches`, divided by `reaches` of the fixed steps (not by their whole run)
 
 Exit code 0 if, with round_s, the medians of both shares are at least 85 %, and that of the ratio is
-at most 0.5. The seeds run at the same time, mostly asleep. Takes a quarter of an hour.
+at most 0.5. The seeds run at the same time, mostly asleep. Takes about 20 minutes.
 """
 
 from __future__ import annotations
@@ -32,18 +33,24 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 
 from benchmarks.goodput.figures import Figures, figures_of
-from benchmarks.goodput.running import run_together, start_flower, start_gossipd
+from benchmarks.goodput.running import Processes, run_together, start_flower, start_gossipd
 from benchmarks.goodput.trial import LOCAL_STEPS, SLOWDOWN, Plan, create_trial
 from cli.local.daemons import PeerFailed, interrupt_on_sigterm
 from gossipd.client import ControlError
 
-SYSTEMS = {"gossipd": start_gossipd, "flower": start_flower}
+SYSTEMS: dict[str, Callable[[Processes], None]] = {
+    "pytorch": partial(start_gossipd, script="pytorch"),
+    "numpy": partial(start_gossipd, script="numpy"),
+    "flower": start_flower,
+}
 MIN_SHARE = 85.0
 MAX_RATIO = 0.5
 TIMEOUT_MARGIN = 1.5  # a guess at what an operator would add to a round's known length
@@ -56,7 +63,7 @@ def main(arguments: list[str] | None = None) -> int:
         prog="goodput", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--only", choices=SYSTEMS)
+    add("--only", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     add("--seeds", type=int, default=3)
     add("--rounds", type=int, default=Plan.rounds)
     add("--step-s", type=float, default=Plan.step_s)
@@ -65,16 +72,15 @@ def main(arguments: list[str] | None = None) -> int:
     given = parser.parse_args(arguments)
     if min(given.seeds, given.rounds, given.step_s, given.hang_s) <= 0:
         parser.error("all numbers must be above 0")
-    if given.only != "gossipd" and find_spec("flwr") is None:
-        parser.error("Flower is not installed: `pip install flwr`, or give --only gossipd")
+    if "flower" in given.only and find_spec("flwr") is None:
+        parser.error("Flower is not installed: `pip install flwr`, or give --only pytorch numpy")
     interrupt_on_sigterm()
     fixed = Plan(rounds=given.rounds, step_s=given.step_s, hang_s=given.hang_s)
-    systems = [given.only] if given.only else list(SYSTEMS)
     print(" " * 30 + "".join(f"{column:>10}" for column in COLUMNS))
     with tempfile.TemporaryDirectory(prefix="gossipd-") as temporary:
         folder = Path(given.keep or temporary).resolve()
         try:
-            verdicts = [measure(system, fixed, given.seeds, folder) for system in systems]
+            verdicts = [measure(system, fixed, given.seeds, folder) for system in given.only]
         except (PeerFailed, ControlError, OSError) as error:
             print(f"goodput: {error}", file=sys.stderr)
             return 2
@@ -85,7 +91,7 @@ def plans_of(system: str, fixed: Plan) -> dict[str, Plan]:
     """Return a system's plans by name. The first one sets the target."""
     fast_s = LOCAL_STEPS * fixed.step_s
     slow_s = SLOWDOWN * fast_s
-    if system == "gossipd":
+    if system != "flower":
         return {"fixed steps": fixed, "round_s": replace(fixed, round_s=slow_s)}
     return {
         "no timeout": fixed,

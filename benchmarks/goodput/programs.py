@@ -1,6 +1,6 @@
 """What the processes of a trial run: a script of gossipd, or Flower's server or client.
 
-python -m benchmarks.goodput.programs script|server|client FOLDER NAME [ADDRESS]
+python -m benchmarks.goodput.programs pytorch|numpy|server|client FOLDER NAME [ADDRESS]
 """
 
 from __future__ import annotations
@@ -12,22 +12,39 @@ from pathlib import Path
 from typing import Any
 
 import gossipd
-from benchmarks.goodput.trial import LOCAL_STEPS, POLL_S, SITES, Site, Trial
+from benchmarks.goodput.trial import LEARNING_RATE, LOCAL_STEPS, POLL_S, SITES, Site, Trial
 
 MIN_SITES = 2  # Flower's default, and that of `gossipd run`
 
 
-def script(trial: Trial, name: str) -> None:
-    """Train with the site's daemon until the job is finished."""
+def pytorch_script(trial: Trial, name: str) -> None:
+    """Train with an optimizer, whose learning rate gossipd can scale."""
+    import torch
+
+    weights = torch.nn.Parameter(torch.from_numpy(trial.first_weights()))
+    model = torch.nn.ParameterList([weights])
+    optimizer = torch.optim.SGD([weights], lr=LEARNING_RATE)
+    trial.await_beginning(name)
+    site = Site(trial, name)
+    peer = gossipd.attach(model, optimizer, samples=len(site.rows), data_dir=trial.folder / name)
+    while not peer.finished:
+        weights.grad = torch.from_numpy(site.gradient(weights.detach().numpy()))
+        optimizer.step()
+        if peer.step() or peer.finished:
+            trial.record_model(name, weights.detach().numpy())
+    trial.record(name, "end")
+
+
+def numpy_script(trial: Trial, name: str) -> None:
+    """Train without an optimizer, so that gossipd can only scale a round's change."""
     trial.await_beginning(name)
     site = Site(trial, name)
     model = {"weights": trial.first_weights()}
     peer = gossipd.attach(model, samples=len(site.rows), data_dir=trial.folder / name)
     while not peer.finished:
-        site.step(model["weights"])
-        if peer.step():
+        model["weights"] -= LEARNING_RATE * site.gradient(model["weights"])
+        if peer.step() or peer.finished:
             trial.record_model(name, model["weights"])
-    trial.record_model(name, model["weights"])
     trial.record(name, "end")
 
 
@@ -70,7 +87,7 @@ def client(trial: Trial, name: str, address: str) -> None:
     class Client(flwr.client.NumPyClient):  # type: ignore[misc]
         def fit(self, parameters: Any, config: Any) -> tuple[Any, int, dict[str, Any]]:
             for _ in range(LOCAL_STEPS):
-                site.step(parameters[0])
+                parameters[0] -= LEARNING_RATE * site.gradient(parameters[0])
             return parameters, len(site.rows), {}
 
     trial.await_beginning(name)
@@ -88,8 +105,10 @@ def client(trial: Trial, name: str, address: str) -> None:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["script", folder, name]:
-            script(Trial(Path(folder)), name)
+        case ["pytorch", folder, name]:
+            pytorch_script(Trial(Path(folder)), name)
+        case ["numpy", folder, name]:
+            numpy_script(Trial(Path(folder)), name)
         case ["server", folder, name, address]:
             server(Trial(Path(folder)), name, address)
         case ["client", folder, name, address]:

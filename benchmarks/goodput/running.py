@@ -72,7 +72,7 @@ class Processes:
         return self.trial.folder / f"{name}.log"
 
 
-def start_gossipd(processes: Processes) -> None:
+def start_gossipd(processes: Processes, *, script: str) -> None:
     """Start four daemons and their scripts. Raises PeerFailed, TimeoutError."""
     folder = processes.trial.folder
     plan = processes.trial.plan
@@ -99,7 +99,7 @@ def start_gossipd(processes: Processes) -> None:
         poll_s=0.5,
     )
     for name in SITES:
-        processes.start(name, "script")
+        processes.start(name, script)
 
 
 def start_flower(processes: Processes) -> None:

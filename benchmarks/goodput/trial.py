@@ -1,7 +1,6 @@
 """One trial: its plan, its folder, and the training that gossipd's and Flower's sites share.
 
-All processes of a trial append their events to one file, with the machine's monotonic clock. They
-import no PyTorch, so a killed one is back at once.
+All processes of a trial append their events to one file, with the machine's monotonic clock.
 """
 
 from __future__ import annotations
@@ -116,8 +115,8 @@ class Site:
         self._step_s = trial.plan.step_s * (SLOWDOWN if name == "slow" else 1)
         self._hang_at = time.monotonic() + trial.plan.hang_at_s if name == "hanging" else None
 
-    def step(self, weights: Weights) -> None:
-        """Take one step of SGD on the cross-entropy, in place."""
+    def gradient(self, weights: Weights) -> Weights:
+        """Compute a gradient of the cross-entropy. Only this counts as time in a step."""
         trial = self._trial
         if self._hang_at is not None and time.monotonic() > self._hang_at:
             self._hang_at = None
@@ -130,9 +129,10 @@ class Site:
         errors = np.exp(logits - logits.max(axis=1, keepdims=True))
         errors /= errors.sum(axis=1, keepdims=True)
         errors[np.arange(BATCH_SIZE), trial.data["y"][batch]] -= 1
-        weights -= LEARNING_RATE * x.T @ errors / BATCH_SIZE
+        gradient: Weights = x.T @ errors / BATCH_SIZE
         time.sleep(max(0.0, began + self._step_s - time.monotonic()))
         trial.record(self._name, "step", time.monotonic() - began)
+        return gradient
 
 
 def create_trial(folder: Path, plan: Plan) -> Trial:

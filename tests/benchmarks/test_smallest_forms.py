@@ -95,7 +95,7 @@ FORMS = [
     Form("footprint --peers 2 --idle-s 0.1 --calls 1", "rss mb max: #…status s median: #"),
     Form("fragments --seeds 1 --steps 16", "1/8 every 4 steps, dpsgd: #"),
     Form(
-        "goodput --only gossipd --seeds 1 --rounds 6 --step-s 0.003 --hang-s 0.3",
+        "goodput --only numpy --seeds 1 --rounds 6 --step-s 0.003 --hang-s 0.3",
         "fixed steps, median # # # # # # # #…round_s, median # # # # #",
     ),
     Form("harmful_neighbours --trials 1", "flipped, slow 50 mean loss #"),
