@@ -4,7 +4,8 @@
 
 Four sites train a linear model on digits (Dirichlet 0.1), weighted by their records. A step sleeps
 20 ms. One site is steady, one is ten times slower, one hangs from second 10 to 40, and one's script
-is killed at second 45 and started again at 55. Daemons and Flower's processes are real, with TLS.
+is killed at second 45 and returns at 55, as a new process that has done its imports: their time
+would depend on the machine's load. Daemons and Flower's processes are real, with TLS.
 gossipd has two kinds of scripts: `pytorch` passes its optimizer to `attach`, and `numpy` has none.
 
     fixed steps    50 rounds of 10 steps, for which the slow site needs 2 s
@@ -18,7 +19,7 @@ steady script after each exchange, or of Flower's server, on 600 test records. T
 final accuracy of the same system and seed with fixed steps and no timeout, less one point.
 
     healthy  the share of the run that the three fast sites spend in steps. A site's own hang or
-             absence is left out, its restart is not. The slow site would flatter the figure
+             absence is left out, its rejoining is not. The slow site would flatter the figure
     steady   the same for the steady site alone, which sits through all faults
     reaches  the seconds until the accuracy first reaches the target
     stays    the seconds from which it stays there

@@ -24,7 +24,7 @@ def pytorch_script(trial: Trial, name: str) -> None:
     weights = torch.nn.Parameter(torch.from_numpy(trial.first_weights()))
     model = torch.nn.ParameterList([weights])
     optimizer = torch.optim.SGD([weights], lr=LEARNING_RATE)
-    trial.await_beginning(name)
+    name = trial.await_beginning(name)
     site = Site(trial, name)
     peer = gossipd.attach(model, optimizer, samples=len(site.rows), data_dir=trial.folder / name)
     while not peer.finished:
@@ -37,7 +37,7 @@ def pytorch_script(trial: Trial, name: str) -> None:
 
 def numpy_script(trial: Trial, name: str) -> None:
     """Train without an optimizer, so that gossipd can only scale a round's change."""
-    trial.await_beginning(name)
+    name = trial.await_beginning(name)
     site = Site(trial, name)
     model = {"weights": trial.first_weights()}
     peer = gossipd.attach(model, samples=len(site.rows), data_dir=trial.folder / name)
@@ -90,7 +90,7 @@ def client(trial: Trial, name: str, address: str) -> None:
                 parameters[0] -= LEARNING_RATE * site.gradient(parameters[0])
             return parameters, len(site.rows), {}
 
-    trial.await_beginning(name)
+    name = trial.await_beginning(name)
     site = Site(trial, name)
     while True:
         with contextlib.suppress(grpc.RpcError):

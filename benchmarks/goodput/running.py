@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks.goodput.programs import MIN_SITES
-from benchmarks.goodput.trial import LOCAL_STEPS, SITES, Trial
+from benchmarks.goodput.trial import LOCAL_STEPS, SITES, SUCCESSOR, Trial
 from benchmarks.helpers.ports import reserved_port
 from benchmarks.rounds.bare_tls import HOST, write_certificate
 from benchmarks.rounds.flower import OFFLINE
@@ -27,7 +27,6 @@ class Processes:
     def __init__(self, trial: Trial, stack: ExitStack) -> None:
         self.trial = trial
         self.stack = stack
-        self._arguments: dict[str, tuple[str, ...]] = {}
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, program: str, *arguments: str) -> None:
@@ -37,20 +36,20 @@ class Processes:
         environment = OFFLINE | {"HOME": folder, "PATH": os.defpath, "OMP_NUM_THREADS": "1"}
         with self._log(name).open("ab") as log:
             process = subprocess.Popen(
-                [*command, *arguments], cwd=ROOT, env=environment, stdout=log, stderr=log
+                [*command, *arguments],
+                cwd=ROOT,
+                env=environment,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,  # like the daemons: Linux shares the CPU by session
             )
         self.stack.enter_context(process)
         self.stack.callback(process.kill)
-        self._arguments[name] = (program, *arguments)
         self._running[name] = process
 
     def kill(self, name: str) -> None:
         """Send SIGKILL."""
         self._running.pop(name).kill()
-
-    def restart(self, name: str) -> None:
-        """Start a killed program again."""
-        self.start(name, *self._arguments[name])
 
     def are_ready(self) -> bool:
         """Check whether all wait for the beginning. Raises PeerFailed."""
@@ -60,7 +59,7 @@ class Processes:
     def have_ended(self) -> bool:
         """Check whether Flower's server has ended, or all scripts. Raises PeerFailed."""
         self._check()
-        names = ["server"] if "server" in self._running else SITES
+        names = ["server"] if "server" in self._running else list(self._running)
         return all(self._running[name].poll() == 0 for name in names)
 
     def _check(self) -> None:
@@ -98,7 +97,7 @@ def start_gossipd(processes: Processes, *, script: str) -> None:
         "the daemons wait for their scripts",
         poll_s=0.5,
     )
-    for name in SITES:
+    for name in (*SITES, SUCCESSOR):
         processes.start(name, script)
 
 
@@ -107,7 +106,7 @@ def start_flower(processes: Processes) -> None:
     write_certificate(processes.trial.folder)
     address = f"{HOST}:{processes.stack.enter_context(reserved_port())}"
     processes.start("server", "server", address)
-    for name in SITES:
+    for name in (*SITES, SUCCESSOR):
         processes.start(name, "client", address)
 
 
@@ -120,7 +119,8 @@ def run_together(trials: Sequence[Trial], start: Callable[[Processes], None]) ->
             start(processes)
             wait_until(processes.are_ready, LIMIT_S, "all programs are ready")
         for trial in trials:
-            trial.begin()
+            for name in SITES:
+                trial.begin(name)
         time.sleep(plan.kill_at_s)
         for processes in groups:
             processes.kill("killed")
@@ -128,6 +128,6 @@ def run_together(trials: Sequence[Trial], start: Callable[[Processes], None]) ->
         time.sleep(away_s)
         for processes in groups:
             processes.trial.record("killed", "fault", away_s)
-            processes.restart("killed")
+            processes.trial.begin(SUCCESSOR)
         for processes in groups:
             wait_until(processes.have_ended, LIMIT_S, "the trial ends", poll_s=0.5)

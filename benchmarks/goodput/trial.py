@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 Weights = NDArray[np.float32]
 
 SITES = ("steady", "slow", "hanging", "killed")
+SUCCESSOR = "successor"  # the process in which the killed script returns
 SLOWDOWN = 10
 LOCAL_STEPS = 10  # the default of a job, like the batch size
 BATCH_SIZE = 32
@@ -49,7 +50,7 @@ class Plan:
 
     @property
     def return_at_s(self) -> float:
-        """When the killed script is started again."""
+        """When the killed script returns."""
         return self.kill_at_s + self.hang_s / 3
 
 
@@ -93,15 +94,17 @@ class Trial:
         lines = (self.folder / "events").read_text().split("\n")[:-1]
         return [Event(*json.loads(line)) for line in lines]
 
-    def begin(self) -> None:
-        """Let the processes train."""
-        (self.folder / "begun").touch()
+    def begin(self, name: str) -> None:
+        """Let a process train."""
+        (self.folder / f"{name}.begun").touch()
 
-    def await_beginning(self, site: str) -> None:
-        """Wait for `begin`, so that no process is still importing while others are measured."""
-        self.record(site, "ready")
-        while not (self.folder / "begun").exists():
+    def await_beginning(self, name: str) -> str:
+        """Wait for `begin`, so that no process imports while others are measured. Returns the site
+        of the process."""
+        self.record(name, "ready")
+        while not (self.folder / f"{name}.begun").exists():
             time.sleep(POLL_S)
+        return "killed" if name == SUCCESSOR else name
 
 
 class Site:
