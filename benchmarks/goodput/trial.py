@@ -1,7 +1,6 @@
 """One trial: its plan, its folder, and the training that gossipd's and Flower's sites share.
 
-All processes of a trial append their events to one file, with the machine's monotonic clock. They
-import no PyTorch, so a killed one is back at once.
+All processes of a trial append their events to one file, with the machine's monotonic clock.
 """
 
 from __future__ import annotations
@@ -17,6 +16,7 @@ from numpy.typing import NDArray
 Weights = NDArray[np.float32]
 
 SITES = ("steady", "slow", "hanging", "killed")
+SUCCESSOR = "successor"  # the process in which the killed script returns
 SLOWDOWN = 10
 LOCAL_STEPS = 10  # the default of a job, like the batch size
 BATCH_SIZE = 32
@@ -50,7 +50,7 @@ class Plan:
 
     @property
     def return_at_s(self) -> float:
-        """When the killed script is started again."""
+        """When the killed script returns."""
         return self.kill_at_s + self.hang_s / 3
 
 
@@ -94,15 +94,17 @@ class Trial:
         lines = (self.folder / "events").read_text().split("\n")[:-1]
         return [Event(*json.loads(line)) for line in lines]
 
-    def begin(self) -> None:
-        """Let the processes train."""
-        (self.folder / "begun").touch()
+    def begin(self, name: str) -> None:
+        """Let a process train."""
+        (self.folder / f"{name}.begun").touch()
 
-    def await_beginning(self, site: str) -> None:
-        """Wait for `begin`, so that no process is still importing while others are measured."""
-        self.record(site, "ready")
-        while not (self.folder / "begun").exists():
+    def await_beginning(self, name: str) -> str:
+        """Wait for `begin`, so that no process imports while others are measured. Returns the site
+        of the process."""
+        self.record(name, "ready")
+        while not (self.folder / f"{name}.begun").exists():
             time.sleep(POLL_S)
+        return "killed" if name == SUCCESSOR else name
 
 
 class Site:
@@ -116,8 +118,8 @@ class Site:
         self._step_s = trial.plan.step_s * (SLOWDOWN if name == "slow" else 1)
         self._hang_at = time.monotonic() + trial.plan.hang_at_s if name == "hanging" else None
 
-    def step(self, weights: Weights) -> None:
-        """Take one step of SGD on the cross-entropy, in place."""
+    def gradient(self, weights: Weights) -> Weights:
+        """Compute a gradient of the cross-entropy. Only this counts as time in a step."""
         trial = self._trial
         if self._hang_at is not None and time.monotonic() > self._hang_at:
             self._hang_at = None
@@ -130,9 +132,10 @@ class Site:
         errors = np.exp(logits - logits.max(axis=1, keepdims=True))
         errors /= errors.sum(axis=1, keepdims=True)
         errors[np.arange(BATCH_SIZE), trial.data["y"][batch]] -= 1
-        weights -= LEARNING_RATE * x.T @ errors / BATCH_SIZE
+        gradient: Weights = x.T @ errors / BATCH_SIZE
         time.sleep(max(0.0, began + self._step_s - time.monotonic()))
         trial.record(self._name, "step", time.monotonic() - began)
+        return gradient
 
 
 def create_trial(folder: Path, plan: Plan) -> Trial:
