@@ -106,6 +106,27 @@ class Law:
         return Mixture(mixed, tuple(next(used) if one else 0.0 for one in finite), rejected)
 
 
+def with_differences(
+    mixture: Mixture, compared: Sequence[tuple[float, Vector, Vector]], momentary: Ranges
+) -> Mixture:
+    """Add weight · (theirs − mine) to a mixture's vector, in place, for each such triple of an idle
+    sender (`daemon.job.exchange.idle_peers`). The `momentary` values (`Part`) do not change."""
+    assert mixture.weights is not None  # robust rules ignore whether peers are idle
+    weights = list(mixture.weights)
+    rejected = list(mixture.rejected)
+    for weight, theirs, mine in compared:
+        step = weighted_sum(mixture.vector.shape[1], [(weight, theirs), (-weight, mine)])
+        if not all(finite_rows(step[None])):
+            rejected.append(len(weights))
+            weights.append(0.0)
+            continue
+        for kept in momentary:
+            step[kept] = 0
+        mixture.vector.add_(step)
+        weights.append(weight)
+    return Mixture(mixture.vector, tuple(weights), tuple(rejected))
+
+
 def offered(own: Tensor, mixed: Tensor, momentary: Ranges) -> Tensor:
     """The next message of an async peer, float32 [1, m]: the `mixed` models, with the `momentary`
     values of its `own` message."""

@@ -23,7 +23,7 @@ from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed, Share
-from learner.exchange.mixing import Late, Law, Mixture, offered
+from learner.exchange.mixing import Late, Law, Mixture, offered, with_differences
 from learner.exchange.wire_format import WireFormat
 from learner.job.settings import Job
 from learner.protocol.channel import Received
@@ -211,15 +211,20 @@ class GossipExchange:
             raise LearnerError(
                 "job", f"round {command.round} cannot be mixed: its local work has not been done"
             )
-        check_weights(command.own_weight, command.weights, push=self._algorithm.traits.pushes)
+        averaged = len(command.weights) - self._compared(command)
+        row_weights = command.weights[:averaged]
+        check_weights(command.own_weight, row_weights, push=self._algorithm.traits.pushes)
         own, seen, whole = sent.message[0], sent.shortened, slice(0, sent.message.shape[1])
-        received, steps = self._decode(command, payload, own)
+        received, earlier, steps = self._decode(command, payload, own)
         mix = partial(
-            self._law.mix, own_weight=command.own_weight, weights=command.weights, round=sent.round
+            self._law.mix, own_weight=command.own_weight, weights=row_weights, round=sent.round
         )
         if self.copies is None:
             out = self._algorithm.x[0] if self._mixes_in_place else None
-            mixture = mix(own, received, seen=seen, out=out)
+            mixture = mix(own, received[:averaged], seen=seen, out=out)
+            if earlier:
+                triples = zip(command.weights[averaged:], received[averaged:], earlier, strict=True)
+                mixture = with_differences(mixture, list(triples), self._momentary)
         else:
             assert isinstance(seen, Tensor)
             mixture = self.copies.mix(mix(seen, received), command.senders)
@@ -239,7 +244,7 @@ class GossipExchange:
         weights, judged = mixture.weights or command.weights, None
         rows = [row for row in range(len(received)) if row not in mixture.rejected]
         if (
-            command.judged in command.senders
+            command.judged in command.senders[:averaged]
             and (row := command.senders.index(command.judged)) in rows
         ):
             judged = Share(stacked([received[row]], len(own)), weights[row])
@@ -248,20 +253,27 @@ class GossipExchange:
         compared = [own if seen is None else seen, *(received[row] for row in rows)]
         return Outcome(mixture, self._distance(compared), judged)
 
+    def _compared(self, command: Mix) -> int:
+        """Count the last senders of a sync round whose messages are compared with earlier ones of
+        this peer. These follow the senders' in the payload and in `sizes`."""
+        return 0 if self.is_async else len(command.sizes[len(command.weights) :])
+
     def _decode(
         self, command: Mix, payload: Received, own: Tensor
-    ) -> tuple[Sequence[Vector], Sequence[Vector]]:
-        """The neighbours' messages, and the steps that are added without a weight (see `Mix`)."""
+    ) -> tuple[Sequence[Vector], Sequence[Vector], Sequence[Vector]]:
+        """Return the neighbours' messages, the own ones with which the last of them are compared,
+        and the steps that are added without a weight (see `Mix`)."""
         if self.copies is not None:
-            return self.copies.receive(command, payload), ()
+            return self.copies.receive(command, payload), (), ()
         count = len(command.weights)
-        end = 2 * count if self.is_async else count
+        end = 2 * count if self.is_async else count + self._compared(command)
         vectors = self._wire.messages(payload, end + command.added)
         received = vectors[:count]
         if self.is_async:
             pairs = zip(received, vectors[count:end], strict=True)
             received = [Late(theirs, mine, own, self._momentary) for theirs, mine in pairs]
-        return received, vectors[end:]
+            return received, (), vectors[end:]
+        return received, vectors[count:end], vectors[end:]
 
     def _distance(self, messages: Sequence[Vector]) -> float | None:
         """The consensus distance of the models in these messages."""

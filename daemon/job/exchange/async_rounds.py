@@ -20,11 +20,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from dataclasses import replace
 from typing import ClassVar
 
 import trio
 
 from daemon.job.exchange.edges import ANSWER, ASK, Edges
+from daemon.job.exchange.idle_async import AsyncLags
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Received
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
@@ -78,6 +80,7 @@ class AsyncExchange:
             at_once=self._at_once,
         )
         self._older_pairs = OlderPairs(local, nursery, run=run, ready=ready)
+        self._lags = AsyncLags(local, setup.job)
         self._row: Row = {}  # of the newest message's round
         self._partners: tuple[str, ...] = ()  # whose messages this peer mixes
         self._finished: tuple[str, ...] = ()  # of these, those that only give their last message
@@ -145,6 +148,7 @@ class AsyncExchange:
         """This peer's model was replaced by another one."""
         self._outbox.on_model_replaced()
         self._edges.on_model_replaced()
+        self._lags.on_model_replaced()
 
     def on_rounds_skipped(self, rounds: int) -> None:
         """The earlier messages have outdated numbers."""
@@ -155,7 +159,7 @@ class AsyncExchange:
         if trained.is_cut_off:
             self.on_model_replaced()  # no neighbour gets the message of this round
             return await mix(Gathered(), counts=False)
-        averaged = await mix(await self._gather(trained.round, trained.local_s), counts=True)
+        averaged = await mix(self._weighed(await self._gather(trained)), counts=True)
         if averaged.message is not None:
             self._offer(trained.round, averaged.message)
         return averaged
@@ -166,9 +170,9 @@ class AsyncExchange:
 
     # Internals.
 
-    async def _gather(self, number: int, local_s: float) -> Gathered:
-        """The messages that have arrived since the last round. `local_s` is the duration of the
-        local training before."""
+    async def _gather(self, trained: Trained) -> Gathered:
+        """The messages that have arrived since the last round."""
+        number = trained.round
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
         mine = self._local.train_state()
@@ -176,8 +180,12 @@ class AsyncExchange:
         self._finished = view.finished(mine, linked)
         training = view.partners(mine, linked - {*self._finished}, lead=math.inf)
         self._partners = (*training, *self._finished)
-        self._round_s = local_s
         began = trio.current_time()
+        self._round_s = trained.local_s
+        self._lags.on_trained(trained, self._partners, self._finished)
+        if self._lags.own:
+            await self._lags.keep_pace(trained)
+            self._round_s += trio.current_time() - began
         self._is_ending = number >= self._job.training.rounds
         done = await self._edges.finish() if self._is_ending else self._edges.take_completed()
         received = {e.peer: Received(e.offer.version, e.theirs, e.offer.layout) for e in done}
@@ -194,6 +202,15 @@ class AsyncExchange:
             steps=self._older_pairs.take(),
         )
 
+    def _weighed(self, gathered: Gathered) -> Gathered:
+        """Change the weights where this peer or a sender is idle."""
+        if self._lags.own and (newest := self._outbox.newest("")) is not None:
+            # Not the weights of the edges, for which an active peer may have named the share 0.
+            weights = {peer: self._weight(peer) for peer in gathered.received}
+            if followed := self._lags.follow(replace(gathered, weights=weights), newest.data):
+                return followed
+        return self._lags.weigh(gathered, self._round_s)
+
     def _offer(self, number: int, outgoing: Outgoing) -> None:
         """After mixing: make this peer's message available, and open exchanges with those that are
         free."""
@@ -201,12 +218,14 @@ class AsyncExchange:
         self._older_pairs.offer(self._outbox.newest(""))
         for peer in self._local.overlay.links:
             pair = MIX if peer in self._partners else NOTHING
-            announced = Announce(self._run, number, pair, len(self._partners), self.epoch)
+            announced = Announce(
+                self._run, number, pair, len(self._partners), self.epoch, lag=self._lags.own
+            )
             self._local.send(peer, announced)
         if self._is_ending:
             return
         one_way = {
-            peer: self._weight(peer)
+            peer: 0.0 if peer in self._lags.ignored else self._weight(peer)
             for peer in self._partners
             if peer not in self._receivers
             or peer in self._finished
@@ -231,16 +250,19 @@ class AsyncExchange:
 
     def _share(self, peer: str) -> float:
         """Earlier versions always add half of a difference."""
+        if peer in self._lags.ignored:
+            return 0.0
         return HALF if self._is_older(peer) else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
         given = self._row.get(peer)
         sizes = self._local.sizes
+        partners = {*self._partners}.difference(self._lags.ignored)
         if weighs_records(self._job):
-            others = sorted({*self._partners} - {peer}, key=sizes.of, reverse=True)
+            others = sorted(partners - {peer}, key=sizes.of, reverse=True)
             together = [peer, *(others[: self._at_once() - 1] if given is None else others)]
             return min(1.0, sizes.weights(together, self._row, {peer: 0.0})[1][peer])
-        return 1 / (1 + min(len(self._partners), self._at_once())) if given is None else given
+        return 1 / (1 + min(len(partners), self._at_once())) if given is None else given
 
     def _is_older(self, peer: str) -> bool:
         return self._local.overlay.version_of(peer) < BY_EDGES

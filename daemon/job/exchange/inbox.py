@@ -109,7 +109,8 @@ class Gathered:
     early_s: float = 0.0  # by which half of the partners finished their work before this peer
     exchange_s: float = 0.0  # duration of an exchange that the round did not wait for
     # Async: this peer's messages for which those in `received` were exchanged, and their ages in
-    # its own rounds.
+    # its own rounds. Sync: those with which the last ones in `received` are compared; the weights
+    # of these differences are no part of the sum of 1 (`idle_peers`).
     earlier: tuple[Payload, ...] = ()
     ages: Mapping[str, int] = field(default_factory=dict)
     steps: tuple[Buffer, ...] = ()  # opposite steps from pairwise exchanges, to be added

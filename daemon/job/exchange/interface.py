@@ -59,6 +59,7 @@ class Trained:
     is_cut_off: bool  # this peer has lost its partners: it sends nothing, and repeats the round
     # Whether the run would end now. An exchange that can wait without a limit then gives up.
     is_run_over: Callable[[], bool] = lambda: False
+    is_idle: bool = False  # the round has taken no step (`idle_peers`)
 
 
 @dataclass(frozen=True, slots=True)

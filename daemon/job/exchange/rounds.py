@@ -26,6 +26,7 @@ import trio
 from daemon.job.exchange.copies import CHANGES, Copies
 from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.gathering import Gathering
+from daemon.job.exchange.idle_peers import LockstepLags
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import mixing_row, participants, row_and_receivers
@@ -85,6 +86,7 @@ class RoundExchange:
         # By neighbour and kind, to be repeated on a new link.
         self._last_notes: defaultdict[str, dict[type, Announce | Passed]] = defaultdict(dict)
         self._receivers = Receivers()
+        self._lags = LockstepLags(local, job)
         # With gossip.wire topk, messages are changes of copies.
         self._copies = Copies(ready, take_model) if job.gossip.sends_changes else None
         self._inbox = Inbox(
@@ -217,6 +219,7 @@ class RoundExchange:
         if self._copies is not None:
             self._copies.on_model_replaced()
         self._edges.on_model_replaced()
+        self._lags.on_model_replaced()
 
     def on_rounds_skipped(self, rounds: int) -> None:
         """Skipped rounds do not bring the next try of a slow connection nearer."""
@@ -227,6 +230,8 @@ class RoundExchange:
         """Offer this peer's message, wait for the partners' messages, and mix them."""
         number = trained.round
         copies = self._copies
+        self._lags.on_trained(trained)
+        self._background.is_idle = trained.is_idle
         if trained.is_cut_off:
             self._withdraw_messages()  # no neighbour gets the message of this round
             gathered = Gathered()
@@ -235,7 +240,9 @@ class RoundExchange:
                 copies.put(number, trained.message.message)
             elif trained.message is not None:
                 self._outbox.put(number, trained.message)
+            await self._lags.keep_pace(trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
+            gathered = self._lags.weigh(trained, gathered)
         held = () if copies is None else copies.held
         gathered = replace(gathered, copies=held, exchanged=self._exchanged)
         averaged = await mix(gathered, counts=not trained.is_cut_off)
@@ -263,6 +270,7 @@ class RoundExchange:
         copies, which need the changes of all later rounds."""
         if self._copies is None:
             self._outbox.on_model_replaced()
+            self._lags.on_model_replaced()
         else:
             self.on_model_replaced()
 
@@ -336,9 +344,12 @@ class RoundExchange:
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
         """Tell all neighbours, because those without a part in this round also need its number."""
         line_s = self._background.speeds.own_s
+        lag = self._lags.own(number)
         for peer in self._local.overlay.links:
             pair = NOTHING if peer not in receivers else SLOW if peer in self._slow else MIX
-            note = Announce(self._run, number, pair, len(receivers), self.epoch, around, line_s)
+            note = Announce(
+                self._run, number, pair, len(receivers), self.epoch, around, line_s, lag
+            )
             self._tell(peer, note)
         mixing = [peer for peer in receivers if peer not in self._slow]
         self._receivers.add(number, mixing, kept=self.lead + 1)

@@ -19,6 +19,7 @@ import trio
 from daemon.job.exchange.copies import Copies
 from daemon.job.exchange.edges import Edges, Exchanged
 from daemon.job.exchange.gathering import Gathering
+from daemon.job.exchange.idle_peers import heeds_lags, is_complete, newest_lag
 from daemon.job.exchange.inbox import Inbox
 from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.line_speeds import LineSpeeds
@@ -57,6 +58,7 @@ class SlowExchanges:
         self._gathering = gathering
         self._copies = copies
         self._partners: Sequence[str] = ()  # none in a job without such exchanges
+        self.is_idle = False  # whether this peer's last round has taken no step
         self.speeds = LineSpeeds(setup.local.view.is_blocked)
         self.edges = Edges(
             setup.local,
@@ -129,7 +131,7 @@ class SlowExchanges:
             self._on_completed(exchanged)
         added = []
         for exchanged in completed:
-            command = Meet(exchanged.peer, exchanged.offer.version, exchanged.weight)
+            command = Meet(exchanged.peer, exchanged.offer.version, self._weight(exchanged))
             reply, _ = await self._learner.call(command, Met, [exchanged.mine, exchanged.theirs])
             if reply.rejected:
                 detail = "in an exchange over several rounds"
@@ -139,6 +141,21 @@ class SlowExchanges:
         return tuple(added)
 
     # Internals.
+
+    def _weight(self, exchanged: Exchanged) -> float:
+        """Return the share of the difference to add. On a complete graph, an idle peer follows an
+        active one, which ignores it (`idle_peers`)."""
+        local = self._local
+        number = max(1, local.progress.position.round)
+        is_partner_idle = newest_lag(local, exchanged.peer) > 0
+        if is_partner_idle == self.is_idle or not heeds_lags(self._job, number):
+            return exchanged.weight
+        if not is_complete(local, number):
+            return exchanged.weight
+        if is_partner_idle:
+            return 0.0
+        # With several partners, whole differences to the same own message would overshoot.
+        return 1.0 if len(self._partners) == 1 else exchanged.weight
 
     def _on_completed(self, exchanged: Exchanged) -> None:
         """An exchange is complete; its connection may be fast enough for a round again."""

@@ -13,6 +13,7 @@ from itertools import repeat
 
 import trio
 
+from daemon.job.exchange.idle_peers import newest_lag
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import Averaged, Exchange, Setup, SpansRounds, Trained
 from daemon.job.exchange.outbox import Outgoing
@@ -101,7 +102,14 @@ class Rounds:
         self._evaluator.begin(number + counter.repeats, done.steps, done.seconds)
         partners = counter.partners()
         is_cut_off = not counter.counts(partners)
-        trained = Trained(number, self._outgoing(vectors), done.seconds, is_cut_off, is_run_over)
+        trained = Trained(
+            number,
+            self._outgoing(vectors),
+            done.seconds,
+            is_cut_off,
+            is_run_over,
+            is_idle=not done.steps,
+        )
         measures_leaks = not rests and self._leaks.is_due(number)
         own = vectors if self._job.trains_script and done.steps else None
         runs_ahead = self._job.runs_ahead(number) and not (rests or trained.is_cut_off)
@@ -202,6 +210,7 @@ class Rounds:
 
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
         payload: list[Payload] = [r.vectors for r in gathered.received.values()]
+        payload += gathered.earlier
         command = Mix(
             number,
             1.0 if gathered.summed else gathered.own_weight,  # the learner has weighed a sum
@@ -213,7 +222,7 @@ class Rounds:
             counts=counts,
             judged=self._evaluator.whom_to_judge(gathered.received),
         )
-        payload += [*gathered.earlier, *gathered.steps]
+        payload += gathered.steps
         mixed, vectors = await self._work.call(command, Mixed, payload)
         return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
 
@@ -221,9 +230,13 @@ class Rounds:
         return Outgoing.split(vectors, self._size_bytes, self._lie_to) if vectors else None
 
     async def _look_for_twins(self, vectors: Buffer, gathered: Gathered) -> None:
-        mine = gathered.earlier or repeat(vectors)
-        theirs = ((peer, one.vectors) for peer, one in gathered.received.items())
-        if (twin := self._twins.compare(zip(mine, theirs, strict=False))) is not None:
+        mine = repeat(vectors) if self._exchange.lockstep else gathered.earlier
+        pairs = [
+            (own, (peer, theirs.vectors))
+            for own, (peer, theirs) in zip(mine, gathered.received.items(), strict=False)
+            if not newest_lag(self._local, peer)  # an idle peer may return this peer's message
+        ]
+        if (twin := self._twins.compare(pairs)) is not None:
             await self._work.warn("twins", TWINS.format(self._local.name_of(twin)))
 
     def _result(
@@ -286,7 +299,7 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, di
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.own_weight, gathered.weights
     used = dict(zip(gathered.received, mixed.weights, strict=True))
-    return 1.0 - sum(used.values()), used
+    return max(0.0, 1.0 - sum(used.values())), used
 
 
 def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed) -> int | None:

@@ -197,7 +197,8 @@ class Announce(Packed, frozen=True, tag="round"):
     `degree` is the sender's number of partners, and `epoch` a digest of the participating peers.
     `around`: in a job that weighs records, those of the sender and its partners
     (`learner.job.sizes`). `line_s`: how long a message takes over the sender's line, 0 if unknown
-    (`exchange.line_speeds`).
+    (`exchange.line_speeds`). `lag`: how many of the last rounds have no step in the message; 0
+    unless the sender is idle (`exchange.idle_peers`).
     """
 
     run: str
@@ -207,8 +208,10 @@ class Announce(Packed, frozen=True, tag="round"):
     epoch: int = 0
     around: Annotated[float, since(SIZES_SINCE)] = 0.0
     line_s: Annotated[float, since(LINES_SINCE)] = 0.0
+    lag: Annotated[int, since(IDLE_SINCE)] = 0
 
     def __post_init__(self) -> None:
+        _check_round(self.run, self.lag)
         _check_round(self.run, self.round)
         if not 0 <= self.line_s < math.inf:  # also refuses NaN
             raise ValueError("out of range")

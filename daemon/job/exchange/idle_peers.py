@@ -1,0 +1,201 @@
+"""The mixing weights of rounds in which some peers are idle: they have taken no step.
+
+Theory of operation. An idle peer's message lacks the newest steps, so a mean with it undoes a part
+of them. But a weight of zero would cut a ring. So each peer announces its `lag`: how many of the
+last rounds have no step in its message. It is 0 at an active peer. At an idle one it becomes the
+number of edges to the nearest active peer. Then:
+
+- a peer takes the mean of the messages with the smallest lag, which at an idle peer are others';
+- it compares each other message with an own one of the same lag, and adds w (theirs − mine). This
+  difference has what other peers have learnt, and lacks no steps. On a complete graph it has
+  nothing new, and is left out.
+
+Rules kept here:
+- if all lags are equal, the weights are the usual ones;
+- jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model,
+  a peer could have a majority of Byzantine messages;
+- peers before IDLE_SINCE announce no lag, and count as active;
+- `gossip.wire` topk and sparse have no earlier messages to compare with. Unless the graph is
+  complete, idle peers take the mean of all their partners, and keep their usual weight.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+
+import trio
+
+from daemon.job.exchange.gathering import CHECK_S
+from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.interface import Trained
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.waiting import SILENT_S
+from learner.job.settings import Job
+from learner.protocol.shared_memory import Payload
+
+# Algorithms that average locally trained models by the graph's weights.
+AVERAGING = ("dpsgd", "ad-psgd", "qg-dsgdm", "gossip-nesterov")
+# The largest sum of the weights of differences. They act a round late, so with a sum of 1 the
+# models would oscillate for ever; half of that leaves room for quasi-global momentum.
+MAX_COMPARED = 0.5
+# The same at a peer that takes over others' models. Two such neighbours oscillate from 1/2 on.
+MAX_COMPARED_IDLE = 0.25
+
+
+def heeds_lags(job: Job, number: int) -> bool:
+    """Tell whether idle peers get other weights in round `number` of a job."""
+    return job.algorithm.name in AVERAGING and not job.robust.active and not job.rests(number)
+
+
+def newest_lag(local: LocalPeer, peer: str) -> int:
+    """Return the lag that a neighbour has announced last, 0 if there is none."""
+    view = local.view
+    completed = view.round_of(peer)
+    note = view.announced(peer, completed + 1) or view.announced(peer, completed)
+    return 0 if note is None else note.lag
+
+
+def is_complete(local: LocalPeer, number: int) -> bool:
+    """Tell whether all peers mix with each other in round `number`, and this one reaches them."""
+    graph = local.overlay.graph
+    learners = graph.learners()
+    return all(
+        (peer == graph.me or peer in local.overlay.links)
+        and len(graph.mixing(peer, number - 1)) == len(learners) - 1
+        for peer in learners
+    )
+
+
+def scaled(weights: Mapping[str, float], total: float) -> dict[str, float]:
+    """Scale weights so that their sum is `total`. Zeros stay zeros."""
+    present = math.fsum(weights.values()) or 1.0
+    return {peer: weight / present * total for peer, weight in weights.items()}
+
+
+def capped(weights: Mapping[str, float], max_total: float) -> dict[str, float]:
+    """Scale weights down if their sum is above `max_total`."""
+    return scaled(weights, min(max_total, math.fsum(weights.values())))
+
+
+def mean_of(gathered: Gathered, peers: Collection[str], *, with_own: bool) -> Gathered:
+    """Give all weight to these peers, in the usual proportions."""
+    weights = {peer: gathered.weights[peer] if peer in peers else 0.0 for peer in gathered.weights}
+    own_weight = gathered.own_weight if with_own else 0.0
+    total = math.fsum([own_weight, *weights.values()])
+    if not total:
+        return replace(gathered, weights=weights, own_weight=1.0)
+    weights = {peer: weight / total for peer, weight in weights.items()}
+    return replace(gathered, weights=weights, own_weight=own_weight / total)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnMessage:
+    """A message of this peer, and the last round whose steps are in it."""
+
+    vectors: Payload
+    stepped: int
+
+
+class LockstepLags:
+    """The lag of this peer in a sync job, and the weights that follow from its partners' lags."""
+
+    def __init__(self, local: LocalPeer, job: Job) -> None:
+        self._local = local
+        self._job = job
+        # By fragment: the last round whose steps are in the model, and this peer's last message.
+        self._stepped = [0] * job.gossip.fragments
+        self._previous: dict[int, OwnMessage] = {}
+        self._keeps_until = 0  # a round; messages take memory only while peers are idle
+
+    def on_model_replaced(self) -> None:
+        """Forget the earlier messages, which do not belong to the new model."""
+        self._previous.clear()
+
+    def on_trained(self, trained: Trained) -> None:
+        """Note whether a round has taken steps."""
+        if not trained.is_idle:
+            self._stepped = [trained.round] * len(self._stepped)
+
+    def own(self, number: int) -> int:
+        """Return the lag of this peer's message of round `number`."""
+        if not heeds_lags(self._job, number):
+            return 0
+        return max(0, number - self._stepped[number % len(self._stepped)])
+
+    async def keep_pace(self, trained: Trained, lead: int) -> None:
+        """Wait at an idle peer until its neighbours have trained the round before. On a changing
+        graph it would run ahead of them, and they would skip rounds to catch up."""
+        local = self._local
+        view = local.view
+        if not self.own(trained.round) or local.overlay.graph.topology.period == 1:
+            return
+        while not (local.pause or trained.is_run_over()) and any(
+            view.may_announce(peer, local.progress.run, trained.round - 1)
+            and trio.current_time() < view.heard_at(peer) + SILENT_S
+            for peer in view.partners(local.train_state(), local.overlay.links, lead=lead)
+        ):
+            with trio.move_on_after(CHECK_S):
+                await local.changed()
+
+    def weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
+        """Replace the usual weights of a round whose messages have different lags."""
+        number = trained.round
+        if not heeds_lags(self._job, number) or trained.message is None:
+            return gathered
+        fragment = number % len(self._stepped)
+        mine = OwnMessage(trained.message.message, number - self.own(number))
+        stepped = {}
+        for peer in gathered.received:
+            note = self._local.view.announced(peer, number)
+            stepped[peer] = number if note is None else number - note.lag
+        self._stepped[fragment] = max([mine.stepped, *stepped.values()])
+
+        previous = self._previous.pop(fragment, None)
+        if any(theirs != mine.stepped for theirs in stepped.values()):
+            period = self._local.overlay.graph.topology.period
+            self._keeps_until = number + period * len(self._stepped)
+            gathered = self._weighed(number, gathered, stepped, mine=mine, previous=previous)
+        if number < self._keeps_until:
+            self._previous[fragment] = mine
+        return gathered
+
+    def _weighed(
+        self,
+        number: int,
+        gathered: Gathered,
+        stepped: Mapping[str, int],
+        *,
+        mine: OwnMessage,
+        previous: OwnMessage | None,
+    ) -> Gathered:
+        """Apply the rules of this module. `stepped` is as in OwnMessage, for each sender."""
+        newest = max(mine.stepped, *stepped.values())
+        follows = mine.stepped < newest
+        fresh = {peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest}
+        if is_complete(self._local, number):
+            return mean_of(gathered, fresh, with_own=not follows)
+        if self._job.gossip.sends_changes:
+            return mean_of(gathered, stepped, with_own=False) if follows else gathered
+
+        earlier: dict[str, Payload] = {}
+        for peer in stepped:
+            if mine.stepped <= stepped[peer] < newest:
+                earlier[peer] = mine.vectors
+            elif stepped[peer] < mine.stepped and previous is not None:
+                earlier[peer] = previous.vectors
+        compared = {peer: gathered.weights[peer] for peer in earlier}
+        if follows:
+            share = math.fsum(fresh.values()) or 1.0
+            compared = {peer: weight / share for peer, weight in compared.items()}
+            fresh = scaled(fresh, 1.0)
+        compared = capped(compared, MAX_COMPARED_IDLE if follows else MAX_COMPARED)
+        senders = sorted(stepped, key=lambda peer: peer in earlier)  # see `Gathered.earlier`
+        return replace(
+            gathered,
+            received={peer: gathered.received[peer] for peer in senders},
+            weights=dict.fromkeys(senders, 0.0) | fresh | compared,
+            own_weight=max(0.0, 1.0 - math.fsum(fresh.values())),
+            earlier=tuple(earlier.values()),
+        )
