@@ -20,6 +20,7 @@ import trio
 
 from daemon.advice.finding import Finding
 from daemon.advice.job_checks import (
+    collapsed,
     in_job,
     no_better,
     training,
@@ -63,7 +64,9 @@ def _of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
     if (found := training(job)).state == "problem":
         is_asked = progress.told == APPROVAL or found == unapproved_members(job)
         yield APPROVE if is_asked else LEFT_OUT, found
-    if progress.health.standing == "behind":
+    if collapse := next(collapsed(job), None):
+        yield WORSE, collapse
+    elif progress.health.standing == "behind":
         yield WORSE, next(no_better(job))
     elif progress.health.worse:
         yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))

@@ -7,6 +7,7 @@ import shlex
 from daemon.advice.doctor import examine
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.advice.job_checks import (
+    collapsed,
     failing_learner,
     training,
     unapproved_members,
@@ -17,7 +18,7 @@ from daemon.advice.network_checks import (
     exclusion,
 )
 from daemon.advice.partner_headlines import concern, waiting
-from daemon.advice.result_headlines import finished, study_headline
+from daemon.advice.result_headlines import after_collapse, finished, study_headline
 from daemon.advice.roster import awaited_sites
 from daemon.job.local_job import LocalJob
 from daemon.job.state.progress import Progress
@@ -69,6 +70,19 @@ FAILED = Message(
 
 def headline(node: Node, job: LocalJob) -> Headline:
     """Return the most important thing to know now."""
+    usual = _apart_from_collapse(node, job)
+    collapse = next(collapsed(job), None)
+    if collapse is None:
+        return usual
+    progress = job.local.progress
+    message = after_collapse(collapse.message, progress)
+    # What else the owner has to know follows, but no second verdict on the model.
+    if progress.state not in ("training", "finished") or _problem(node, job):
+        message = message.with_remedies(as_sentence(usual.message))
+    return Headline("attention", message)
+
+
+def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     if problem := _problem(node, job):
         return Headline("attention", as_sentences(problem))
     usual = _of_job(job)

@@ -13,6 +13,7 @@ from daemon.advice.older_members import perhaps_too_old, too_old
 from daemon.job.bases.job_base import progress_of
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.member_versions import EARLIER_RELEASES
+from daemon.job.state.falls import FALLS, decode_falls, described, figures_of
 from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
 from daemon.node import Node
@@ -34,6 +35,7 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     if (budget := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget)
     yield from _base(job)
+    yield from collapsed(job)
     yield from no_better(job)
     yield from _other_jobs(node, job)
 
@@ -63,7 +65,13 @@ def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 
 def _of_training(node: Node, job: LocalJob) -> list[Finding]:
-    return [training(job), *no_better(job), *_preparations(job), *_older_members(node, job)]
+    return [
+        training(job),
+        *collapsed(job),
+        *no_better(job),
+        *_preparations(job),
+        *_older_members(node, job),
+    ]
 
 
 def in_job(finding: Finding, job: LocalJob) -> Finding:
@@ -137,6 +145,17 @@ def _base(job: LocalJob) -> Iterator[Finding]:
             Remedy(f"If you distrust it: gossipctl block {shlex.quote(name)}", page=""),
         )
         yield Finding("base", "note", message)
+
+
+def collapsed(job: LocalJob) -> Iterator[Finding]:
+    """Report a collapse of the model, also while no learner runs."""
+    progress = job.local.progress
+    falls = progress.health.falls
+    if falls is None:
+        falls = decode_falls(job.local.store.get(FALLS), progress.run)
+    newest = figures_of(progress.results.figures)  # an import changes them without a round
+    if lasting := [fall for fall in falls if fall.lasts_at(newest.get(fall.name, fall.after))]:
+        yield Finding("model", "problem", described(lasting))
 
 
 def no_better(job: LocalJob) -> Iterator[Finding]:

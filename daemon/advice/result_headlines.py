@@ -11,6 +11,7 @@ from learner.metadata.in_short import of_one_site, of_study, study_message
 
 FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
+BEST_IS_KEPT = Remedy(BEST, page=f"The best model is kept, too: {ASK_OPERATOR} for it.")
 # The page has the figures, and a button for the model.
 SAVE = Remedy("To save the model: gossipctl model export FILE.", page="")
 ALL_FIGURES = Remedy("All figures: gossipctl results.", page="")
@@ -54,14 +55,23 @@ def finished(job: LocalJob) -> Headline:
     return Headline(usual.tone, Message(sentences, *usual.message.remedies))
 
 
+def after_collapse(collapse: Message, progress: Progress) -> Message:
+    """Word a collapse as a headline, and point to the best model if one is kept."""
+    if progress.state == "finished":
+        collapse = collapse.prefixed("Training is finished, but ")
+    message = as_sentences(collapse)
+    if progress.results.best is None or progress.results.not_chosen:
+        return message
+    return message.with_remedies(BEST_IS_KEPT)
+
+
 def _of_model(progress: Progress) -> Headline:
     has_best = progress.results.best is not None and not progress.results.not_chosen
     # As one text, so that the figures of now and of before stand in the same sentence.
     if flaw := progress.health.shortfall or Message(str(progress.health.worse)):
         message = as_sentences(flaw.prefixed("Training is finished, but "))
         if progress.health.worse and has_best:
-            page = f"The best model is kept, too: {ASK_OPERATOR} for it."
-            message = message.with_remedies(Remedy(BEST, page=page))
+            message = message.with_remedies(BEST_IS_KEPT)
         is_unclear = progress.health.shortfall and progress.health.standing != "behind"
         return Headline("quiet" if is_unclear else "attention", message)
     if progress.ending.last_round and progress.results.best is not None and has_best:

@@ -49,6 +49,8 @@ class Course:
 
     def add(self, result: RoundResult) -> Verdict:
         """Warn while the last evaluations are worse than earlier ones."""
+        if result.seen is not None:  # all that is known of a script that returns only numbers
+            self._samples = max(self._samples, result.seen.counted)
         reporting = result.reporting or {
             "accuracy": result.accuracy_after,
             "loss": result.test_loss,

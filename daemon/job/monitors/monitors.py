@@ -9,12 +9,14 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 
+from daemon.job.monitors.collapse import COLLAPSED, Collapse
 from daemon.job.monitors.constant_answer import NO_BETTER, ConstantAnswer
 from daemon.job.monitors.convergence import Convergence
 from daemon.job.monitors.course import WORSE, Course
 from daemon.job.monitors.early_end import Patience
 from daemon.job.monitors.monitor import Monitor, Verdict
 from daemon.job.monitors.pace import ALONE, LINE, WORK, Pace
+from daemon.job.state.falls import FALLS, decode_falls, encode_falls, figures_of
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message
@@ -50,7 +52,11 @@ class Monitors:
         )
         can_evaluate = job.trains_script or ready.test_samples > 0
         self._constant = ConstantAnswer(job, has_held_out=ready.test_samples > 0)
+        falls = decode_falls(local.store.get(FALLS), local.progress.run)
+        local.progress.health.falls = falls
+        self._collapse = Collapse(job, falls, data_since=ready.data_since)
         self._monitors: list[Monitor] = [
+            self._collapse,
             self._constant,
             Course(ready.test_samples),
             self._pace,
@@ -93,7 +99,9 @@ class Monitors:
                 local.remember({STORED: json.dumps([model, asdict(last)])})
             elif (known := json.loads(local.store.get(STORED, "[null]")))[0] == model:
                 last = Scores(**known[1])
-        self._take(self._constant.end(last), RoundResult(progress.position.round))
+        result = RoundResult(progress.position.round)
+        self._take(self._constant.end(last), result)
+        self._take(self._collapse.end(result.round, figures_of(progress.results.figures)), result)
         self._show()
 
     # Warnings that do not come from a round's result. The status has them after the next round.
@@ -147,12 +155,20 @@ class Monitors:
             self._constant.standing,
             self._constant.shortfall,
         )
+        if progress.health.falls != self._collapse.falls:
+            progress.health.falls = self._collapse.falls
+            self._local.remember({FALLS: encode_falls(self._collapse.falls, progress.run)})
         first = [
+            self._warnings.get(COLLAPSED, NO_MESSAGE),
             self._privacy_warning(),
             self._warnings.get(NO_BETTER, NO_MESSAGE),
             progress.health.worse,
         ]
-        others = [text for kind, text in self._warnings.items() if kind not in (NO_BETTER, WORSE)]
+        others = [
+            text
+            for kind, text in self._warnings.items()
+            if kind not in (COLLAPSED, NO_BETTER, WORSE)
+        ]
         progress.health.warnings = [*filter(None, [*first, *others])]
         progress.health.is_harmed = self._constant.is_harmed
         progress.follow_study()

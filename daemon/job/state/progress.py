@@ -6,6 +6,7 @@ import time
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
+from daemon.job.state.falls import Fall
 from daemon.job.state.roster import Site
 from daemon.job.state.round_result import IN_STATUS, RoundResult
 from gossipd.messages import NO_MESSAGE, Message, Remedy
@@ -133,6 +134,7 @@ class Health:
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     worse: Message = NO_MESSAGE  # how much the model has got worse
+    falls: tuple[Fall, ...] | None = None  # that show a collapse; None before a model is loaded
     standing: Standing = ""
     shortfall: Message = NO_MESSAGE  # cause and remedy, if the standing is unclear or behind
     is_harmed: bool = False  # whether dead units or mixing explain the `shortfall`
@@ -189,7 +191,7 @@ class Progress:
     def follow_study(self) -> None:
         """One site's held-out records must not advise against a model that the study finds good.
         Cross-validation judges other models, so signs of harm to this one stay."""
-        is_harmed = self.health.is_harmed or self.health.worse
+        is_harmed = self.health.is_harmed or self.health.worse or self.health.falls
         if self.health.shortfall and self.ahead_in and self.ahead_in == self.run and not is_harmed:
             self.health.warnings = [
                 text for text in self.health.warnings if text != self.health.shortfall

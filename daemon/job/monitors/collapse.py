@@ -1,0 +1,241 @@
+"""Detect a collapse: the model suddenly loses much of what it has learnt.
+
+Without I/O. `course` finds slow declines, and needs many evaluations for that. Here each figure is
+compared with the median of its recent values. A fall must be large, far beyond the figure's own
+noise, and more than a single bad round. It lasts until the figure has recovered.
+
+Rules kept here:
+- the losses of GANs and of reinforcement learning rise in healthy runs. So a training loss counts
+  only if it had fallen clearly or explodes, and a later good evaluation overrules it;
+- a script's own metric counts if its direction is known: from `training.best_by`, from its name,
+  or from the way that training has moved a result of `evaluate`;
+- a new partner may bring other data, so the values before it are no measure.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import deque
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from statistics import median
+
+from daemon.job.monitors.monitor import Verdict
+from daemon.job.state.falls import ACCURACY, LOSS, TRAINING_LOSS, Fall, described, figures_of
+from daemon.job.state.round_result import RoundResult
+from gossipd.tasks.metrics import METRICS, is_larger_better
+from learner.job.settings import Job
+
+COLLAPSED = "collapsed"  # the kind of the warning
+RECENT = 15  # values; their median hardly moves in the few rounds that a divergence takes
+MIN_VALUES = 5  # fewer say little about the noise, so only extreme falls count
+# A fall exceeds so many median changes between successive values. For normal noise, these are about
+# standard deviations; twice the usual three allow for heavy tails and for thousands of rounds.
+NOISES = 6.0
+ERRORS = 3.0  # standard errors of an accuracy, as in `course`
+LOST_SHARE = 1 / 3  # of a score: with two classes, from 75 % to guessing
+LOSS_FACTOR = 2.0  # for a cross-entropy, the probability of the right answer is squared
+EXPLOSION = 10.0  # times the largest loss so far, which is usually that of the untrained model
+MIN_EXPLODED = 1.0  # about the cross-entropy of guessing; a site with one class may begin near 0
+# A fall is reported when the last good value is so many rounds old. So a few bad batches are not,
+# and a script that evaluates seldom need not do so twice.
+MIN_ROUNDS = 3
+MAX_FIGURES = 100  # overflow rule: a script's further names are not watched
+
+SCORE_WORDS = {"acc", "accuracy", "auc", "auroc", "bleu", "dice", "f1", "iou", "map", "miou"}
+LOSS_WORDS = {"cer", "error", "loss", "mae", "mse", "perplexity", "ppl", "rmse", "wer"}
+
+
+class Series:
+    """The values of one figure. `suspected` is a fall that has not lasted long enough yet."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._recent: deque[float] = deque(maxlen=RECENT)
+        self._rounds: deque[int] = deque(maxlen=RECENT)  # of these values
+        self._first = 0.0
+        self._largest = 0.0  # in magnitude
+        self.newest: float | None = None
+        self.good_round = 0  # of the last value that was no fall
+        self.suspected: Fall | None = None
+
+    def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
+        """Take the value of a round. Larger is better if it `is_score`; None if that is unknown.
+        `records`: on how many an accuracy rests, 0 if that is unknown."""
+        self.newest = value
+        if self.suspected is not None and self.suspected.lasts_at(value):
+            return
+        self.suspected = self._fall(number, value, is_score, records) if self._recent else None
+        if self.suspected is None:
+            if not self.good_round:
+                self._first = value
+            self._recent.append(value)
+            self._rounds.append(number)
+            self._largest = max(self._largest, abs(value))
+            self.good_round = number
+
+    def forget_recent(self) -> None:
+        """Compare later values only with each other."""
+        self._recent.clear()
+        self._rounds.clear()
+
+    def has_held(self, number: int, *, is_score: bool) -> bool:
+        """Tell whether the figure is about as good as before round `number`. Values from the first
+        half of that time are those of a model that had less to lose."""
+        values = zip(self._rounds, self._recent, strict=True)
+        before = [value for round, value in values if number / 2 <= round < number - 1]
+        if not before or self.suspected is not None or self.good_round < number:
+            return False
+        level = median(before)
+        lost = level - self._recent[-1] if is_score else self._recent[-1] - level
+        return lost <= LOST_SHARE / 2 * abs(level)
+
+    def _fall(
+        self, number: int, value: float, is_score: bool | None, records: float
+    ) -> Fall | None:
+        level = self._recent[-1]
+        noise = 0.0
+        if len(self._recent) >= MIN_VALUES:
+            level = median(self._recent)
+            noise = NOISES * median(abs(new - old) for old, new in pairwise(self._recent))
+        if abs(value - level) <= noise:
+            return None
+        if is_score is None:
+            if len(self._recent) < MIN_VALUES or abs(level - self._first) <= noise:
+                return None
+            is_score = level > self._first
+        if is_score:
+            limit = self._score_limit(value, level, records)
+        else:
+            limit = self._loss_limit(value, level)
+        return None if limit is None else Fall(self._name, number, level, value, limit)
+
+    def _score_limit(self, value: float, level: float, records: float) -> float | None:
+        """Return the score at which a fall to `value` is over, None if it is no collapse."""
+        if level - value <= LOST_SHARE * abs(level):
+            return None
+        if value >= min(self._recent) and level - self._first < LOST_SHARE * abs(level):
+            return None  # it has been as low lately, and not because it was still learning
+        # A model that was wrong more often than right may only have guessed another class.
+        if len(self._recent) < MIN_VALUES and level < 1 / 2:
+            return None
+        if records:
+            between = (level + value) / 2
+            if level - value <= ERRORS * math.sqrt(max(0.0, between * (1 - between)) / records):
+                return None
+        return level - LOST_SHARE / 2 * abs(level)
+
+    def _loss_limit(self, value: float, level: float) -> float | None:
+        """Return the loss at which a rise to `value` is over, None if it is no collapse."""
+        is_known = len(self._recent) >= MIN_VALUES
+        has_learnt = min(self._recent) >= 0 and self._first > LOSS_FACTOR * level
+        limit = max(LOSS_FACTOR * level, (self._first + level) / 2)
+        if self._name == TRAINING_LOSS and not has_learnt:
+            limit = LOSS_FACTOR * self._largest
+        if self._largest and value > max(MIN_EXPLODED, EXPLOSION * self._largest):
+            return limit if level > 0 else self._largest
+        return limit if is_known and has_learnt and value > limit else None
+
+
+class Collapse:
+    """Watches all figures of one run."""
+
+    def __init__(self, job: Job, falls: Sequence[Fall] = (), *, data_since: int = 0) -> None:
+        """`falls`: those before a restart. The rounds up to `data_since` had other data."""
+        self._job = job
+        self._data_since = data_since
+        self._falls = {fall.name: fall for fall in falls if fall.round > data_since}
+        self._series: dict[str, Series] = {}
+        self._evaluated = {ACCURACY, LOSS}  # the names of figures on held-out records
+        self._records = 0.0
+        self._partners: deque[int] = deque(maxlen=RECENT // 2)  # of the last rounds
+
+    @property
+    def falls(self) -> tuple[Fall, ...]:
+        """The falls that last."""
+        return tuple(self._falls.values())
+
+    def add(self, result: RoundResult) -> Verdict:
+        """Warn from a collapse until the model has recovered."""
+        if result.round <= self._data_since:
+            return Verdict()
+        partners = result.neighbours or 0
+        if partners > max(self._partners, default=partners):
+            for series in self._series.values():
+                series.forget_recent()
+        self._partners.append(partners)
+        halves = (result.choosing or {}, result.reporting or {})
+        self._records = sum(half.get("groups") or 0 for half in halves) or self._records
+        if result.seen is not None and result.scores is None:
+            self._evaluated |= result.seen.figures.keys() & self._series.keys()
+        figures = figures_of(result.to_json())
+        self._take(result.round, figures)
+        if not result.is_restored:  # the stored falls are newer than these rounds
+            self._judge(result.round, figures, min_rounds=MIN_ROUNDS)
+        return Verdict({COLLAPSED: described(self.falls)})
+
+    def end(self, number: int, figures: Mapping[str, float]) -> Verdict:
+        """Judge the final model by the newest `figures`. No later round can confirm a fall."""
+        held_out = {name: value for name, value in figures.items() if name != TRAINING_LOSS}
+        # An unchanged value may be that of an earlier round, which says nothing about this model.
+        changed = {name: value for name, value in held_out.items() if value != self._newest(name)}
+        self._take(number, changed)
+        self._judge(number, held_out, min_rounds=0)
+        return Verdict({COLLAPSED: described(self.falls)})
+
+    def _newest(self, name: str) -> float | None:
+        return self._series[name].newest if name in self._series else None
+
+    def _take(self, number: int, figures: Mapping[str, float]) -> None:
+        for name, value in figures.items():
+            if name not in self._series and len(self._series) < MAX_FIGURES:
+                self._series[name] = Series(name)
+            if name in self._series and not math.isnan(value):
+                records = self._records if name == ACCURACY else 0
+                is_score = self._is_score(name)
+                self._series[name].add(number, value, is_score=is_score, records=records)
+
+    def _judge(self, number: int, figures: Mapping[str, float], *, min_rounds: int) -> None:
+        for name, value in figures.items():
+            if name in self._falls and not self._falls[name].lasts_at(value):
+                del self._falls[name]
+            series = self._series.get(name)
+            if series is None or series.suspected is None or not self._is_watched(name):
+                continue
+            # Rounds without steps have no training loss, so only its bad rounds count.
+            since = series.suspected.round - 1 if name == TRAINING_LOSS else series.good_round
+            if number - since >= min_rounds:
+                self._falls.setdefault(name, series.suspected)
+        if TRAINING_LOSS in self._falls and self._is_overruled(self._falls[TRAINING_LOSS]):
+            del self._falls[TRAINING_LOSS]
+            self._series.pop(TRAINING_LOSS, None)
+
+    def _is_overruled(self, fall: Fall) -> bool:
+        """Tell whether the model was as good on held-out records after a fall as before it."""
+        return len(self._falls) == 1 and any(
+            series.has_held(fall.round, is_score=is_score)
+            for name, series in self._series.items()
+            if name in self._evaluated and (is_score := self._is_score(name)) is not None
+        )
+
+    def _is_watched(self, name: str) -> bool:
+        """Leave out a script's other reports, such as its learning rate or parts of its loss, and
+        the task's metrics, which may rest on a few events."""
+        if name == TRAINING_LOSS or name in self._evaluated:
+            return True
+        if not self._job.trains_script or (self._records and name in METRICS):
+            return False
+        return name == self._job.training.best_by.removeprefix("-") or bool(self._is_score(name))
+
+    def _is_score(self, name: str) -> bool | None:
+        """Tell whether larger values of a figure are better, None if its name does not say."""
+        best_by = self._job.training.best_by
+        if best_by == f"-{name}":
+            return False
+        if name == best_by or name in METRICS:
+            return is_larger_better(name)
+        words = set(re.split(r"[\W_]+", name.lower()))
+        if words & LOSS_WORDS:
+            return False
+        return True if words & SCORE_WORDS else None

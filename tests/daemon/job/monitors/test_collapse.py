@@ -1,0 +1,121 @@
+"""Which courses of figures are a collapse, and where the owner reads of one."""
+
+import dataclasses
+import random
+
+import pytest
+
+from daemon.advice.doctor import examine
+from daemon.advice.headline import headline
+from daemon.job.monitors.collapse import COLLAPSED, Collapse
+from daemon.job.state.falls import ACCURACY
+from daemon.job.state.round_result import RoundResult
+from learner.job.reading import job_from_table
+from learner.protocol.messages import Evaluated
+
+SCRIPT = job_from_table({"model": {"name": "script"}}, source="test")
+SCORES = [0.2, 0.6, 0.8, *[0.87, 0.88] * 8]  # of 19 rounds
+LOSSES = [2.3, 1.2, 0.6, *[0.4, 0.42] * 8]
+
+
+def rounds(name, values, *, every=1, **others):
+    results = []
+    for count, value in enumerate(values, start=1):
+        fields = {name: value}
+        if not hasattr(RoundResult, name):
+            fields = {"reported": fields, "seen": Evaluated(count, None, None, 0, figures=fields)}
+        results.append(RoundResult(count * every, **fields, **others))
+    return results
+
+
+def warned(results):
+    monitor = Collapse(SCRIPT)
+    return [result.round for result in results if monitor.add(result).warnings[COLLAPSED]]
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("accuracy_after", [*SCORES, 0.1, 0.2, 0.3, 0.6, 0.85]),
+        ("dice", [*SCORES, 0, 0, 0, 0, 0.85]),
+        ("hits", [*SCORES, 0, 0, 0, 0, 0.85]),
+        ("distance", [*LOSSES, 3, 3, 3, 3, 0.5]),
+        ("test_loss", [*LOSSES, 1e4, 100, 3, 2, 0.5]),
+        ("loss", [*LOSSES, 2.3, 2.3, 2.3, 2.3, 0.5]),
+        ("loss", [*[-0.5] * 19, 1e4, 1e4, 1e4, 1e4, -0.4]),
+    ],
+)
+def test_a_collapse_is_reported_until_the_figure_has_recovered(name, values):
+    assert warned(rounds(name, values)) == [22, 23]
+
+
+def test_one_of_few_evaluations_is_enough():
+    assert warned(rounds("accuracy_after", [0.87, 0.2], every=15)) == [30]
+
+
+def test_the_final_model_is_judged_at_once():
+    monitor = Collapse(SCRIPT)
+    for result in rounds("accuracy_after", SCORES):
+        monitor.add(result)
+    assert "to 10.0 %" in monitor.end(19, {ACCURACY: 0.1}).warnings[COLLAPSED].text
+
+
+def test_healthy_courses_are_no_collapse():
+    noise = random.Random(0)
+    assert not warned(rounds("loss", [noise.gauss(0, 1) for _ in range(500)]))
+    assert not warned(rounds("loss", [*[0.7] * 20, *[3.0] * 20]))  # of a generator
+    assert not warned(rounds("loss", [*LOSSES, 1e6, None, None, 0.4]))
+    assert not warned(rounds("loss", [*[1e-8] * 20, *[0.02] * 20]))  # at a site with one class
+    assert not warned(rounds("accuracy_after", [*SCORES, *[0.5] * 9], reporting={"groups": 8}))
+    rates = rounds("lr", [*SCORES, 0, 0, 0, 0])
+    assert not warned([dataclasses.replace(result, seen=None) for result in rates])
+
+
+def test_a_new_partner_may_lower_the_accuracy():
+    results = rounds("accuracy_after", [*SCORES, *[0.4] * 9])
+    assert not warned([dataclasses.replace(r, neighbours=int(r.round > 19)) for r in results])
+
+
+@pytest.mark.parametrize(
+    ("accuracies", "expected"), [({15: 0.9, 23: 0.9}, [22]), ({1: 0.2, 23: 0.2}, [22, 23])]
+)
+def test_only_a_good_evaluation_overrules_the_training_loss(accuracies, expected):
+    results = rounds("loss", [*LOSSES, 3, 3, 3, 3])
+    results = [dataclasses.replace(r, accuracy_after=accuracies.get(r.round)) for r in results]
+    assert warned(results) == expected
+
+
+def reads_of_collapse(peer):
+    top = headline(peer.node, peer.job)
+    findings = [finding.found for finding in examine(peer.node, peer.job)]
+    assert ("collapsed" in top.sentence) == any("collapsed" in text for text in findings)
+    return top.tone == "attention" and "collapsed" in top.sentence
+
+
+@pytest.mark.long
+async def test_the_healthy_owner_reads_it_in_every_state(peers, small_job):
+    training = dataclasses.replace(small_job.training, rounds=40, min_peers=2)
+    async with peers() as start:
+        healthy = await start("a", job=dataclasses.replace(small_job, training=training))
+        other = await start("b")
+        await healthy.until(lambda: healthy.progress.position.round >= 20)
+        assert not reads_of_collapse(healthy)
+        trainer = other.learner.learner._session._trainer
+        trainer.put(-1000 * trainer.x)
+        await healthy.until(lambda: healthy.progress.position.round >= 25)
+        assert reads_of_collapse(healthy)
+        healthy.job.pause(True)
+        await healthy.until_state("paused")
+        assert reads_of_collapse(healthy)
+        assert "Training is paused" in headline(healthy.node, healthy.job).advice
+        healthy.job.pause(False)
+        await healthy.until_state("finished")
+        assert reads_of_collapse(healthy)
+
+        healthy.vanish()
+        await other.until(lambda: healthy.id not in other.overlay.links)
+        again = await start("a", by=other, prepare=lambda peer: setattr(peer, "configure_s", 5))
+        await again.until_state("starting")
+        assert reads_of_collapse(again)
+        await again.until_state("finished")
+        assert reads_of_collapse(again)
