@@ -55,6 +55,7 @@ class Series:
         self._recent: deque[float] = deque(maxlen=RECENT)
         self._rounds: deque[int] = deque(maxlen=RECENT)  # of these values
         self._first = 0.0
+        self._first_round = 0
         self._largest = 0.0  # in magnitude
         self.newest: float | None = None
         self.good_round = 0  # of the last value that was no fall
@@ -70,6 +71,7 @@ class Series:
         if self.suspected is None:
             if not self.good_round:
                 self._first = value
+                self._first_round = number
             self._recent.append(value)
             self._rounds.append(number)
             self._largest = max(self._largest, abs(value))
@@ -135,6 +137,9 @@ class Series:
             limit = LOSS_FACTOR * self._largest
         if self._largest and value > max(MIN_EXPLODED, EXPLOSION * self._largest):
             return limit if level > 0 else self._largest
+        # A late joiner's first loss is that of a trained model, so a return to it is no collapse.
+        if self._name == TRAINING_LOSS and self._first_round > 1 and value < MIN_EXPLODED:
+            return None
         return limit if is_known and has_learnt and value > limit else None
 
 

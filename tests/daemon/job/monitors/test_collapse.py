@@ -64,6 +64,7 @@ def test_healthy_courses_are_no_collapse():
     noise = random.Random(0)
     assert not warned(rounds("loss", [noise.gauss(0, 1) for _ in range(500)]))
     assert not warned(rounds("loss", [*[0.7] * 20, *[3.0] * 20]))  # of a generator
+    assert not warned(rounds("loss", [None, 0.1, *[0.02] * 20, *[0.15] * 9]))  # of a late joiner
     assert not warned(rounds("loss", [*LOSSES, 1e6, None, None, 0.4]))
     assert not warned(rounds("loss", [*[1e-8] * 20, *[0.02] * 20]))  # at a site with one class
     assert not warned(rounds("accuracy_after", [*SCORES, *[0.5] * 9], reporting={"groups": 8}))
