@@ -23,6 +23,7 @@ from gossipd.script.evaluations import Figures
 from gossipd.script.momentum import has_nesterov_momentum
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.plan import plan_run
+from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.protocol import VERSION, Line, LineClosed, Message, NotRunning, Refused
 from gossipd.script.ranks import Ranks, current_ranks
 from gossipd.script.segments import BYTES_PER_VALUE, Segments
@@ -227,6 +228,7 @@ def _attach(target: Target, weights: Weights, hello: Message) -> Attachment:
     """Wait for the learner and connect to it. Raises NotRunning or Refused."""
     last_reason = ""
     while True:
+        refuse_if_preempted()
         path = _script_socket(target)
         with contextlib.suppress(OSError):
             line = Line(_connected(path))

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from gossipd.daemon import connect
 from gossipd.fixed_point import LARGEST, digits_of, floats_of
 from gossipd.printable import printable
+from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.speaking import say
 
 PIECE = 1 << 18  # integers in one call, so that they fit into a request
@@ -70,6 +71,7 @@ def _of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
 def _ask(terms: bytes, label: str) -> bytes:
     daemon, text, said = connect(), base64.b64encode(terms).decode(), ""
     while True:
+        refuse_if_preempted()
         answer = daemon.call(
             "job.total", number=_position.number, terms=text, label=label, run=_position.run
         )

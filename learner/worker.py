@@ -6,7 +6,7 @@ Rules kept here:
   `GoOn`;
 - it never outlives its daemon: it exits with 0 when the channel closes, and with 3 when a thread
   sees that the parent process died (a long step does not read the channel);
-- it logs to standard error, and ignores Ctrl-C: the daemon stops it.
+- it logs to standard error, and ignores Ctrl-C and SIGTERM: the daemon stops it.
 """
 
 from __future__ import annotations
@@ -42,6 +42,10 @@ def main() -> int:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(levelname)s %(message)s")
     # Ctrl-C signals the whole foreground process group, but the daemon decides when this one stops.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    # A scheduler sends SIGTERM to all processes, and the daemon needs this one to save the model.
+    # Children, such as a DataLoader's workers, must still end by it, so it is not SIG_IGN.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     threading.Thread(target=_watch_parent, args=(os.getppid(),), daemon=True).start()
     with socket.socket(fileno=arguments.fd) as sock:
         if Channel(sock).next_is(ReadRows):

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from gossipd.script import preemption
 from gossipd.script.protocol import Line, LineClosed, Message, NotRunning
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import Segments
@@ -90,16 +91,18 @@ class Connection:
         message = None
         if (line := self._line) is not None:
             try:
-                message = line.receive(QUIET_S if wait else 0.0)
+                message = preemption.receive(line, QUIET_S if wait else 0.0)
                 if message is None and wait:
                     say("waiting for the network: gossipctl status says for what")
-                    message = line.receive()
+                    message = preemption.receive(line)
             except LineClosed:
                 message = {"kind": "closed"}
         return self._ranks.share(message) if wait else message
 
     def tell(self, kind: str, **fields: Any) -> None:
         """Send the learner a message."""
+        if fields.get("ends") and preemption.is_preempted():
+            return
         self._told_at = time.monotonic()
         if self._line is not None:
             with contextlib.suppress(LineClosed):

@@ -29,6 +29,7 @@ from gossipd.script.handover import Handover
 from gossipd.script.losses import Losses, Reported
 from gossipd.script.momentum import QuasiGlobalMomentum
 from gossipd.script.optimizers import Optimizers
+from gossipd.script.preemption import is_preempted
 from gossipd.script.protocol import Message, Refused
 from gossipd.script.ranks import Ranks
 from gossipd.script.speaking import say
@@ -193,10 +194,11 @@ class Turns:
                 return False
         if self._ranks.count > 1:  # at its exit, a process cannot count on the others
             self.new_steps = 0
-        say(
-            f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its model"
-            " is mixed until the other scripts have ended as well"
-        )
+        if not is_preempted(waits=True):
+            say(
+                f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
+                " model is mixed until the other scripts have ended as well"
+            )
         self._hand_in(ends=True)
         return True
 
