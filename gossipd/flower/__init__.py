@@ -35,7 +35,7 @@ from gossipd.script.speaking import say
 __all__ = ["run"]
 
 Configs = Config | Callable[[int], Config]
-SIGN_S = 10.0  # a daemon warns after a minute without a step
+SIGN_S = 2.0  # a daemon reports a stall after 5 s without a step
 BUSY = 0.01  # the share of a core above which a process is not idle; a guess
 NO_PARAMETERS = (
     "the client has no parameters before its first fit. Give run those that Flower's server starts"

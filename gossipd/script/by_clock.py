@@ -8,12 +8,14 @@ Rules kept here:
 - of several processes, the first one reads the clock, and names the step at which all ask again. A
   turn of n steps takes about 1.5·log₂ n such broadcasts;
 - the learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
-  checkpoints see the script's own rate.
+  checkpoints see the script's own rate. Without a known optimizer, each step is scaled afterwards.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import copy
+import math
+from collections.abc import Callable, Iterable
 from time import monotonic
 from typing import Any
 
@@ -25,6 +27,8 @@ from gossipd.script.ranks import Ranks
 MAX_EXTRAPOLATION = 3
 # The optimizers of torch whose step is proportional to the current learning rate.
 PROPORTIONAL = ("SGD", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Adagrad")
+# Scaling each step afterwards needs a copy of the weights on their device: up to 128 MB in float32.
+MAX_COPIED_VALUES = 2**25
 
 
 class Deadline:
@@ -101,6 +105,42 @@ class RateShare:
         while self._own_rates:
             group, rate = self._own_rates.pop()
             group["lr"] = rate
+
+
+class StepShare:
+    """Scales each step of a script whose optimizer is not known, as another learning rate would."""
+
+    def __init__(self, values: Callable[[], list[Any]]) -> None:
+        """`values` returns the trained tensors or arrays, which are changed in place."""
+        self._values = values
+        self._share = 1.0
+        self._before: list[Any] = []
+
+    def begin_turn(self, share: float) -> None:
+        """Use this share from now on, unless the model is large, or short steps would round off."""
+        self.end_turn()
+        values = self._values()
+        if share == 1 or not values or any(value.dtype.itemsize < 4 for value in values):
+            return
+        if sum(math.prod(value.shape) for value in values) <= MAX_COPIED_VALUES:
+            self._share = share
+            self._before = [copy.deepcopy(value) for value in values]
+
+    def after_step(self) -> None:
+        """Scale the change since the last call."""
+        if not self._before:
+            return
+        # There are no values if the script has replaced an array by one that cannot be changed.
+        for value, before in zip(self._values(), self._before, strict=False):
+            before += self._share * (value - before)
+            value[...] = before
+
+    def end_turn(self) -> float:
+        """Scale no further step. Returns the share that the turn's steps had."""
+        share = self._share
+        self._share = 1.0
+        self._before = []
+        return share
 
 
 def _is_proportional(optimizer: Any) -> bool:

@@ -7,7 +7,7 @@ weights. `gossipd.script.unshared` finds what is trained and not exchanged.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from gossipd.script.connection import Attachment
 from gossipd.script.copies import make_equal, moving_along
@@ -49,6 +49,10 @@ class Handover:
     def exchanged(self) -> list[torch.Tensor]:
         """Return the torch tensors that take part."""
         return self._trained.exchanged()
+
+    def writable(self) -> list[Any]:
+        """See `Trained.writable`."""
+        return self._trained.writable()
 
     def on_attached(self, to: Attachment) -> None:
         """A learner has welcomed the script."""

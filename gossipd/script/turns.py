@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from gossipd.script.attached import Attached, forget
-from gossipd.script.by_clock import Deadline, RateShare
+from gossipd.script.by_clock import Deadline, RateShare, StepShare
 from gossipd.script.connection import Attachment, Connection
 from gossipd.script.handover import Handover
 from gossipd.script.losses import Losses, Reported
@@ -106,6 +106,7 @@ class Turns:
         self._turn_steps = 1  # by the clock, schedules count so many
         self._deadline: Deadline | None = None
         self._rate_share = RateShare(optimizers)
+        self._step_share = StepShare(handover.writable)
         self._delay = 0
         self._awaits_turn = False
         self._is_new_turn = False
@@ -117,6 +118,7 @@ class Turns:
         """Answer the learner, and hand in the weights at the end of a turn."""
         if self.new_steps:
             self._handover.after_step()
+            self._step_share.after_step()
         if self._awaits_turn and self.new_steps >= self._delay:
             self._listen(wait=True)
         elif self._ranks.count == 1:
@@ -252,7 +254,7 @@ class Turns:
             finite=finite,
             ends=ends,
             samples=samples,
-            share=self._rate_share.end_turn(),
+            share=self._rate_share.end_turn() * self._step_share.end_turn(),
             momentum=0.0 if self._momentum is None else self._momentum.beta,
         )
         self.new_steps = 0
@@ -353,6 +355,8 @@ class Turns:
             self._begin_private_turn(self._privately, message)
         if self._peer.round_s:  # after the momentum, whose hook has to see the script's own rate
             self._rate_share.begin_turn(message["share"], self._handover.exchanged())
+            if self._optimizers is None:
+                self._step_share.begin_turn(message["share"])
         self._start_clock()
         self._awaits_turn = False
         self._is_new_turn = True
@@ -431,5 +435,6 @@ class Turns:
     def _disconnect(self) -> None:
         self._connection.drop()
         self._rate_share.end_turn()
+        self._step_share.end_turn()
         self._held = None
         self._is_paused = False

@@ -107,3 +107,13 @@ class Trained:
     def exchanged(self) -> list[torch.Tensor]:
         """The torch tensors of `weights`."""
         return self.weights.tensors() if isinstance(self.weights, Tensors) else []
+
+    def writable(self) -> list[Any]:
+        """Return the values of the exchanged parameters; none unless all can change in place."""
+        if isinstance(self.weights, Tensors):
+            values = [tensor.data for tensor in self.exchanged()[: len(self.weights.parameters)]]
+            is_plain = all(type(value).__name__ == "Tensor" for value in values)  # not sharded
+        else:
+            values = [self._model[name] for name, _ in self.weights.parameters]
+            is_plain = all(type(value).__name__ == "ndarray" for value in values)
+        return values if is_plain else []

@@ -117,6 +117,25 @@ def test_a_fast_script_takes_shorter_steps_and_keeps_its_own_rate(learner, train
     assert script.ended() == [1] * 16 + [0.25] * 8
 
 
+@pytest.mark.parametrize("zeros", [np.zeros, torch.zeros])
+def test_without_an_optimizer_each_step_is_shortened(learner, training, time, zeros):
+    def train():
+        weights = {"w": zeros(1)}
+        peer = gossipd.attach(weights)
+        seen = []
+        while not peer.finished:
+            seen.append(float(weights["w"][0]))
+            weights["w"] -= 1
+            time.now += 1
+            peer.step()
+        return seen
+
+    script = training(train)
+    learner.configure(round_s=8)
+    assert changes(learner, 3, effective=2)[1] == pytest.approx([2, 2, 2])
+    assert script.ended()[16:] == [-4 - 0.25 * step for step in range(8)]
+
+
 @pytest.mark.parametrize("step_s", [1, 2, 4])
 def test_quasi_global_momentum_moves_as_with_the_common_steps(learner, training, time, step_s):
     script = training(lambda: with_optimizer(time, step_s, momentum=0.5, nesterov=True))
