@@ -34,7 +34,7 @@ def hold_up(job: LocalJob) -> Finding | None:
         text = f"training makes no progress at {local.names_of(local.stalled)}"
         if progress.state == "waiting":
             effect = f"it waits here too: {progress.reason}"
-        elif local.stalled <= local.left_out:
+        elif local.stalled <= local.left_out.difference(progress.waits.awaited):
             effect = "the others go on meanwhile"
             return Finding("progress", "note", Message(text, effect, ASK_THERE))
         else:

@@ -135,7 +135,8 @@ def _of_job(job: LocalJob) -> Headline:
         return answer
     if progress.told == NO_BASE:
         return Headline("attention", as_sentences(training(job).message))
-    if progress.state != "paused" and (delay := hold_up(job)):
+    delay = hold_up(job)
+    if delay is not None and delay.state == "problem" and progress.state != "paused":
         return Headline("attention", as_sentences(delay.message))
     reason = as_sentence(progress.reason)
     match progress.state:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from daemon.advice import secure_sums
+from daemon.advice.delays import hold_up
 from daemon.advice.finding import Headline, as_sentence, as_sentences
 from daemon.advice.job_checks import (
     left_out,
@@ -51,9 +52,16 @@ def concern(job: LocalJob) -> Headline | None:
     """Return the most important problem with other peers while training goes on."""
     if separation := cut_off(job):
         return separation
-    if job.local.progress.results.merged is not None:  # all have stopped training
-        return None
-    message = _many_away(job) or _other_meaning(job) or _left_out(job) or _harmful(job)
+    delay = hold_up(job)
+    absent = as_sentences(delay.message) if delay else None
+    progress = job.local.progress
+    if progress.results.merged is not None:  # all have stopped training
+        return Headline("attention", absent) if absent else None
+    absent = absent or _left_out(job)
+    # A member may be absent for the whole run, and must not hide this peer's own warning.
+    if absent and progress.health.warnings and not progress.health.alone_rounds:
+        absent = absent.with_remedies(as_sentence(progress.health.warnings[0]))
+    message = _many_away(job) or _other_meaning(job) or _harmful(job) or absent
     return Headline("attention", message) if message else None
 
 
@@ -150,11 +158,9 @@ def waiting(job: LocalJob) -> Headline:
     """Say how many peers training waits for, and who is missing."""
     posted = job.board.posted
     assert posted is not None
-    if job.local.progress.waits.awaited:  # the reason names them
-        reason = job.local.progress.reason.prefixed("Training waits: ")
-        return Headline("quiet", as_sentences(reason))
     missing = posted.job.peers_needed - job.local.ready_trainers()
-    if missing <= 0:  # the reason says what else it needs
+    is_named = bool(job.local.progress.waits.awaited)
+    if missing <= 0 or is_named:  # the reason says what else it needs
         waits = as_sentences(job.local.progress.reason.prefixed("Training waits: "))
     else:
         waits = Message(
@@ -163,6 +169,8 @@ def waiting(job: LocalJob) -> Headline:
         )
     if away := absences(job.local):
         return Headline("attention", waits.prefixed(f"{_away(away)} ").with_remedies(CALL_THEM))
+    if is_named:
+        return Headline("quiet", waits)
     if others := left_out(job)[:NAMED]:
         who = Remedy(
             "; ".join(other.message.text for other in others) + ".",

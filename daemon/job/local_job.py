@@ -204,7 +204,7 @@ class LocalJob:
             raise JobRejected(reason)
         posted = await self.spreader.submit(with_wire(job, self.spreader.wire_for(job).wire))
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
-        if can_merge and not job.training.merge:
+        if can_merge and (not job.training.merge or job.training.mode == "async"):
             self.orders.merge()
         return posted
 

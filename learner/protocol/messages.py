@@ -191,7 +191,8 @@ class Mix:
     earlier one of this peer; these follow them, as many again. The last `added`
     vectors are steps that are added without a weight (`exchange.older_pairs`). Answered by Mixed;
     in async jobs with the new message, as in LocalDone. `senders` are the peers of `weights`, for
-    attackers and copies.
+    attackers and copies. In sync jobs, further `sizes` are earlier messages of this peer. Those of
+    the last senders, which are idle, are compared with them, and their weights are outside the sum.
 
     With gossip.wire topk, the payload has `sizes` bytes from each sender: its whole copy (float32
     [values] and the last changes), or the changes of the last rounds, `message_bytes` each. The

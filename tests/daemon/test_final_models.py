@@ -63,18 +63,38 @@ async def test_a_smaller_group_takes_the_model_of_the_larger_when_the_network_he
 
 
 @pytest.mark.long
-async def test_a_model_that_is_imported_after_the_end_stays_and_is_named(peers, tmp_path):
-    a, _, c = owners = owners_of("abc", LINEAR, rounds=10)
+async def test_a_model_that_is_imported_after_the_end_replaces_no_other(peers, tmp_path):
+    a, b, c = owners = owners_of("abc", LINEAR, rounds=10)
     early = tmp_path / "early.safetensors"
     async with peers() as start:
         await begin(start, owners)
         await c.peer.until(lambda: c.peer.progress.position.round == 1)
         await c.peer.job.running().export_model(early)
         await finish(owners)
-        await c.peer.job.running().import_model(str(early))
+        for owner in (b, c):
+            await owner.peer.job.running().import_model(str(early))
+        await a.peer.job.load_again()
+        await trio.sleep(10)
+        assert "The model is another one at b, c" in await a.headline()
+        assert not torch.equal(a.peer.model(), c.peer.model())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cut_s", [4, 100])
+async def test_idle_peers_do_not_cost_a_peer_that_is_cut_off_its_training(peers, cut_s):
+    a, b, c = owners = owners_of("abc", rounds=30)
+    a.steps_left = b.steps_left = 3
+    async with peers() as start:
+        await begin(start, owners)
+        await c.peer.until(lambda: c.peer.progress.position.round == 5)
+        start.cut_off("c")
+        await trio.sleep(cut_s)
+        start.cut_off()
+        await finish(owners)
+        await a.peer.until(lambda: len(a.peer.overlay.links) == 2)
         await trio.sleep(5)
-        assert "The model is another one at c" in await a.headline()
-        assert not (await a.peer.call("train.status"))["merged"]["equal"]
+        await check_one_model(owners)
+        assert a.peer.model()[c.number] > 50  # of its 60 steps
 
 
 @pytest.mark.long

@@ -196,10 +196,10 @@ async def test_neighbours_do_not_wait_for_ever_for_a_learner_that_hangs(peers, e
     async with peers() as start:
         two = [await start(name) for name in "ab"]
         await linked(*two)
-        await two[0].job.spreader.submit(training(endless, min_peers=2))
-        await two[0].until(lambda: two[0].progress.position.round >= 2)
+        await two[0].job.spreader.submit(endless)
+        await two[1].until(lambda: len(two[1].saw("train.round")) >= 3)
         async with two[1].learner._lock:  # as a batch that never ends
-            await two[0].until(lambda: two[0].progress.health.alone_rounds > 5, 1500)
+            await two[0].until(lambda: two[0].progress.health.alone_rounds > 5, 70)
 
 
 # Alone.

@@ -80,11 +80,11 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
 async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monkeypatch, late):
     run, before = MergeAtEnd.run, []
 
-    async def delayed(merge, start_from):
+    async def delayed(merge, *arguments):
         (peer,) = (peer for peer in running if peer.local is merge._local)
         before.append(peer.model().clone())
         await trio.sleep(0.5 * (peer is running[late]))
-        return await run(merge, start_from)
+        return await run(merge, *arguments)
 
     monkeypatch.setattr(MergeAtEnd, "run", delayed)
     async with peers() as start:
@@ -126,7 +126,8 @@ async def test_the_others_are_equal_if_a_peer_vanishes_in_the_merge(peers, mergi
         lost, *rest = reversed(await started(start, merging_job))
         await lost.until(lambda: merges(lost, step))
         lost.vanish()
-        await finished(rest)
+        with trio.fail_after(30):  # no step waits for a partner that is done
+            await finished(rest)
         assert distance(rest) < 1e-5
         assert all(peer.progress.results.merged["equal"] for peer in rest)
 

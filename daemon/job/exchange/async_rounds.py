@@ -179,8 +179,11 @@ class AsyncExchange:
         linked = self._row.keys() & self._local.overlay.links.keys()
         mine = self._local.train_state()
         view = self._local.view
-        self._finished = view.finished(mine, linked)
-        training = view.partners(mine, linked - {*self._finished}, lead=math.inf)
+        finished = view.finished(mine, linked)
+        active = view.partners(mine, linked - {*finished}, lead=math.inf)
+        # A neighbour that has done its rounds is still active while it waits for the merge.
+        training = [peer for peer in active if view.round_of(peer) < self._job.training.rounds]
+        self._finished = (*finished, *(peer for peer in active if peer not in training))
         self._partners = (*training, *self._finished)
         began = trio.current_time()
         self._round_s = trained.local_s

@@ -78,9 +78,11 @@ class MergeExchange:
         size_bytes: int,
         equal: float,
         fragments: int,
+        has_merged: Callable[[str], bool],
     ) -> None:
         """`equal`: the distance up to which models count as equal. `fragments`: of a model;
-        successive steps exchange one each."""
+        successive steps exchange one each. `has_merged(peer)`: whether it has a final model."""
+        self._has_merged = has_merged
         self._fragments = fragments
         self._local, self._run, self._layout, self._equal = local, run, layout, equal
         self._size_bytes = size_bytes
@@ -228,7 +230,7 @@ class MergeExchange:
     def _takes_part(self, peer: str) -> bool:
         state = self._local.view.state(peer)
         is_expected = state is not None and state.run == self._run and state.state in EXPECTED
-        return is_expected and not self._partners[peer].is_absent
+        return is_expected and not self._partners[peer].is_absent and not self._has_merged(peer)
 
     def _is_at(self, peer: str, step: int) -> bool:
         offered = self._local.view.merging(peer)

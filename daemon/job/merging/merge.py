@@ -17,6 +17,7 @@ from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
 from daemon.job.merging.one_model import OneModel, StartFrom
 from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.posting.final_models import FinalModels
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
@@ -49,6 +50,7 @@ class MergeAtEnd:
         run: str,
         job: Job,
         ready: Configured,
+        final_models: FinalModels,
         lies: bool,
     ) -> None:
         """`lies`: this peer attacks its neighbours, for tests of robustness."""
@@ -67,6 +69,7 @@ class MergeAtEnd:
             size_bytes=ready.merge_bytes,
             equal=EQUAL[merging_job(job).gossip.wire],
             fragments=job.gossip.fragments,
+            has_merged=lambda peer: peer in final_models.posted(),
         )
 
     async def run(self, start_from: StartFrom, one_model: OneModel) -> RoundResult | None:

@@ -23,6 +23,8 @@ StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
 # A donor that gave no model, or not the announced one, is asked again after a time that doubles.
 FIRST_RETRY_S = 1.0
 MAX_RETRY_S = 600.0
+# A guess at how much later than this peer the others evaluate, save and post their models.
+CONFIRM_S = 5.0
 
 
 class OneModel:
@@ -32,9 +34,10 @@ class OneModel:
         self, setup: Setup, exchange: Exchange, models: FinalModels, start_from: StartFrom
     ) -> None:
         """`start_from` as in `Bootstrapper`."""
-        self.rounds = 0  # that have trained this peer's model
+        self.repeats = 0  # the rounds that this peer has trained alone before its end
         self.is_expected = not why_models_differ(setup.job, is_merged=True)
         self._local = setup.local
+        self._is_study = bool(setup.job.study.sites)
         self._learner = setup.learner
         self._exchange = exchange
         self._models = models
@@ -46,7 +49,9 @@ class OneModel:
     async def post(self) -> ModelHashed:
         """Tell the others that the learner's model is final. Raises LearnerFailed, LearnerDied."""
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
-        self._models.post_model(hashed, self.rounds)
+        tally = self._local.contribution.tally
+        rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
+        self._models.post_model(hashed, rounds)
         return hashed
 
     @property
@@ -75,6 +80,12 @@ class OneModel:
             else:
                 return
 
+    async def until_confirmed(self) -> None:
+        """Wait briefly for the hashes of members that end a moment after this peer."""
+        with trio.move_on_after(CONFIRM_S):
+            while self.is_expected and self._models.training():
+                await self._local.news()
+
     async def until_outvoted(self) -> None:
         """After the end, wait until another model prevails, and can be taken."""
         while not self._is_due():
@@ -87,12 +98,10 @@ class OneModel:
         if not (donors := self._donors()):
             return False
         donor = donors[self._tries % len(donors)]
-        rounds = self._models.posted()[donor].rounds
         before = progress.state, progress.reason, progress.told
         self._models.post_merging()
         has_arrived = await self._start_from([donor]) is not None
         if has_arrived:
-            self.rounds = rounds
             self._exchange.on_model_replaced()
             local.enter("training")
         else:
@@ -112,16 +121,26 @@ class OneModel:
         """Return the neighbours with the model that prevails, unless this peer keeps its own."""
         local = self._local
         holders = self._models.prevailing()
-        tally = local.contribution.tally
-        is_imported = tally is not None and tally.is_replaced
-        if local.overlay.my_id in holders or is_imported:
+        if local.overlay.my_id in holders or self._keeps_model():
             return []
         return [peer for peer in local.view.donors(local.train_state(), 0) if peer in holders]
+
+    def _keeps_model(self) -> bool:
+        """Whether the run has ended here with a model that no other one may replace: an imported
+        one, one that a study has evaluated, or one that this peer has trained without others."""
+        tally = self._local.contribution.tally
+        if tally is None or not tally.model_sha256:
+            return False
+        return tally.is_replaced or self._is_study or not tally.has_received
 
     def _will_others_follow(self) -> bool:
         """Whether a neighbour that has not finished is about to take the model that prevails."""
         local = self._local
-        outvoted = self._models.posted().keys() - self._models.prevailing()
+        if not (holders := self._models.prevailing()):
+            return False
+        outvoted = self._models.posted().keys() - holders.keys()
+        if local.overlay.my_id in outvoted:  # it keeps its model, and so may they
+            return False
         states = [local.view.state(peer) for peer in outvoted]
         mine = local.train_state()
         return any(state and state.state == "training" and mine.fits(state) for state in states)

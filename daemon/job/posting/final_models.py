@@ -6,15 +6,18 @@ its final model. Only equal hashes count as the same model.
 Rules kept here:
 - members are compared by the tensors that they exchange. Personal layers and counters may differ;
 - release 0.3 posts no such notice, but its final statement has the hash of its whole model;
-- if a merge has left several models, one prevails: that of the most members, then that with the
-  most rounds, then the first. All members compute this from the same notices.
+- if a merge has left several models, one prevails: the one whose holders have together trained the
+  most rounds, or else the first. So idle members and late joiners outvote no member that has
+  trained. All members compute this from the same notices;
+- a model that an owner has imported after the end never prevails.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
@@ -38,7 +41,7 @@ class FinalModel:
 
     shared_sha256: str
     sha256: str  # of all tensors, as in an export
-    rounds: int  # including those that the member repeated alone
+    rounds: int  # in which the member took steps, also alone; 0 if it has imported the model
     at: int  # Unix time
 
 
@@ -72,7 +75,7 @@ class FinalModels:
         self._post(MERGING)
 
     def post_model(self, hashed: ModelHashed, rounds: int) -> None:
-        """Tell the others with which model this peer ends, after so many rounds."""
+        """Tell the others with which model this peer ends. `rounds` as in `FinalModel`."""
         self._post(f"{hashed.shared_sha256} {hashed.sha256} {rounds}")
 
     def withdraw(self) -> None:
@@ -109,30 +112,41 @@ class FinalModels:
         """Return the other members that are known to have rounds left, and to train them."""
         local = self._local
         run = local.progress.run
-        peers = {peer for peer, sha256 in self._stated_hashes().items() if not sha256}
+        peers = {peer for peer, stated in self._statements().items() if not stated.model_sha256}
         for peer, state in local.view.states().items():  # a neighbour's state is more recent
             if state.run == run and state.state in (*ACTIVE_STATES, "bootstrapping"):
                 peers.add(peer)
             elif state.state != "starting":
                 peers.discard(peer)
-        done = {notice.peer for notice in self._notices.about(FINAL, run)}
-        return (peers & local.other_learners()) - local.left_out - done
+        return (peers & local.other_learners()) - local.left_out - self.done()
 
-    def prevailing(self) -> list[str]:
-        """Return the members that have the model which prevails, among those of live members."""
+    def done(self) -> set[str]:
+        """Return the members that have said that their rounds are done."""
+        return {notice.peer for notice in self._notices.about(FINAL, self._local.progress.run)}
+
+    def prevailing(self) -> dict[str, int]:
+        """Return the holders of the model that prevails, with the rounds that each has trained.
+        Only a model that a live member can give counts."""
+        local = self._local
         models = self.posted()
-        holders = defaultdict(list)
-        for peer, model in sorted(models.items()):
-            holders[model.shared_sha256].append(peer)
+        by_hash = {model.sha256: model for model in models.values()}
+        for peer, stated in self._of_older_members().items():
+            if stated.model_sha256 in by_hash:
+                models[peer] = replace(by_hash[stated.model_sha256], rounds=stated.rounds)
+        groups: defaultdict[str, dict[str, int]] = defaultdict(dict)
+        for peer, model in models.items():
+            groups[model.shared_sha256][peer] = min(model.rounds, local.progress.position.rounds)
 
-        def rank(peers: list[str]) -> tuple[int, int, int, str]:
-            rounds = max(models[peer].rounds for peer in peers)
-            first_at = min(models[peer].at for peer in peers)
-            return len(peers), rounds, -first_at, peers[0]
+        def rank(holders: dict[str, int]) -> tuple[int, int, str]:
+            first_at = min(models[peer].at for peer in holders)
+            return sum(holders.values()), -first_at, min(holders)
 
-        is_live = self._local.overlay.members.is_live
-        available = [peers for peers in holders.values() if any(map(is_live, peers))]
-        return max(available, key=rank, default=[])
+        candidates = [
+            holders
+            for holders in groups.values()
+            if any(holders.values()) and any(map(local.overlay.members.is_live, holders))
+        ]
+        return max(candidates, key=rank, default={})
 
     def compare(self) -> Comparison | None:
         """Compare the others' final models with this peer's; None while it has none."""
@@ -141,18 +155,18 @@ class FinalModels:
         mine = models.get(local.overlay.my_id)
         if mine is None:
             return None
-        stated = self._stated_hashes()
+        older = self._of_older_members()
         live = local.other_learners()
-        members = {*models, *stated, *local.interrupted, *(live - local.left_out)}
+        members = {*models, *self._statements(), *local.interrupted, *(live - local.left_out)}
         comparison = Comparison()
         for peer in sorted(members - {local.overlay.my_id}):
             if peer in models and models[peer].shared_sha256 == mine.shared_sha256:
                 comparison.same.append(peer)
                 comparison.has_own_tensors |= models[peer].sha256 != mine.sha256
-            elif peer in models:
-                comparison.different.append(peer)
-            elif stated.get(peer) == mine.sha256:
+            elif peer in older and older[peer].model_sha256 == mine.sha256:
                 comparison.same.append(peer)
+            elif peer in models or peer in older:
+                comparison.different.append(peer)
             elif peer in live:
                 comparison.unknown.append(peer)
             else:
@@ -188,13 +202,19 @@ class FinalModels:
             clauses.append(f"the run has ended without {names_of(comparison.away)}")
         return Message("; ".join(clauses))
 
-    def _stated_hashes(self) -> dict[str, str]:
-        """Return the hash in the statement of each member that has trained; '' before its end."""
-        hashes = {}
+    def _of_older_members(self) -> dict[str, Statement]:
+        """Return the final statements of the members that have posted nothing on FINAL."""
+        posting = {notice.peer for notice in self._notices.of_all(FINAL, self._local.progress.run)}
+        return {
+            peer: stated
+            for peer, stated in self._statements().items()
+            if stated.model_sha256 and peer not in posting
+        }
+
+    def _statements(self) -> dict[str, Statement]:
+        """Return the statement of each member that has trained."""
+        statements = {}
         for notice in self._notices.about(STATEMENT, self._local.progress.run):
-            try:
-                statement = msgspec.json.decode(notice.text, type=Statement)
-            except msgspec.DecodeError:
-                continue
-            hashes[notice.peer] = statement.model_sha256
-        return hashes
+            with suppress(msgspec.DecodeError):
+                statements[notice.peer] = msgspec.json.decode(notice.text, type=Statement)
+        return statements

@@ -15,7 +15,7 @@ import trio
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.topics import REASON, SLOW
+from daemon.job.state.topics import REASON, SLOW, STATEMENT
 from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.
@@ -95,9 +95,11 @@ class LeftOut:
         local.ended_and_left = sum(not local.overlay.members.is_live(peer) for peer in local.ended)
         local.preparing = members_with(reasons.PREPARING) & others
         local.stalled = members_with(reasons.STALLED, reasons.SKIPPED) & others
+        trained = {notice.peer for notice in self._notices.about(STATEMENT, local.progress.run)}
+        away = {peer for peer in trained - local.ended if not local.overlay.members.is_live(peer)}
         local.interrupted = {
             peer: local.interrupted.get(peer, trio.current_time())
-            for peer in members_with(*INTERRUPTIONS) & others
+            for peer in away | (members_with(*INTERRUPTIONS) & others)
         }
         if (codes, others) != self._last_inputs:
             self._last_inputs = codes, others

@@ -57,7 +57,10 @@ class RoundCounter:
         if partners or not self._local.progress.position.was_joint:
             return True
         # A peer that hears a stalled neighbour is not cut off from it.
-        skips_partner = any(state.state == STALLED for state in view.states().values())
+        skips_partner = any(
+            (state.run, state.state) == (mine.run, STALLED) and mine.fits(state)
+            for state in view.states().values()
+        )
         return (skips_partner or view.progress(mine.run) > mine.round) and not self.leaders()
 
     def end_round(self, number: int, *, counts: bool) -> None:

@@ -96,7 +96,7 @@ class LocalPeer:
         self.left_out = frozenset[str]()  # members that report that their models are not mixed
         self.ended = frozenset[str]()  # members whose training scripts have ended
         self.stalled = frozenset[str]()  # other live members that make no progress
-        # The other live members of `left_out` that may soon train again, and since when (Trio).
+        # Members that are away or `left_out` and may soon train again, and since when (Trio).
         self.interrupted: dict[str, float] = {}
         self.preparing = frozenset[str]()  # other live ones of `left_out` that are about to join
         self.ready = frozenset[str]()  # members that count as ready without a link (`readiness`)
@@ -157,6 +157,8 @@ class LocalPeer:
 
     def ends_with_merge(self, job: Job) -> bool:
         """Whether the job or an order of its author asks for the merge."""
+        if job.training.mode == "async":  # releases that gave no order have ignored the setting
+            return job.merges and self.merges_for_all
         is_ordered = self.merges_for_all and not job.training.merge
         return job.merges or (job.can_merge and is_ordered)
 

@@ -3,10 +3,10 @@
 Rules kept here:
 - rounds that a peer has repeated alone count towards the job's rounds;
 - a run of training scripts ends when all of them have ended. A member that is interrupted then (it
-  is stalled or paused, or has lost its script) is awaited for a limited time;
+  is stalled, paused or away, or has lost its script) is awaited for a limited time;
 - a peer whose script has ended does no round ahead of those that train. Its rounds take no time, so
   it would use up the job;
-- a peer ends at once if most members have finished with one model, which would replace its own;
+- a peer ends at once if others have finished with a model that would prevail over its own anyway;
 - a run with a joint model also ends when too few members can still add an update. It would wait
   for ever otherwise: ended scripts and peers without a privacy budget hide nobody in a sum.
 """
@@ -48,6 +48,7 @@ class Ending:
         self._counter = counter
         self._monitors = monitors
         self._final_models = final_models
+        self._few_since = math.inf  # since when the merge awaits only possibly Byzantine members
 
     def is_due(self) -> bool:
         """Whether training ends."""
@@ -70,20 +71,30 @@ class Ending:
         training = local.view.partners(mine, linked, lead=math.inf)
         if any(local.view.round_of(peer) >= mine.round - self._exchange.lead for peer in training):
             return set()
-        done = {peer for peer in linked if local.view.merging(peer) is not None}
-        return set() if done or local.view.finished(mine, linked) else linked
+        is_merging = any(local.view.merging(peer) is not None for peer in linked)
+        if is_merging or not_ended & self._final_models.done() or local.view.finished(mine, linked):
+            return set()
+        return linked | (not_ended & local.overlay.graph.wanted)  # a link may be down for a moment
 
     def awaited_by_merge(self) -> set[str]:
         """Return the members whose rounds an async job's merge waits for."""
-        if self._exchange.lockstep or self._have_most_finished:
+        if self._exchange.lockstep or self._is_outvoted:
             return set()
-        return self._final_models.training() | self._may_return()
+        awaited = self._final_models.training() | self._may_return()
+        robust = self._job.robust
+        if robust.active and len(awaited) <= robust.liars:
+            now = trio.current_time()
+            self._few_since = min(self._few_since, now)
+            if now > self._few_since + end_patience_s(self._job, self._local.progress):
+                return set()
+        return awaited
 
     def _may_return(self) -> set[str]:
         """Return the interrupted members that are still awaited."""
         local = self._local
         earliest = trio.current_time() - end_patience_s(self._job, local.progress)
-        return {peer for peer, since in local.interrupted.items() if since > earliest}
+        recent = {peer for peer, since in local.interrupted.items() if since > earliest}
+        return recent - self._final_models.done()
 
     @property
     def reason(self) -> str:
@@ -92,20 +103,20 @@ class Ending:
         done = self._local.progress.position.round
         if self._have_scripts_ended:
             if self._local.interrupted:
-                return f"the training scripts have ended or stand still, after {done} rounds"
+                return f"the training scripts have ended or are interrupted, after {done} rounds"
             return f"all training scripts have ended, after {done} rounds"
         if self.is_early:
             return f"no model has got better for {job.training.patience} rounds"
         if done < job.training.rounds and self._lacks_updates and not self._monitors.stop:
             return TOO_FEW_UPDATES.format(done, job.peers_needed)
-        if done < job.training.rounds and self._have_most_finished:
+        if done < job.training.rounds and self._is_outvoted:
             return "the others have finished meanwhile"
         return ""
 
     @property
     def is_agreed(self) -> bool:
         """Whether all peers have agreed to end here."""
-        return self.is_early or self._have_scripts_ended or self._have_most_finished
+        return self.is_early or self._have_scripts_ended or self._is_outvoted
 
     @property
     def is_early(self) -> bool:
@@ -124,7 +135,7 @@ class Ending:
         return have_ended and not self._may_return()
 
     @property
-    def _have_most_finished(self) -> bool:
+    def _is_outvoted(self) -> bool:
         local = self._local
         job = self._job
         finished = {
@@ -135,8 +146,11 @@ class Ending:
         if why_models_differ(job, is_merged=local.ends_with_merge(job)):
             return False
         holders = self._final_models.prevailing()
-        are_most = len(holders) > 1 + len(self._final_models.training())
-        return are_most and not finished.isdisjoint(holders)
+        tally = local.contribution.tally
+        rounds_left = job.training.rounds - local.progress.position.round
+        reachable = rounds_left + (tally.rounds if tally else 0)
+        reachable += job.training.rounds * len(self._final_models.training())
+        return sum(holders.values()) > reachable and not finished.isdisjoint(holders)
 
     @property
     def _lacks_updates(self) -> bool:

@@ -70,7 +70,7 @@ OTHER_LAYERS = (
 # short rounds alone.
 FIRST_LINK_S = 10.0
 CHECK_S = 1.0  # how often a wait with a time limit is checked
-TAKEN = "the model is that of the others, who merged separately"
+TAKEN = "the model is that of peers that have ended separately, with more training"
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +270,10 @@ class Loop:
     async def _wait_briefly(self, text: str, peers: Collection[str]) -> None:
         """Enter the state `waiting` with a text that ends in the `peers`, and wait for a change."""
         local = self._local
-        local.enter("waiting", f"{text} {local.names_of(peers)}")
+        if local.pause:
+            local.enter("paused", local.pause)
+        else:
+            local.enter("waiting", f"{text} {local.names_of(peers)}")
         local.progress.waits.wait_for(peers, trio.current_time())
         with trio.move_on_after(CHECK_S):
             await local.changed()
@@ -385,7 +388,7 @@ class Loop:
         while is_joint and (leaders := self._catch_up.leaders()):
             await self._catch_up.follow(leaders)
         reason = self._ending.reason or reason
-        self._one_model.rounds = self._local.progress.position.round + self._counter.repeats
+        self._one_model.repeats = self._counter.repeats
         if self._ending.is_agreed:
             self._counter.repeats = 0
             self._monitors.forget_rounds_alone()
@@ -411,6 +414,8 @@ class Loop:
         self._local.contribution.on_end(final.sha256)
         if job.trains_script:
             done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
+            if self._exchange.is_joint or self._local.ends_with_merge(job):
+                await self._one_model.until_confirmed()
             if differences := self._final_models.differences(job):
                 done = f"{done}; {differences}"
             await self._learner.call(TellScript("finish", done), ScriptTold)
@@ -428,12 +433,8 @@ class Loop:
                 await self._end(reason)
 
     async def _follow_prevailing_model(self) -> None:
-        """Take the model of a larger group that has merged out of reach, until cancelled. A study
-        keeps the model that it has evaluated, and so does a peer that never trained with others."""
-        local = self._local
-        job = self._job
-        is_promised = local.ends_with_merge(job) and self._one_model.is_expected
-        if not is_promised or job.study.sites or not local.progress.position.was_joint:
+        """Take each model that prevails over this peer's final one, until cancelled."""
+        if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
             await trio.sleep_forever()
         while True:
             await self._one_model.until_outvoted()

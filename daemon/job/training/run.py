@@ -104,7 +104,16 @@ class Run:
         learner = self._watched = WatchedLearner(local, learner, job)
         setup = Setup(local, learner, nursery, run, job, public, self._take_model)
         self.exchange = exchange_of(job)(setup)
-        merging = MergeAtEnd(local, learner, run=run, job=job, ready=ready, lies=start.lies)
+        final_models = FinalModels(local, notices)
+        merging = MergeAtEnd(
+            local,
+            learner,
+            run=run,
+            job=job,
+            ready=ready,
+            final_models=final_models,
+            lies=start.lies,
+        )
         self.merging = merging.exchange
         self.exchanges: Exchanges = (self.exchange, self.merging)
         self.checkpoints = Checkpoints(local, learner, job=job)
@@ -119,7 +128,7 @@ class Run:
             checkpoints=self.checkpoints,
             ledger=self.ledger,
             paces=Paces(local, notices, job, run),
-            final_models=FinalModels(local, notices),
+            final_models=final_models,
             round_lock=self._round_lock,
         )
 
