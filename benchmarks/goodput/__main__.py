@@ -23,7 +23,8 @@ final accuracy of the same system and seed with fixed steps and no timeout, less
     steady   the same for the steady site alone, which sits through all faults
     reaches  the seconds until the accuracy first reaches the target
     stays    the seconds from which it stays there
-    ratio    `reaches`, divided by `reaches` of the fixed steps (not by their whole run)
+    ratio    `reaches`, divided by `reaches` of the fixed steps
+    of run   `reaches`, divided by the whole run of the fixed steps
 
 Exit code 0 if, with round_s, the medians of both shares are at least 85 %, and that of the ratio is
 at most 0.5. The seeds run at the same time, mostly asleep. Takes about 20 minutes.
@@ -55,7 +56,17 @@ SYSTEMS: dict[str, Callable[[Processes], None]] = {
 MIN_SHARE = 85.0
 MAX_RATIO = 0.5
 TIMEOUT_MARGIN = 1.5  # a guess at what an operator would add to a round's known length
-COLUMNS = ("healthy %", "steady %", "accuracy", "target", "run s", "reaches s", "stays s", "ratio")
+COLUMNS = (
+    "healthy %",
+    "steady %",
+    "accuracy",
+    "target",
+    "run s",
+    "reaches s",
+    "stays s",
+    "ratio",
+    "of run",
+)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -140,6 +151,7 @@ def row_of(figures: Figures, baseline: Figures) -> dict[str, float]:
         "reaches s": figures.reaches_s(target),
         "stays s": figures.stays_s(target),
         "ratio": figures.reaches_s(target) / baseline.reaches_s(target),
+        "of run": figures.reaches_s(target) / baseline.run_s,
     }
 
 

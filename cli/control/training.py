@@ -133,10 +133,12 @@ def _waiting(waiting: dict[str, Any] | None) -> str | None:
     """Write how much of its time the peer waits, for whom, and what helps."""
     if not waiting or not waiting["share"]:
         return None
-    text = f"{100 * waiting['share']:.0f} % of the time"
+    text = f"{100 * waiting['share']:.0f} % of the last rounds"
     for peer in waiting["peers"][:MAX_AWAITED]:
         if share := round(100 * peer["share"]):
             text += f", {share} % for {peer['name']}"
+    if waiting["now"]:
+        text += f"; now for {', '.join(waiting['now'][:MAX_AWAITED])}"
     return f"{text}; {waiting['advice']}" if waiting["advice"] else text
 
 

@@ -33,7 +33,9 @@ def hold_up(job: LocalJob) -> Finding | None:
     if local.stalled:
         text = f"training makes no progress at {local.names_of(local.stalled)}"
         if progress.state == "waiting":
-            effect = f"it waits here too: {progress.reason}"
+            effect = f"training waits meanwhile: {progress.reason}"
+        elif _is_needed(job):
+            effect = "the others are too few to go on, and wait for it"
         elif local.stalled <= local.left_out.difference(progress.waits.awaited):
             effect = "the others go on meanwhile"
             return Finding("progress", "note", Message(text, effect, ASK_THERE))
@@ -49,6 +51,15 @@ def hold_up(job: LocalJob) -> Finding | None:
     what = "the round" if progress.results.merged is None else "the final averaging"
     text = f"{what} has waited {duration(waited_s)} for {local.names_of(waits.awaited)}"
     return Finding("progress", "note", Message(text, ASK_THERE))
+
+
+def _is_needed(job: LocalJob) -> bool:
+    """Whether rounds would lack the job's `min_peers` without the stalled members."""
+    local = job.local
+    if job.posted is None or local.progress.results.merged is not None:
+        return False
+    still_counted = local.stalled - local.left_out
+    return local.ready_trainers() - len(still_counted) < job.posted.job.peers_needed
 
 
 def _own_stall(job: LocalJob, since: float) -> Message:

@@ -38,6 +38,8 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
         yield Finding("privacy", "note", budget)
     yield from _base(job)
     yield from collapsed(job)
+    if outlier := job.local.progress.health.outlier:
+        yield Finding("updates", "note", outlier)
     yield from no_better(job)
     yield from _other_jobs(node, job)
 

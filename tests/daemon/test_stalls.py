@@ -42,6 +42,7 @@ async def test_a_peer_that_the_job_needs_is_named_and_awaited(peers, is_secure):
         for hung_s in (7, 90):
             await a.peer.until(lambda hung_s=hung_s: c.hung_s > hung_s)
             assert "no progress at c" in await a.headline()
+            assert "limited time" not in await a.headline()
             assert "no progress at c" in str(await a.peer.call("node.doctor"))
             assert (await a.peer.call("train.status"))["waiting"]["stalled"] == ["c"]
             assert a.peer.progress.position.round <= 4
@@ -81,7 +82,7 @@ async def test_slow_steps_are_no_stall_and_the_status_names_the_setting(peers):
         await a.peer.until(lambda: a.peer.progress.position.round == 4)
         assert "waits 90 % of its time, mostly for b" in await a.headline()
         text = status_text(await a.peer.call("train.status"))
-        assert "90 % of the time, 90 % for b" in text
+        assert "90 % of the last rounds, 90 % for b" in text
         assert "training.round_s" in text
         await finish(owners)
         assert missed(owners) == 0
@@ -126,6 +127,24 @@ async def test_the_run_ends_without_a_script_that_hangs_for_ever_and_says_so(pee
         assert "not confirmed by c" in a.last_reason()
         assert "not confirmed by c" in await a.headline()
         assert not (await a.peer.call("train.status"))["merged"]["equal"]
+
+
+@pytest.mark.long
+async def test_a_peer_that_returns_does_not_wait_for_one_that_has_ended_and_left(peers):
+    a, b = owners = owners_of("ab", rounds=20, min_peers=2, checkpoint_every=1)
+    a.steps_left = 3
+    async with peers() as start:
+        await begin(start, owners)
+        await b.peer.until(lambda: b.peer.progress.position.round == 6)
+        b.crash()
+        await trio.sleep(30)
+        assert not a.is_finished
+        await finish([a])
+        assert "without b" in a.last_reason()
+        a.crash()
+        await b.start(start)
+        await finish([b])
+        assert b.peer.model()[b.number] > 30
 
 
 def test_earlier_releases_see_a_stalled_peer_as_paused():

@@ -20,9 +20,9 @@ from tests.daemon.unreliable_peers import STEPS, Owner, begin
 
 NAMES = "abcdef"
 ROUNDS = 30
-LOOK_S = 0.7  # between two checks of all headlines
+LOOK_S = 1.3  # between two checks of all headlines
 NEWS_S = 2.0  # until all peers have heard of a change
-DEATH_S = 15.0  # and of a crash
+DEATH_S = 30.0  # and of a crash
 PATIENCE_S = 60.0  # in a learner's first turn, and at the end
 LISTED = r"((?:[a-f], )*[a-f])\b"
 
@@ -210,6 +210,7 @@ class World:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(int(os.environ.get("WORLD_SEEDS", "16"))))
+@pytest.mark.usefixtures("seldom_heartbeats")
 async def test_a_world_ends_with_one_model_and_no_headline_is_false(peers, seed):
     async with peers() as start:
         world = World(start, seed)

@@ -88,14 +88,14 @@ class Course:
             if before - now <= abs(before) * LEAST_RISE:
                 return NO_MESSAGE
             then = then.format(f"{-before:.3g}")
-            return Message(f"the last model's loss on {records} has risen to {-now:.3g}", then)
+            return Message(f"the last models' mean loss on {records} has risen to {-now:.3g}", then)
         between, count = (before + now) / 2, reporting.get("groups") or self._samples
         error = math.sqrt(max(0.0, between * (1 - between)) / max(1, count))
         if before - now <= max(LEAST_FALL, ERRORS * error):
             return NO_MESSAGE
         then = then.format(f"{100 * before:.1f} %")
         return Message(
-            f"the last model's accuracy on {records} has fallen to {100 * now:.1f} %", then
+            f"the last models' mean accuracy on {records} has fallen to {100 * now:.1f} %", then
         )
 
 

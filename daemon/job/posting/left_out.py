@@ -10,6 +10,8 @@ A *notice* is a signed text that reaches all members. A *run* is one submission 
 
 from __future__ import annotations
 
+import json
+
 import trio
 
 from daemon.job.posting.board import JobBoard
@@ -22,6 +24,7 @@ from learner.job import reasons
 DEFAULT_REASONS = {"failed": reasons.FAILED, "no script": reasons.NO_SCRIPT}
 # Reasons that often pass soon, so the end of a run waits a while for such a member.
 INTERRUPTIONS = (reasons.SKIPPED, reasons.NO_SCRIPT, reasons.PAUSED, reasons.FAILED)
+ENDED_KEY = "ended scripts"  # in the store: a run, and the members whose scripts have ended in it
 
 
 class LeftOut:
@@ -31,6 +34,7 @@ class LeftOut:
         self._local = local
         self._notices = notices
         self._board = board
+        self._stored_ended = json.loads(local.store.get(ENDED_KEY, '["", []]'))
         self._last_inputs: object = None  # of `_update_local_state`
 
     def members(self) -> dict[str, str]:
@@ -89,7 +93,7 @@ class LeftOut:
         def members_with(*wanted: str) -> frozenset[str]:
             return frozenset(peer for peer, code in codes.items() if code in wanted)
 
-        local.ended = members_with(reasons.ENDED)
+        local.ended = self._with_ended_before(members_with(reasons.ENDED))
         local.left_out = frozenset(codes) - members_with(reasons.ENDED, reasons.STALLED)
         local.others_ended = others.issubset(local.ended | local.left_out)
         local.ended_and_left = sum(not local.overlay.members.is_live(peer) for peer in local.ended)
@@ -104,6 +108,22 @@ class LeftOut:
         if (codes, others) != self._last_inputs:
             self._last_inputs = codes, others
             local.touch()  # wakes the tasks that wait for a change
+
+    def _with_ended_before(self, ended: frozenset[str]) -> frozenset[str]:
+        """Add the members that have left after their scripts' end, and store the result.
+
+        Their notices do not survive a restart here, and `min_peers` would wait for them."""
+        local = self._local
+        run, before = self._stored_ended
+        if run == local.progress.run:
+            heard = {notice.peer for notice in self._notices.of_all(REASON, run)}
+            ended |= frozenset(before) - heard - local.view.states().keys()
+        else:
+            before = []
+        if sorted(ended) != before:
+            self._stored_ended = [local.progress.run, sorted(ended)]
+            local.remember({ENDED_KEY: json.dumps(self._stored_ended)})
+        return ended
 
     def _own_reason(self) -> str:
         """Return the code of the reason why this peer does not train; '' if it does."""

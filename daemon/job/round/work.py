@@ -64,6 +64,7 @@ class Work:
             self._local.progress.data.samples = done.samples
             self._local.touch()
         if done.outlier:
+            self._local.progress.health.outlier = done.outlier
             await self.warn("outlier", done.outlier)
         if done.ended != self._local.progress.ending.has_script_ended:
             self._local.progress.ending.has_script_ended = done.ended

@@ -141,6 +141,7 @@ class Health:
     """What is wrong with the run. Written by `monitors`, `stalls` and `failures`."""
 
     stall: Stall | None = None
+    outlier: Message = NO_MESSAGE  # about the last update that the guard has held back
     warnings: list[Message] = field(default_factory=list)
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one

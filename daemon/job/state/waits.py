@@ -8,12 +8,13 @@ from dataclasses import dataclass
 
 KEPT_ROUNDS = 20
 # Other peers are slower if this one has waited for their training for over LARGE_SHARE of the time,
-# in USUAL of the kept rounds. One long wait is a stall, and MIN_ROUNDS and MIN_LOST_S exclude the
+# in USUAL of the JUDGED_ROUNDS. One long wait is a stall, and MIN_ROUNDS and MIN_LOST_S exclude the
 # jitter of very short rounds.
 LARGE_SHARE = 1 / 3
 USUAL = 0.75
+JUDGED_ROUNDS = 8
 MIN_ROUNDS = 3
-MIN_LOST_S = 2.0
+MIN_LOST_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,12 +75,13 @@ class Waits:
     @property
     def are_others_slower(self) -> bool:
         """Whether most rounds lose much time to other peers' training."""
+        judged = list(self._rounds)[-JUDGED_ROUNDS:]
         lost_s = []
-        for round in self._rounds:
+        for round in judged:
             seconds = sum(round.by_peer.values())
             if seconds > LARGE_SHARE * round.round_s:
                 lost_s.append(seconds)
-        is_usual = len(lost_s) >= max(MIN_ROUNDS, USUAL * len(self._rounds))
+        is_usual = len(lost_s) >= max(MIN_ROUNDS, USUAL * len(judged))
         return is_usual and sum(lost_s) >= MIN_LOST_S
 
     @property

@@ -21,6 +21,7 @@ from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import ACTIVE_STATES
 from daemon.job.training.bootstrap import Bootstrapper
 from daemon.job.training.first_weights import FirstWeights
+from learner.protocol.messages import ScriptTold, TellScript
 
 # A peer that failed to catch up with its neighbours trains on its own model this long, then
 # retries.
@@ -42,6 +43,7 @@ class CatchUp:
     ) -> None:
         self._local = setup.local
         self._job = setup.job
+        self._learner = setup.learner
         self._exchange = exchange
         self._counter = counter
         self._bootstrapper = bootstrapper
@@ -100,6 +102,9 @@ class CatchUp:
             local.enter("training")
             return False
         self._counter.continue_at(round)
+        if self._job.trains_script:
+            text = f"the others went on meanwhile; this script has their model of round {round} now"
+            await self._learner.call(TellScript("say", text), ScriptTold)
         return True
 
     def _keeps_model(self, leaders: tuple[str, ...]) -> bool:

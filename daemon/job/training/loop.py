@@ -38,6 +38,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
+from daemon.job.state.falls import described
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
@@ -418,6 +419,8 @@ class Loop:
                 await self._one_model.until_confirmed()
             if differences := self._final_models.differences(job):
                 done = f"{done}; {differences}"
+            if progress.health.falls:
+                done = f"{done}; {described(progress.health.falls).text}"
             await self._learner.call(TellScript("finish", done), ScriptTold)
         self._report_end(reason)
 

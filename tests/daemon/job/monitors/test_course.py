@@ -32,7 +32,8 @@ def test_a_model_that_falls_for_long_is_worse_once_with_its_best_round():
     course, began = run([*rising, *[0.97] * 8, *[0.97 - 0.005 * n for n in range(20)]])
     assert len(began) == 1
     assert course.warning == (
-        "the last model's accuracy on held-out records has fallen to 88.5 %; around round 15 it was"
+        "the last models' mean accuracy on held-out records has fallen to 88.5 %; around round 15"
+        " it was"
         " 97.0 %, the best on these records"
     )
     for number in range(60, 70):
@@ -51,7 +52,7 @@ def test_a_regression_has_a_loss_only():
     course, began = run([*[1.0] * WINDOW, *[1.3] * WINDOW], key="test_loss")
     assert len(began) == 1
     assert course.warning.startswith(
-        "the last model's loss on held-out records has risen to 1.3; around round 3 it was 1"
+        "the last models' mean loss on held-out records has risen to 1.3; around round 3 it was 1"
     )
 
 
