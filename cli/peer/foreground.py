@@ -23,7 +23,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from gossipd.cores import script_thread_variables
-from gossipd.messages import Message
 from gossipd.script.preemption import MARKER, SIGNAL_SPREAD_S
 
 POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal
@@ -79,7 +78,7 @@ def run_command(command: Sequence[str], socket: Path, signals: list[int]) -> int
     return code if code >= 0 else 128 - code
 
 
-def say(message: Message | str) -> None:
+def say(message: str) -> None:
     """Print a line for the owner."""
     with contextlib.suppress(OSError):  # after SIGHUP, the terminal is gone
         print(f"gossipd run: {message}", file=sys.stderr, flush=True)
@@ -100,7 +99,7 @@ def _mark(marker: Path) -> None:
         marker.touch(0o600)
     except OSError as error:
         finding = f"cannot write {marker} ({error.strerror}), so the script may count as ended"
-        say(Message(finding, "look at gossipctl status when it is back"))
+        say(f"{finding}; look at gossipctl status when it is back")
 
 
 @contextmanager

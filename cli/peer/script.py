@@ -29,7 +29,6 @@ from cli.peer.foreground import noted_signals, run_command, say
 from gossipd.client import USAGE, ControlError, Target, locate
 from gossipd.daemon import Daemon, connect
 from gossipd.launch import module_command
-from gossipd.messages import Message
 from learner.job.reading import default_script_job, read_table
 from learner.job.settings import Job
 from learner.schema import as_table
@@ -60,7 +59,7 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
             code = 128 + signals[0] if signals else 1
         if signals:
             name = signal.Signals(signals[0]).name
-            say(Message(f"stopped by {name}", "to continue, run the same command again"))
+            say(f"stopped by {name}; to continue, run the same command again")
         return code
 
 
@@ -150,7 +149,7 @@ def _stop_daemon(process: subprocess.Popen[bytes], socket: Path) -> None:
         process.wait(STOP_S)
     except subprocess.TimeoutExpired:
         finding = f"the daemon has not stopped within {STOP_S:g} s, and is ended"
-        say(Message(finding, "gossipctl model list shows its last checkpoint"))
+        say(f"{finding}; gossipctl model list shows its last checkpoint")
 
 
 def _submit_job(daemon: Daemon, job: Job | None, file: Path | None) -> None:
