@@ -10,34 +10,9 @@ from typing import Any
 from gossipd.script.evaluations import unpacked
 from gossipd.script.protocol import Message
 from gossipd.tasks import Task
-from learner.job.settings import Job
 from learner.training.evaluation import Evaluation
 
-NO_NOISE = (
-    "the job is private, but gossipd adds no noise to this script's steps and does not count them:"
-    " neither the job's ε nor your own limits what it sends. Unless the script does that itself,"
-    " end it and use gossipd.private.attach (gossipd manual privacy)"
-)
-OLD_COUNT = (
-    "this script's copy of gossipd counts calls of peer.step, not the optimizer's steps. The ε on"
-    " record is too small unless the script calls it after each step: upgrade that copy"
-)
-NO_DELAY = "a private script ignores training.delay: it takes no step before that is counted"
 MAX_FIGURES, MAX_NAME = 50, 60
-
-
-def privacy_warnings(job: Job, hello: Message) -> list[str]:
-    """What the owner of a script has to know about its part in a private job."""
-    if not job.privacy.active:
-        return []
-    if not hello["rate"]:
-        return [NO_NOISE]
-    warnings = []
-    if job.training.delay:
-        warnings.append(NO_DELAY)
-    if "real_steps" not in hello:
-        warnings.append(OLD_COUNT)
-    return warnings
 
 
 def words_of(given: Mapping[str, Sequence[Any]]) -> dict[str, tuple[str, ...]]:

@@ -24,30 +24,25 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.protocol import VERSION, Message
+from gossipd.script.protocol import Message
 from gossipd.script.tensors import distance
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
-from learner.job.algorithms import QUASI_GLOBAL
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
 from learner.script import folder
-from learner.script.answers import evaluation_of, finite, privacy_warnings
+from learner.script.answers import evaluation_of, finite
 from learner.script.by_clock import Scaling, TurnClock
+from learner.script.greeting import check_hello, privacy_warnings, script_mu, welcome
 from learner.script.outliers import TurnGuard
 from learner.script.run_model import RunModel
 from learner.script.server import NO_SCRIPT, ScriptServer
-from learner.script.shared_model import NamedTensors, SharedModel
+from learner.script.shared_model import NamedTensors
 from learner.training.evaluation import Evaluation
 from learner.training.local_training import Progress, State
 
-NO_MOMENTUM = (
-    "the job's algorithm qg-dsgdm replaces the momentum of the script's optimizer: write"
-    " gossipd.attach(model, optimizer) with torch.optim.SGD(…, momentum=0.9, nesterov=True), or"
-    ' submit the job with algorithm = "dpsgd"'
-)
 RESTS = (
     "this peer only mixes now, because its privacy budget affords no more steps or the job's last"
     " rounds settle; the script waits. See gossipctl status"
@@ -124,12 +119,6 @@ class ScriptTrainer:
         """The script's tensors."""
         return self.model.memory.layout
 
-    @property
-    def _mu(self) -> float:
-        """That of quasi-global momentum, which the script computes; 0 for other algorithms."""
-        algorithm = self._job.algorithm
-        return algorithm.mu if algorithm.name == QUASI_GLOBAL else 0.0
-
     # The script.
 
     def wait_for_script(self, wait: Callable[[str], None]) -> None:
@@ -181,22 +170,12 @@ class ScriptTrainer:
 
     def _greet(self, hello: Message) -> tuple[Message, Sequence[int]]:
         """See `server.Greet`."""
-        if hello["version"] != VERSION:
-            raise LearnerError(
-                "script",
-                OwnerMessage(
-                    f"its gossipd speaks version {hello['version']} of the protocol between script"
-                    f" and daemon, this daemon {VERSION}",
-                    "install the same gossipd for both",
-                ),
-            )
-        if self._mu and not hello.get("nesterov"):
-            raise LearnerError("script", NO_MOMENTUM)
+        check_hello(self._job, hello)
         if self.clock is not None:
             self.clock.admit(hello)
         memory = self.model.admit(hello)
         if memory is not self.model.memory:  # of more layers
-            return self._welcome(memory, starts=True)
+            return welcome(self._job, part=self._part, starts=True), memory.descriptors
         self.samples, self._processes = (hello["samples"],), hello["processes"]
         self._evaluates, self._replaces = hello["evaluates"], True
         self._told_problem = ""
@@ -205,23 +184,8 @@ class ScriptTrainer:
         self._warnings = privacy_warnings(self._job, hello)
         if self.model.has_weights:
             self._warnings.append(GOES_ON)
-        return self._welcome(memory, starts=not self.model.has_weights)
-
-    def _welcome(self, memory: SharedModel, *, starts: bool) -> tuple[Message, Sequence[int]]:
-        shared = self._job.partition
-        return {
-            "part": self._part,
-            "parts": 1 if shared.kind == "none" else shared.parts,
-            "buffers": self._job.model.buffers == "average",
-            "starts": starts,
-            "ends": True,
-            "grows": True,
-            "compares": True,
-            "meanings": True,
-            "folders": True,
-            "guards": self.guard is not None,
-            "joint": self.model.is_joint,
-        }, memory.descriptors
+        starts = not self.model.has_weights
+        return welcome(self._job, part=self._part, starts=starts), memory.descriptors
 
     def _keep(self, archive: int) -> None:
         """Store how the script's library saves its model, for exports."""
@@ -311,7 +275,7 @@ class ScriptTrainer:
             delay=delay,
             noise=self._noise,
             clip=self._job.privacy.clip,
-            mu=self._mu,
+            mu=script_mu(self._job),
             discards=self._discards,
             seconds=training.round_s,
             share=1.0 if self.clock is None else self.clock.rate_share,
