@@ -45,8 +45,8 @@ class Recovery:
         self._trained = trained
         self._optimizers = optimizers
         self._ranks = ranks
-        self._rates: Any = 0.0  # the sum over the turn; a tensor if the rates are
-        self._looks = 0  # the terms of that sum
+        self._rates: dict[int, Any] = {}  # the turn's sums by group; tensors if the rates are
+        self._looks = 0  # the terms of each sum
         self._mixed_statistics = 0.0
         self._copies: list[tuple[Tensor, Tensor]] = []
         # The largest second moments, by a weight's id and the key: as measured last, and when good.
@@ -60,10 +60,9 @@ class Recovery:
     def after_step(self) -> None:
         """Note the learning rate."""
         self._looks += 1
-        for optimizer in self._all_optimizers():
-            for group in optimizer.param_groups:
-                if group.get("lr") is not None:
-                    self._rates = self._rates + group["lr"]
+        for number, group in enumerate(self._groups()):
+            if group.get("lr") is not None:
+                self._rates[number] = self._rates.get(number, 0.0) + group["lr"]
 
     def measure(self, to: Attachment) -> Message:
         """Return the `sizes` of a turn (`gossipd.script.protocol`). All processes call this."""
@@ -72,15 +71,12 @@ class Recovery:
         exchanged = set(map(id, self._trained.exchanged()))
         squares = sum(value for (weight, _), value in self._moments.items() if weight in exchanged)
         moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics()])
-        rate = float(self._rates) / max(1, self._looks)
-        self._rates = 0.0
-        self._looks = 0
         return {
             "change": change,
             "moments": moments,
             "statistics": statistics,
             "mixed_statistics": self._mixed_statistics,
-            "rate": rate,
+            "rate": self._take_rate(exchanged),
         }
 
     def on_attached(self, to: Attachment) -> None:
@@ -118,6 +114,21 @@ class Recovery:
             if type(optimizer).__name__ == "LBFGS":  # its state is a history of the steps
                 optimizer.state.clear()
 
+    def _take_rate(self, exchanged: set[int]) -> float:
+        """Sum the groups' mean learning rates, each times the root of its number of trained values.
+
+        Adam's step is about that long. So the limit also grows when a script begins to train layers
+        that were exchanged all along. `exchanged` has the ids of the weights that count."""
+        total = 0.0
+        for number, group in enumerate(self._groups()):
+            trained = [w for w in group["params"] if w.requires_grad and id(w) in exchanged]
+            values = sum(weight.numel() for weight in trained)
+            total += float(self._rates.get(number, 0.0)) * math.sqrt(max(1, values))
+        rate = total / max(1, self._looks)
+        self._rates.clear()
+        self._looks = 0
+        return rate
+
     def _measure_moments(self) -> None:
         self._moments = {
             (id(weight), key): abs(float(values.max()))
@@ -133,9 +144,8 @@ class Recovery:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
         tensors = [*trained.declared.personal().values()]
-        for optimizer in self._all_optimizers():
-            for group in optimizer.param_groups:
-                tensors += [weight for weight in group["params"] if weight.requires_grad]
+        for group in self._groups():
+            tensors += [weight for weight in group["params"] if weight.requires_grad]
         exchanged = trained.exchanged()
         if not to.facts["buffers"]:
             tensors += exchanged[len(trained.weights.parameters) :]
@@ -151,6 +161,9 @@ class Recovery:
                     is_float = hasattr(value, "is_floating_point") and value.is_floating_point()
                     if is_float and is_ordinary(value) and (values := local_part(value)).numel():
                         yield weight, state, key, values
+
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self._all_optimizers() for group in optimizer.param_groups]
 
     def _all_optimizers(self) -> list[Any]:
         return [] if self._optimizers is None else self._optimizers.all

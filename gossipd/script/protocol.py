@@ -26,7 +26,8 @@ From the script:
   `samples`: unless 0, the size of its training set from now on; `share`: by what its learning
   rate was multiplied; `momentum`: the factor of the momentum that `mu` replaces; `first_loss`;
   `sizes`, for a learner that `guards`: the norms of the parameters' `change`, of the optimizers'
-  `moments`, and of BatchNorm's `statistics` and `mixed_statistics`, and the mean learning `rate`;
+  `moments`, and of BatchNorm's `statistics` and `mixed_statistics`, and the mean learning `rate`
+  times the root of the number of trained values;
 - written, undone: the answers to `write` and `undo`;
 - figures: the answer to `evaluate`: `figures`, and perhaps `predictions` or `counted`
   (`gossipd.script.evaluations`).

@@ -6,7 +6,8 @@ held back leaves the model as it was, and the round has no steps.
 Rules kept here:
 - each size is compared with the largest one of the recent good turns. Outliers are not remembered,
   so a bad record is caught each time;
-- the limit grows with the learning rate and the number of steps, so no schedule is an accident;
+- the limit grows with the learning rate, the number of steps and that of trained values, so no
+  schedule is an accident;
 - after PATIENCE successive outliers, the limit doubles in each turn, so a lasting change of scale
   gets through. But not while the loss jumps within the turns, which shows a bad record in each;
 - a first turn has nothing to be compared with. It is an outlier if its loss jumps, and its change
@@ -41,7 +42,7 @@ STORED = "script.recent_turns"  # in a checkpoint
 
 
 class Turn(NamedTuple):
-    """The sizes of a turn, 0 where they are unknown. `effort` is the sum of its learning rates."""
+    """The sizes of a turn, 0 where they are unknown. `effort` is its steps times its `rate`."""
 
     change: float = 0.0
     moments: float = 0.0

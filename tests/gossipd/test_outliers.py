@@ -141,6 +141,32 @@ def test_a_jump_of_the_learning_rate_is_no_accident(learner, training):
     script.ended()
 
 
+@pytest.mark.parametrize("frozen_by", ["rate", "group", "requires_grad"])
+def test_unfreezing_a_layer_that_is_exchanged_already_is_no_accident(learner, training, frozen_by):
+    def train():
+        head = nn.Parameter(torch.zeros(2))
+        body = nn.Parameter(torch.full((100_000,), 0.02))
+        optimizer = torch.optim.Adam([head])
+        if frozen_by != "group":
+            optimizer.add_param_group({"params": [body]})
+        peer = gossipd.attach({"head": head, "body": body}, optimizer)
+        while not peer.finished:
+            is_frozen = peer.round < 3
+            if frozen_by == "rate":
+                optimizer.param_groups[1]["lr"] = 0 if is_frozen else 1e-3
+            elif frozen_by == "requires_grad":
+                body.requires_grad_(not is_frozen)
+            elif not is_frozen and len(optimizer.param_groups) == 1:
+                optimizer.add_param_group({"params": [body]})
+            head.grad = body.grad = None
+            (head.sum() + body.sum()).backward()
+            optimizer.step()
+
+    script = training(train)
+    assert held_back(learner, rounds=5) == []
+    script.ended()
+
+
 @pytest.mark.parametrize("settings", [{}, {"round_s": 0.1}])
 def test_a_held_back_update_does_not_count_in_a_masked_sum(learner, training, settings):
     script = training(lambda: with_arrays(lambda round: 1e9 if round == 2 else 1))
