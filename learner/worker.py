@@ -6,7 +6,7 @@ Rules kept here:
   `GoOn`;
 - it never outlives its daemon: it exits with 0 when the channel closes, and with 3 when a thread
   sees that the parent process died (a long step does not read the channel);
-- it logs to standard error, and ignores Ctrl-C and SIGTERM: the daemon stops it.
+- it logs to standard error, and ignores Ctrl-C, SIGHUP and SIGTERM: the daemon stops it.
 """
 
 from __future__ import annotations
@@ -40,8 +40,9 @@ def main() -> int:
     parser.add_argument("--fd", type=int, required=True, help="the inherited socketpair's end")
     arguments = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(levelname)s %(message)s")
-    # Ctrl-C signals the whole foreground process group, but the daemon decides when this one stops.
+    # Ctrl-C and SIGHUP may go to many processes, but the daemon decides when this one stops.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     # A scheduler sends SIGTERM to all processes, and the daemon needs this one to save the model.
     # Children, such as a DataLoader's workers, must still end by it, so it is not SIG_IGN.
     signal.signal(signal.SIGTERM, lambda *_: None)

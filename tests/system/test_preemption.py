@@ -105,6 +105,7 @@ def test_a_daemon_that_ran_before_stays_and_waits_for_the_next_script(launch, tm
             launcher = launch("b", "--job", "one.toml")
             until(lambda goal=goal: status("b")["round"] > goal, "it trains")
             signal_all(daemon.process, signal.SIGUSR1)
+            signal_all(daemon.process, signal.SIGHUP)
             send(launcher, signal.SIGUSR1)
             assert launcher.wait(LIMIT_S) == 0
             until(lambda: status("b")["state"] == "no script", "the job goes on")
