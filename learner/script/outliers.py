@@ -12,7 +12,9 @@ Rules kept here:
   gets through. But not while the loss jumps within the turns, which shows a bad record in each;
 - a first turn has nothing to be compared with. It is an outlier if its loss jumps, and its change
   or its gradients are far beyond the weights themselves;
-- a private job judges only the change of the weights, which has noise. The loss has none.
+- a private job judges only the change of the weights, which has noise. The loss has none;
+- no noise hides NaN, so the rounds without steps would show each time that such a record is drawn.
+  A private job refuses the script at the first one.
 """
 
 from __future__ import annotations
@@ -64,8 +66,8 @@ class TurnGuard:
 
     @property
     def has_diverged(self) -> bool:
-        """Whether so many successive turns were not finite that this is no accident."""
-        return self._not_finite > PATIENCE
+        """Whether so many successive turns were not finite that the script is refused."""
+        return self._not_finite > (0 if self._is_private else PATIENCE)
 
     def holds_back(self, done: Message, norm: float) -> bool:
         """Judge a turn by the script's `done`. `norm` is that of the parameters before it."""

@@ -59,12 +59,16 @@ class LearnerThread:
         self._channel.send(command)
         return self._channel.receive()[0]
 
-    def configure(self, *, resume=False, fragments=1, algorithm=None, secure=False, **training):
+    def configure(
+        self, *, resume=False, fragments=1, algorithm=None, secure=False, privacy=None, **training
+    ):
         table = {"model": {"name": "script"}, "training": {"local_steps": 2, "rounds": 3}}
         table["gossip"] = {"fragments": fragments}
         table["training"] |= training
         table |= {"algorithm": algorithm} if algorithm else {}
         table |= {"privacy": {"secure_aggregation": True}} if secure else {}
+        if privacy:
+            table.setdefault("privacy", {}).update(privacy)
         command = Configure(
             job=job_from_table(table, source="test").to_json(),
             source="",

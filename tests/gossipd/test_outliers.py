@@ -126,6 +126,15 @@ def test_a_script_that_stays_not_finite_is_refused(learner, training):
         script.ended()
 
 
+def test_a_private_job_refuses_a_script_at_its_first_nan(learner, training):
+    script = training(lambda: with_arrays(lambda round: (1, 1000, math.nan)[round - 1]))
+    learner.configure(privacy={"mechanism": "records", "epsilon": 3}, rounds=9)
+    assert [learner.round(number)[0].steps for number in (1, 2)] == [2, 0]
+    assert learner.round(3)[0].kind == "script"
+    with pytest.raises(gossipd.Refused, match="not finite"):
+        script.ended()
+
+
 def test_a_jump_of_the_learning_rate_is_no_accident(learner, training):
     def train():
         weight = nn.Parameter(torch.zeros(1))
