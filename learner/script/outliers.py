@@ -6,12 +6,15 @@ held back leaves the model as it was, and the round has no steps.
 Rules kept here:
 - each size is compared with the largest one of the recent good turns. Outliers are not remembered,
   so a bad record is caught each time;
-- the limit grows with the learning rate and the number of steps, so no schedule is an accident;
+- the limit grows with the learning rate, the number of steps and that of trained values, so no
+  schedule is an accident;
 - after PATIENCE successive outliers, the limit doubles in each turn, so a lasting change of scale
   gets through. But not while the loss jumps within the turns, which shows a bad record in each;
 - a first turn has nothing to be compared with. It is an outlier if its loss jumps, and its change
   or its gradients are far beyond the weights themselves;
-- a private job judges only the change of the weights, which has noise. The loss has none.
+- a private job judges only the change of the weights, which has noise. The loss has none;
+- no noise hides NaN, so the rounds without steps would show each time that such a record is drawn.
+  A private job refuses the script at the first one.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ STORED = "script.recent_turns"  # in a checkpoint
 
 
 class Turn(NamedTuple):
-    """The sizes of a turn, 0 where they are unknown. `effort` is the sum of its learning rates."""
+    """The sizes of a turn, 0 where they are unknown. `effort` is its steps times its `rate`."""
 
     change: float = 0.0
     moments: float = 0.0
@@ -63,8 +66,8 @@ class TurnGuard:
 
     @property
     def has_diverged(self) -> bool:
-        """Whether so many successive turns were not finite that this is no accident."""
-        return self._not_finite > PATIENCE
+        """Whether so many successive turns were not finite that the script is refused."""
+        return self._not_finite > (0 if self._is_private else PATIENCE)
 
     def holds_back(self, done: Message, norm: float) -> bool:
         """Judge a turn by the script's `done`. `norm` is that of the parameters before it."""

@@ -126,6 +126,15 @@ def test_a_script_that_stays_not_finite_is_refused(learner, training):
         script.ended()
 
 
+def test_a_private_job_refuses_a_script_at_its_first_nan(learner, training):
+    script = training(lambda: with_arrays(lambda round: (1, 1000, math.nan)[round - 1]))
+    learner.configure(privacy={"mechanism": "records", "epsilon": 3}, rounds=9)
+    assert [learner.round(number)[0].steps for number in (1, 2)] == [2, 0]
+    assert learner.round(3)[0].kind == "script"
+    with pytest.raises(gossipd.Refused, match="not finite"):
+        script.ended()
+
+
 def test_a_jump_of_the_learning_rate_is_no_accident(learner, training):
     def train():
         weight = nn.Parameter(torch.zeros(1))
@@ -134,6 +143,32 @@ def test_a_jump_of_the_learning_rate_is_no_accident(learner, training):
         peer = gossipd.attach({"w": weight}, optimizer)
         while not peer.finished:
             optimizer.param_groups[0]["lr"] = (0, 1e-4, 1, 1e-6, 1)[peer.round - 1]
+            optimizer.step()
+
+    script = training(train)
+    assert held_back(learner, rounds=5) == []
+    script.ended()
+
+
+@pytest.mark.parametrize("frozen_by", ["rate", "group", "requires_grad"])
+def test_unfreezing_a_layer_that_is_exchanged_already_is_no_accident(learner, training, frozen_by):
+    def train():
+        head = nn.Parameter(torch.zeros(2))
+        body = nn.Parameter(torch.full((100_000,), 0.02))
+        optimizer = torch.optim.Adam([head])
+        if frozen_by != "group":
+            optimizer.add_param_group({"params": [body]})
+        peer = gossipd.attach({"head": head, "body": body}, optimizer)
+        while not peer.finished:
+            is_frozen = peer.round < 3
+            if frozen_by == "rate":
+                optimizer.param_groups[1]["lr"] = 0 if is_frozen else 1e-3
+            elif frozen_by == "requires_grad":
+                body.requires_grad_(not is_frozen)
+            elif not is_frozen and len(optimizer.param_groups) == 1:
+                optimizer.add_param_group({"params": [body]})
+            head.grad = body.grad = None
+            (head.sum() + body.sum()).backward()
             optimizer.step()
 
     script = training(train)
