@@ -46,7 +46,7 @@ def hold_up(job: LocalJob) -> Finding | None:
     if not waits.awaited or progress.state != "training":
         return None
     waited_s = trio.current_time() - waits.since
-    if waited_s < max(MIN_LONG_S, LONG_ROUNDS * progress.results.pace_s):
+    if waited_s < max(MIN_LONG_S, LONG_ROUNDS * progress.waits.usual_round_s):
         return None
     what = "the round" if progress.results.merged is None else "the final averaging"
     text = f"{what} has waited {duration(waited_s)} for {local.names_of(waits.awaited)}"

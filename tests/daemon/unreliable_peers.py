@@ -113,6 +113,7 @@ class Owner:
         peer.on_started = self._take_over
 
     def _take_over(self, learner):
+        assert len(self.peer.learners) < 5, "the learner starts again and again"
         inline_call = learner.call
         inline_die = learner.die
 

@@ -161,7 +161,7 @@ class WatchedLearner:
             local.report("train.stalled", {"round": position.round})
         if not health.stall.is_skipped and self._is_time_to_skip(overdue):
             health.stall.is_skipped = True
-            local.on_dropped_out()
+            position.has_dropped_out = True
             local.send_state()
             local.touch()
 
@@ -183,4 +183,4 @@ class WatchedLearner:
         )
         if job.training.stall_s or is_needed or is_at_end:
             return call.gap_s() >= end_patience_s(job, progress)
-        return call.gap_s() >= call.limit_s + progress.results.pace_s + CHECK_S
+        return call.gap_s() >= call.limit_s + progress.waits.usual_round_s + CHECK_S

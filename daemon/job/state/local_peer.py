@@ -162,13 +162,6 @@ class LocalPeer:
         is_ordered = self.merges_for_all and not job.training.merge
         return job.merges or (job.can_merge and is_ordered)
 
-    def on_dropped_out(self) -> None:
-        """Record that the others train on without this peer. It is a group of one now, or they
-        would return to its round (`network_splits`)."""
-        position = self.progress.position
-        position.has_dropped_out = True
-        position.company = min(position.company, 1.0)
-
     def trainers(self) -> int:
         """An estimate of the live members that train or will train soon, including this peer.
 
@@ -308,7 +301,7 @@ class LocalPeer:
         progress.told = told
         if has_changed:
             if state in ("paused", "no script"):
-                self.on_dropped_out()
+                progress.position.has_dropped_out = True
             self.report("train.state", {"state": state, "reason": str(reason)})
             self.send_state()
         elif not is_told:
@@ -369,6 +362,9 @@ class LocalPeer:
                 run, state, 0, "", "", 0, progress.position.earlier, freezing=freezing
             )
         stall = progress.health.stall
+        company = progress.position.company
+        if progress.position.has_dropped_out:  # or the others would return to its round
+            company = min(company, 1.0)
         return TrainState(
             progress.run,
             STALLED if stall is not None and stall.is_skipped else progress.state,
@@ -377,7 +373,7 @@ class LocalPeer:
             progress.model.layout_text,
             0 if progress.is_private else about(progress.data.samples),
             progress.position.round + progress.position.earlier,
-            progress.position.company,
+            company,
             progress.data.facts,
             progress.data.preparation,
             progress.data.depends_on_preparation,

@@ -21,6 +21,8 @@ TOGETHER = "together"
 # A group is small if the other one is SMALL times as large. It is far ahead if its lead is more
 # than the share FAR of the job's rounds.
 SMALL, FAR = 1.3, 0.05
+# On a sparse graph, fast and slow peers of one group are a few rounds apart. That is never far.
+MAX_NEAR_ROUNDS = 4
 # The size of a group is a mean over about this time, or over some rounds if they are longer: when
 # groups meet, each still knows how large it was.
 MEAN_S, MOST_OF_A_ROUND = 60.0, 0.3
@@ -36,7 +38,7 @@ def leads(
         return False
     if not size:  # protocol version 12 does not report it
         return ahead > 0
-    is_far = abs(ahead) > FAR * rounds
+    is_far = abs(ahead) > max(FAR * rounds, MAX_NEAR_ROUNDS)
     if ahead > 0:
         return not (is_far and my_size >= SMALL * size)
     return is_far and size >= SMALL * my_size

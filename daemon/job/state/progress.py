@@ -244,7 +244,7 @@ class Progress:
         self.round_at = time.time()
         round_s = result.round_s or 0.0
         if result.merged is None:
-            self.waits.end_round(round_s, result.wait_s or 0.0)
+            self.waits.end_round(round_s, result.wait_s or 0.0, is_whole=not result.missing)
         self.results.pace_s += (round_s - self.results.pace_s) * (
             SMOOTHING if self.results.pace_s else 1.0
         )

@@ -107,5 +107,5 @@ def merge_patience_s(progress: Progress) -> float:
 
 def end_patience_s(job: Job, progress: Progress) -> float:
     """Return how long a member without progress is awaited, if no rounds can go on meanwhile."""
-    run_s = progress.position.round * progress.results.pace_s
-    return job.training.stall_s or max(merge_patience_s(progress), RUN_SHARE * run_s)
+    rounds = max(PATIENCE_ROUNDS, RUN_SHARE * progress.position.round)
+    return job.training.stall_s or max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from statistics import median_low
 
 KEPT_ROUNDS = 20
 # Other peers are slower if this one has waited for their training for over LARGE_SHARE of the time,
@@ -22,6 +23,7 @@ class _Round:
     round_s: float
     wait_s: float  # for training and for transfers
     by_peer: dict[str, float]  # for each peer's training
+    is_whole: bool
 
 
 class Waits:
@@ -37,25 +39,37 @@ class Waits:
     def wait_for(self, peers: Collection[str], now: float) -> None:
         """Record for whom this peer waits from `now` on; they share the time equally."""
         for peer in self.awaited:
-            self.charge(peer, (now - self._changed_at) / len(self.awaited))
+            if now > self._changed_at:
+                self._by_peer[peer] += (now - self._changed_at) / len(self.awaited)
         if not self.awaited:
             self.since = now
         self.awaited = tuple(sorted(peers))
         self._changed_at = now
 
-    def charge(self, peer: str, seconds: float) -> None:
-        """Record that the current round has waited so long for a peer's training."""
-        if seconds > 0:
-            self._by_peer[peer] += seconds
+    def add_wait(self, began: float, ready_at: Mapping[str, float]) -> None:
+        """Record a wait afterwards, from the times at which the peers had done their training."""
+        for now in [began, *sorted(time for time in ready_at.values() if time > began)]:
+            self.wait_for([peer for peer, time in ready_at.items() if time > now], now)
 
     def begin_round(self) -> None:
         """Forget the waits that belong to no complete round."""
         self._by_peer.clear()
 
-    def end_round(self, round_s: float, wait_s: float) -> None:
-        """Record a round of `round_s`, of which it has waited `wait_s`."""
+    def end_round(self, round_s: float, wait_s: float, *, is_whole: bool) -> None:
+        """Record a round of `round_s`, of which it has waited `wait_s`. It `is_whole` if no
+        partner was missing."""
         if round_s > 0:
-            self._rounds.append(_Round(round_s, wait_s, dict(self._by_peer)))
+            self._rounds.append(_Round(round_s, wait_s, dict(self._by_peer), is_whole))
+
+    @property
+    def usual_round_s(self) -> float:
+        """The median duration of the last rounds, without waits in vain; 0 before the first. A mean
+        would long remember a first round that compiled the model."""
+        durations_s = [
+            round.round_s if round.is_whole else round.round_s - round.wait_s
+            for round in self._rounds
+        ]
+        return median_low(durations_s) if durations_s else 0.0
 
     @property
     def share(self) -> float | None:

@@ -13,7 +13,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import math
 import secrets
 from collections.abc import Collection
 
@@ -165,9 +164,9 @@ class Driver:
         since_s = sorted((now - self._ready_at.get(peer, now) for peer in peers), reverse=True)
         return max(0.0, since_s[len(peers) // 2])
 
-    def last_ready(self, peers: Collection[str]) -> tuple[float, str]:
-        """Return when the last of these members had done its training, and which one that was."""
-        return max((self._ready_at.get(peer, -math.inf), peer) for peer in peers)
+    def ready_times(self, peers: Collection[str]) -> dict[str, float]:
+        """Return when these members had done their training."""
+        return {peer: self._ready_at[peer] for peer in peers if peer in self._ready_at}
 
     def still_summing(self, mask: Mask) -> list[str]:
         """The members of a sum that are heard, and have neither completed it nor given it up."""

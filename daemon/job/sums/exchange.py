@@ -282,8 +282,7 @@ class SumExchange:
             early_s=driver.early_s(others, began),
             summed=others,
         )
-        ready_at, slowest = driver.last_ready(others)
-        self._local.progress.waits.charge(slowest, ready_at - began - self._facts.idle_s)
+        self._local.progress.waits.add_wait(began + self._facts.idle_s, driver.ready_times(others))
         self._facts.on_summed(mask, incoming.slow(trained.local_s))
         self._served.keep_slice()
         averaged = await mix(gathered, counts=True)

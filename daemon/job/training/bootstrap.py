@@ -170,9 +170,9 @@ class Bootstrapper:
     def leaders(self, mine: TrainState, *, lead: int) -> tuple[str, ...]:
         """The neighbours to whose round this peer has to jump (`View.leaders`); empty if all of
         them may be Byzantine. In async mode, slower peers are at earlier rounds, which is no reason
-        to go back."""
+        to go back. Nor does a peer go back that has only dropped out of its group."""
         leaders = self._local.view.leaders(mine, lead=lead, rounds=self._rounds)
-        if not self._is_lockstep:
+        if not self._is_lockstep or self._local.progress.position.has_dropped_out:
             leaders = {peer: round for peer, round in leaders.items() if round > mine.round}
         return tuple(leaders) if len(leaders) > self._liars else ()
 
@@ -181,8 +181,11 @@ class Bootstrapper:
         of round `at_least`, and they may have continued since."""
         view = self._local.view
         progress = self._local.progress
-        rounds = sorted((view.round_of(peer) for peer in leaders), reverse=True)
-        progress.position.round = max(at_least, rounds[self._liars])
+        leader = sorted(leaders, key=view.round_of, reverse=True)[self._liars]
+        progress.position.round = max(at_least, view.round_of(leader))
+        # It belongs to that group now. With its earlier size, it could jump to and fro for ever.
+        if (state := view.state(leader)) is not None and state.company:
+            progress.position.company = min(state.company, self._local.overlay.members.live_count)
         return progress.position.round
 
     async def start_from(self, donors: Sequence[str]) -> int | None:

@@ -54,8 +54,9 @@ class CatchUp:
     async def start(self, mine: TrainState) -> None:
         """Choose the first model and round: the neighbours' average, or this peer's own model."""
         bootstrapper = self._bootstrapper
-        if self._job.trains_script:  # the steps that a script takes without its learner are lost
-            self._local.on_dropped_out()
+        # A script's steps are lost while its daemon is down. After a start, no company is known.
+        position = self._local.progress.position
+        position.has_dropped_out = self._job.trains_script and not position.company
         if (round := bootstrapper.round_of_less_trained(mine)) is None:
             leaders = bootstrapper.leaders(mine, lead=1) if mine.round else ()
             if leaders and self._keeps_model(leaders):

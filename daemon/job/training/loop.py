@@ -5,8 +5,7 @@ Rules kept here:
   mixed;
 - a study's first round waits for its sites;
 - below `min_peers`, training waits and continues automatically when enough peers are present;
-- before and after its end, a peer takes any later joint model, so that all end with the same;
-- a peer that should have mixed with others and did not reports this at the end.
+- before and after its end, a peer takes any later joint model, so that all end with the same.
 """
 
 from __future__ import annotations
@@ -38,7 +37,6 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.round.paces import Paces
 from daemon.job.round.rounds import Rounds
 from daemon.job.round.work import Work
-from daemon.job.state.falls import described
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
@@ -46,6 +44,7 @@ from daemon.job.training.bootstrap import (
     of_other_layout,
 )
 from daemon.job.training.catch_up import CatchUp
+from daemon.job.training.conclusion import Conclusion
 from daemon.job.training.ending import Ending
 from daemon.job.training.features import FirstRound
 from daemon.job.training.first_weights import FirstWeights
@@ -71,7 +70,6 @@ OTHER_LAYERS = (
 # short rounds alone.
 FIRST_LINK_S = 10.0
 CHECK_S = 1.0  # how often a wait with a time limit is checked
-TAKEN = "the model is that of peers that have ended separately, with more training"
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +154,18 @@ class Loop:
         )
         self._final_models = final_models
         self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.start_from)
+        self._conclusion = Conclusion(
+            setup,
+            exchange,
+            counter=self._counter,
+            ending=self._ending,
+            monitors=self._monitors,
+            best=self._best,
+            checkpoints=self._checkpoints,
+            final_models=self._final_models,
+            one_model=self._one_model,
+            round_lock=self._round_lock,
+        )
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
         self._first_round = FirstRound(local, setup.run, job)
 
@@ -176,20 +186,23 @@ class Loop:
                     continue
             if self._has_no_next_round:
                 continue
-            progress.position.has_dropped_out = False
+            if progress.position.has_dropped_out:
+                progress.position.has_dropped_out = False
+                self._local.send_state()
             before = progress.position.round
             if (result := await self._round(before + 1)) is not None:
                 completed = progress.position.round if progress.position.round > before else None
                 await self._best.see(result)
                 await self._checkpoints.end_round(completed)
+        progress.position.has_dropped_out = False
         self._ledger.release()
         await self._end(reason)
         if self._exchange.is_joint:
             await self._follow_after_end(reason)
-        elif self._may_resume:
-            await self._until_others_return()
+        elif self._conclusion.may_resume:
+            await self._conclusion.until_others_return()
         else:
-            await self._follow_prevailing_model()
+            await self._conclusion.follow_prevailing_model()
 
     async def on_imported(self) -> None:
         """The owner has replaced the model. If it was final, the others have to know."""
@@ -400,29 +413,7 @@ class Loop:
             has_finished = await self._work.finish()
         if not is_joint and self._local.ends_with_merge(self._job):
             await self._merge()
-        await self._conclude(reason, is_new_model=is_joint or has_finished)
-
-    async def _conclude(self, reason: str, *, is_new_model: bool) -> None:
-        """Evaluate, save and report the final model. `is_new_model`: no recorded round made it."""
-        job = self._job
-        progress = self._local.progress
-        seen = await evaluate_last(self._local, self._learner)
-        if is_new_model and seen is not None:
-            await self._best.see_taken(seen)
-        self._monitors.on_finished(seen.scores if seen else None)
-        await self._checkpoints.save()
-        final = await self._one_model.post()
-        self._local.contribution.on_end(final.sha256)
-        if job.trains_script:
-            done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
-            if self._exchange.is_joint or self._local.ends_with_merge(job):
-                await self._one_model.until_confirmed()
-            if differences := self._final_models.differences(job):
-                done = f"{done}; {differences}"
-            if progress.health.falls:
-                done = f"{done}; {described(progress.health.falls).text}"
-            await self._learner.call(TellScript("finish", done), ScriptTold)
-        self._report_end(reason)
+        await self._conclusion.conclude(reason, is_new_model=is_joint or has_finished)
 
     async def _follow_after_end(self, reason: str) -> None:
         """Take each later joint model, until cancelled: the others may have completed a round that
@@ -434,19 +425,6 @@ class Loop:
             await self._catch_up.follow(leaders)
             if self._local.progress.state == "bootstrapping":  # the model has arrived
                 await self._end(reason)
-
-    async def _follow_prevailing_model(self) -> None:
-        """Take each model that prevails over this peer's final one, until cancelled."""
-        if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
-            await trio.sleep_forever()
-        while True:
-            await self._one_model.until_outvoted()
-            async with self._round_lock:
-                has_arrived = await self._one_model.take()
-            if has_arrived:
-                self._counter.repeats = 0
-                self._monitors.on_merged()
-                await self._conclude(TAKEN, is_new_model=True)
 
     async def _merge(self) -> None:
         """Merge the peers' models, and record the last round again with the new metrics."""
@@ -460,40 +438,3 @@ class Loop:
             self._monitors.on_merged()
             self._record(merged.after(self._last))
             await self._best.see(merged)
-
-    def _report_end(self, reason: str) -> None:
-        """Report that the job is finished, and whether this peer was alone at the end."""
-        local = self._local
-        monitors = self._monitors
-        number = self._local.progress.position.round
-        if monitors.is_alone or self._counter.repeats:
-            why = monitors.alone_warning or Message(
-                "the other peers were away at the end", page="the other sites were away at the end"
-            )
-            local.progress.ending.may_resume = self._may_resume
-            local.enter("finished alone", why)
-            data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
-            local.report("train.finished_alone", data)
-        else:
-            local.enter("finished", reason)
-            local.report("train.finished", {"round": number, "reason": reason})
-
-    @property
-    def _may_resume(self) -> bool:
-        """A training script has ended, so it does not go on."""
-        is_over = self._monitors.stop or self._ending.is_agreed or self._job.trains_script
-        return not is_over and self._local.progress.position.round < self._job.training.rounds
-
-    async def _until_others_return(self) -> None:
-        """After a job that this peer finished alone, wait until it can go on with others."""
-        local = self._local
-        met = self._finished_alone()
-        while not self._counter.partners() and self._finished_alone() <= met:
-            if self._counter.leaders():
-                return
-            await local.changed()
-
-    def _finished_alone(self) -> set[str]:
-        """The neighbours that have finished this job alone as well."""
-        states = self._local.view.states().items()
-        return {p for p, s in states if (s.run, s.state) == (self._run, "finished alone")}

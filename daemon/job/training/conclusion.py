@@ -1,0 +1,131 @@
+"""Conclude a run with its final model, and watch for reasons to open it again.
+
+A peer that should have mixed with others and did not reports `finished alone`. It trains on if they
+return. Any other finished peer only takes a model that prevails over its own.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from daemon.job.exchange.interface import Exchange, Setup
+from daemon.job.merging.one_model import OneModel
+from daemon.job.monitors.best_model import BestModel
+from daemon.job.monitors.last_model import evaluate_last
+from daemon.job.monitors.monitors import Monitors
+from daemon.job.posting.final_models import FinalModels
+from daemon.job.round.checkpoints import Checkpoints
+from daemon.job.round.counter import RoundCounter
+from daemon.job.state.falls import described
+from daemon.job.training.ending import Ending
+from gossipd.messages import Message
+from learner.protocol.messages import (
+    ScriptTold,
+    TellScript,
+)
+
+TAKEN = "the model is that of peers that have ended separately, with more training"
+
+
+class Conclusion:
+    """What follows the merge of one run."""
+
+    def __init__(
+        self,
+        setup: Setup,
+        exchange: Exchange,
+        *,
+        counter: RoundCounter,
+        ending: Ending,
+        monitors: Monitors,
+        best: BestModel,
+        checkpoints: Checkpoints,
+        final_models: FinalModels,
+        one_model: OneModel,
+        round_lock: trio.Lock,
+    ) -> None:
+        self._local = setup.local
+        self._learner = setup.learner
+        self._run = setup.run
+        self._job = setup.job
+        self._exchange = exchange
+        self._counter = counter
+        self._ending = ending
+        self._monitors = monitors
+        self._best = best
+        self._checkpoints = checkpoints
+        self._final_models = final_models
+        self._one_model = one_model
+        self._round_lock = round_lock
+
+    async def conclude(self, reason: str, *, is_new_model: bool) -> None:
+        """Evaluate, save and report the final model. `is_new_model`: no recorded round made it."""
+        job = self._job
+        progress = self._local.progress
+        seen = await evaluate_last(self._local, self._learner)
+        if is_new_model and seen is not None:
+            await self._best.see_taken(seen)
+        self._monitors.on_finished(seen.scores if seen else None)
+        await self._checkpoints.save()
+        final = await self._one_model.post()
+        self._local.contribution.on_end(final.sha256)
+        if job.trains_script:
+            done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
+            if self._exchange.is_joint or self._local.ends_with_merge(job):
+                await self._one_model.until_confirmed()
+            if differences := self._final_models.differences(job):
+                done = f"{done}; {differences}"
+            if progress.health.falls:
+                done = f"{done}; {described(progress.health.falls).text}"
+            await self._learner.call(TellScript("finish", done), ScriptTold)
+        self._report_end(reason)
+
+    async def follow_prevailing_model(self) -> None:
+        """Take each model that prevails over this peer's final one, until cancelled."""
+        if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
+            await trio.sleep_forever()
+        while True:
+            await self._one_model.until_outvoted()
+            async with self._round_lock:
+                has_arrived = await self._one_model.take()
+            if has_arrived:
+                self._counter.repeats = 0
+                self._monitors.on_merged()
+                await self.conclude(TAKEN, is_new_model=True)
+
+    def _report_end(self, reason: str) -> None:
+        """Report that the job is finished, and whether this peer was alone at the end."""
+        local = self._local
+        monitors = self._monitors
+        number = self._local.progress.position.round
+        if monitors.is_alone or self._counter.repeats:
+            why = monitors.alone_warning or Message(
+                "the other peers were away at the end", page="the other sites were away at the end"
+            )
+            local.progress.ending.may_resume = self.may_resume
+            local.enter("finished alone", why)
+            data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
+            local.report("train.finished_alone", data)
+        else:
+            local.enter("finished", reason)
+            local.report("train.finished", {"round": number, "reason": reason})
+
+    @property
+    def may_resume(self) -> bool:
+        """A training script has ended, so it does not go on."""
+        is_over = self._monitors.stop or self._ending.is_agreed or self._job.trains_script
+        return not is_over and self._local.progress.position.round < self._job.training.rounds
+
+    async def until_others_return(self) -> None:
+        """After a job that this peer finished alone, wait until it can go on with others."""
+        local = self._local
+        met = self._finished_alone()
+        while not self._counter.partners() and self._finished_alone() <= met:
+            if self._counter.leaders():
+                return
+            await local.changed()
+
+    def _finished_alone(self) -> set[str]:
+        """The neighbours that have finished this job alone as well."""
+        states = self._local.view.states().items()
+        return {p for p, s in states if (s.run, s.state) == (self._run, "finished alone")}
