@@ -24,6 +24,8 @@ LOOK_S = 1.3  # between two checks of all headlines
 NEWS_S = 2.0  # until all peers have heard of a change
 DEATH_S = 30.0  # and of a crash
 PATIENCE_S = 60.0  # in a learner's first turn, and at the end
+# The named ones have uneven rings, a stall in the first round, and a restart in a secure job.
+SEEDS = sorted({*range(int(os.environ.get("WORLD_SEEDS", "10"))), 33, 35, 57, 175})
 LISTED = r"((?:[a-f], )*[a-f])\b"
 
 
@@ -113,10 +115,20 @@ class World:
         if event in ("join", "restart"):
             await trio.sleep(lasts_s)
             await owner.start(self._start)
+            await self._approve_all()
         elif event == "script crash":
             owner.crash_script(lasts_s)
         elif event == "endless hang":
             owner.hangs[0] = math.inf
+
+    async def _approve_all(self):
+        """In a secure job, a member that joins later counts only after another approval."""
+        if self.job.privacy.secure_aggregation:
+            await trio.sleep(2 * NEWS_S)
+            for owner in self.running:
+                peer = owner.peer
+                members = [record.peer_id for record in peer.overlay.members.live()]
+                await peer.call("job.approve", run=peer.job.run, members=members)
 
     # The claims.
 
@@ -209,7 +221,7 @@ class World:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(int(os.environ.get("WORLD_SEEDS", "16"))))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_a_world_ends_with_one_model_and_no_headline_is_false(peers, seed):
     async with peers() as start:

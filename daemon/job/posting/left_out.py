@@ -112,8 +112,12 @@ class LeftOut:
     def _with_ended_before(self, ended: frozenset[str]) -> frozenset[str]:
         """Add the members that have left after their scripts' end, and store the result.
 
-        Their notices do not survive a restart here, and `min_peers` would wait for them."""
+        Their notices do not survive a restart here, and `min_peers` would wait for them. In a
+        masked sum they do not count anyway."""
         local = self._local
+        posted = self._board.posted
+        if posted is None or posted.job.privacy.secure_aggregation:
+            return ended
         run, before = self._stored_ended
         if run == local.progress.run:
             heard = {notice.peer for notice in self._notices.of_all(REASON, run)}

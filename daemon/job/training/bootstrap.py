@@ -185,7 +185,8 @@ class Bootstrapper:
         progress.position.round = max(at_least, view.round_of(leader))
         # It belongs to that group now. With its earlier size, it could jump to and fro for ever.
         if (state := view.state(leader)) is not None and state.company:
-            progress.position.company = min(state.company, self._local.overlay.members.live_count)
+            known = len(self._local.overlay.members.members())  # also those that have gone
+            progress.position.company = min(state.company, known)
         return progress.position.round
 
     async def start_from(self, donors: Sequence[str]) -> int | None:

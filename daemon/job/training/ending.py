@@ -154,4 +154,8 @@ class Ending:
 
     @property
     def _lacks_updates(self) -> bool:
-        return self._exchange.is_joint and self._local.have_too_few_updates(self._job.peers_needed)
+        local = self._local
+        if not self._exchange.is_joint or not local.have_too_few_updates(self._job.peers_needed):
+            return False
+        # Right after a start, the member table may lack members that have trained this run.
+        return all(local.overlay.members.get(peer) is not None for peer in self._may_return())
