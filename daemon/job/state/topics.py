@@ -39,7 +39,8 @@ END = _declare("end", Topic(is_stored=True, reveals_figures=True))
 RECORDS = _declare("records", Topic(is_stored=True, reveals_figures=True))
 # A member's part in a run, for its record.
 STATEMENT = _declare(statements.TOPIC, Topic(is_stored=True, reveals_figures=True))
-# That a member has done its rounds, and the hashes of its final model.
+# That a member has done its rounds, and the hashes of its final model. The record of what was sent
+# has the statement, which tells the hash and the rounds too.
 FINAL = _declare("final", Topic(is_stored=True))
 # How many steps a member takes in a round by the clock.
 PACE = _declare("pace", Topic())

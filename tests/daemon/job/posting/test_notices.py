@@ -228,4 +228,5 @@ def test_a_notice_fits_a_message():
 
 def test_without_a_job_nobody_is_left_out():
     empty = type("Board", (), {"posted": None})()
-    assert LeftOut(None, None, empty).members() == {}
+    local = type("Local", (), {"store": {}})()
+    assert LeftOut(local, None, empty).members() == {}
