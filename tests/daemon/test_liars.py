@@ -434,6 +434,7 @@ async def test_without_a_rule_the_owner_is_told_that_the_model_gets_worse(peers,
     async with peers() as start:
         (peer, *_), _ = await three_and_an_attacker(start, job, prepare=answering(flipped_later))
         await peer.until_state("finished")
-        (told,) = peer.saw("train.warning")
+        told, collapse = peer.saw("train.warning")
+        assert collapse["kind"] == "collapsed"
         assert told["kind"] == "worse"
         assert told["round"] >= 7
