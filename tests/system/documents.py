@@ -61,7 +61,7 @@ def steps(text: str) -> list[str]:
     for block in blocks(text):
         if block.startswith(("from ", "import ")):
             found.append(block)
-        else:
+        elif "#SBATCH" not in block:  # that is for Slurm; test_preemption.py sends its signals
             lines = block.replace("\\\n", " ").splitlines()
             found += [line for line in lines if line.split(" ")[0] in PROGRAMS]
     return found
