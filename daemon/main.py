@@ -82,8 +82,9 @@ async def run_node(
     StartFailed.
     """
     # A scheduler's warning is for training scripts, but may reach all processes of its job. The
-    # learner and all other children inherit this.
-    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+    # learner and other children inherit this. A program that embeds the daemon keeps its handler.
+    if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     let_tasks_run_soon()
     _allow_many_files()
     with _own(config.data_dir):
