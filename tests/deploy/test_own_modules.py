@@ -42,7 +42,8 @@ model = torch.nn.Linear(1, 1)
 peer = gossipd.attach(model, samples=10)
 while not peer.finished:
     peer.step(loss=1.0)
-print("imported", {module.OWNER for module in (cli, daemon, learner, overlay)})
+owners = {module.OWNER for module in (cli, daemon, learner, overlay)}
+print(f"imported {owners}")  # in one write, because the daemon logs to the same pipe
 """
 JOB = 'model.name = "{}"\ntraining = {{rounds = 2, min_peers = 1}}\n'
 PEER = ("--data-dir", "peer", "--listen", "127.0.0.1:0")
