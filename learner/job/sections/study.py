@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from learner.schema import Problem, setting, suggestion
 
 STUDIES_SINCE = 19  # the protocol version
+CLOSED_SINCE = 20
 MAX_SITES = 64
 MAX_SITE_NAME = 64  # characters of an organization's name in a certificate (RFC 5280)
 MAX_TEXTS = {"title": 200, "purpose": 2000, "contact": 200}  # characters
@@ -29,6 +30,13 @@ class Study:
         "the roster: the first round waits for all these institutions. The first is the founder's;"
         " the others join with gossipctl invite --site NAME",
         since=STUDIES_SINCE,
+        continues=True,
+    )
+    closed: bool = setting(
+        False,
+        "only the sites train, and get models, totals and notices about them; every site needs"
+        " gossipd 0.4.0. Otherwise any member of the network can train and get the weights",
+        since=CLOSED_SINCE,
         continues=True,
     )
     without: tuple[str, ...] = setting(
@@ -95,6 +103,8 @@ def check_study(study: Study, source: str) -> list[Problem]:
             message = f"{site!r:.80} is not in study.sites"
             hint = suggestion(site, study.sites) if study.sites else "leave it out"
             problems.append(Problem(source, "study.without", message, hint))
+    if study.closed and not study.sites:
+        problems.append(Problem(source, "study.closed", "needs sites", "name them in study.sites"))
     if study.sites and not study.expected:
         problems.append(Problem(source, "study.without", "names all sites", "keep at least one"))
     return problems
