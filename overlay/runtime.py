@@ -304,6 +304,10 @@ class Overlay:
         any more."""
         self._perform(self._machine.set_job(job, choice, members, trio.current_time()))
 
+    def limit_job(self, members: frozenset[str] | None, job: str = "") -> None:
+        """Keep all other members out of a job's mixing graph; None: not any more."""
+        self._perform(self._machine.limit_job(job, members, trio.current_time()))
+
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
         """Want links for the graph that averages all learners of a job `but` these exactly
         (`graph.exact`); None: not any more."""

@@ -22,6 +22,7 @@ from daemon.advice.partner_headlines import concern, waiting
 from daemon.advice.result_headlines import after_collapse, finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites
 from daemon.job.local_job import LocalJob
+from daemon.job.state.closed_group import OUTSIDE
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.reasons import NO_BASE
@@ -127,6 +128,8 @@ def _of_job(job: LocalJob) -> Headline:
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shlex.quote(job.name)}.", page="")
         return Headline("quiet", Message("This site has withdrawn from the job.", join))
+    if job.local.is_outside:
+        return Headline("quiet", as_sentences(OUTSIDE))
     if lack := unapproved_members(job):
         return Headline("attention", as_sentences(lack.message))
     if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):

@@ -100,6 +100,10 @@ class AddedGroup:
             self._wanted = wanted
             self._overlay.set_job(self.job, *wanted)
 
+    def limit_job(self, members: frozenset[str] | None) -> None:
+        """See `Overlay.limit_job`."""
+        self._overlay.limit_job(members, self.job)
+
     def average_exactly(self, but: frozenset[str] | None) -> None:
         """See `Overlay.average_exactly`."""
         self._overlay.average_exactly(but, self.job)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import trio
@@ -29,6 +30,8 @@ from daemon.job.state.trust import DUPLICATE
 from daemon.job.training.run import Exchanges
 from daemon.job.training.supervisor import Supervisor
 from overlay.wire.codec import WireError
+
+POLL_S = 1.0  # no event says that a member has a new certificate
 
 
 class Dispatcher:
@@ -69,6 +72,7 @@ class Dispatcher:
         local = self._local
         run = self._supervisor.current
         is_blocked = local.trust.blocks(peer)
+        is_partner = not local.ignores(peer)
         now = trio.current_time()
         match note:
             case JobState() | JobRequest() | JobOffer():
@@ -90,13 +94,13 @@ class Dispatcher:
             case MergeStep() | Fetched():
                 if isinstance(note, MergeStep):
                     local.view.on_merging(peer, note)
-                if not is_blocked and run is not None and note.run == run.run:
+                if is_partner and run is not None and note.run == run.run:
                     run.merging.on_note(peer, note)
             case InJob():
                 pass  # the catalogue has opened the envelope; one inside it means nothing
             case _:  # all other messages are for the exchange
                 is_relevant = self._update_view(peer, note, now)
-                if is_relevant and not is_blocked and run is not None and note.run == run.run:
+                if is_relevant and is_partner and run is not None and note.run == run.run:
                     run.exchange.on_note(peer, note)
                 local.touch_round()
                 return
@@ -129,6 +133,24 @@ class Dispatcher:
             return
         if note.round > posted.job.training.rounds:
             raise WireError(f"round {note.round} of {posted.job.training.rounds}")
+
+    async def follow_sites(self) -> None:
+        """Greet the neighbours that become recipients, by a new certificate or a new version of
+        a closed study. The gate has kept all earlier messages from them. Runs until cancelled."""
+        local = self._local
+        was_outside = local.is_outside
+        while True:
+            local.closed_group.limit_graph()
+            admitted = local.gate.newly_admitted()
+            for peer in admitted & local.overlay.links.keys():
+                self.linked(peer)
+            if local.is_outside != was_outside:
+                was_outside = local.is_outside
+                self._supervisor.restart()
+            elif admitted:
+                local.touch()
+            with trio.move_on_after(POLL_S if local.closed_group.is_closed else math.inf):
+                await local.news()
 
     def linked(self, peer: str) -> None:
         """Tell a new neighbour the current job and this peer's state of training."""

@@ -83,6 +83,7 @@ class LocalJob:
                 code=config.learner.code,
                 file=config.file,
                 max_base_gb=config.bases.max_gb,
+                is_outside=lambda: local.is_outside,
                 last_group=lambda: self.extension.last_group(),
             ),
             authors,
@@ -166,6 +167,7 @@ class LocalJob:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
             nursery.start_soon(self._readiness.keep)
+            nursery.start_soon(self.dispatcher.follow_sites)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(share_sizes, self.local, self.notices, self.board)
             nursery.start_soon(
@@ -281,6 +283,8 @@ class LocalJob:
         """The blob that a neighbour requests. Raises FetchFailed."""
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
+        if not self.local.gate.may_fetch(peer, want.stream):
+            raise FetchFailed("the study is closed, and only its sites exchange anything")
         if not self.local.gate.passes_blob(want.scope, want.stream):
             if self._supervisor.current is None:
                 raise FetchFailed("no learner is running")
@@ -310,6 +314,7 @@ class LocalJob:
         if (posted := self.board.posted) is not None:
             ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
             local.gate.begin_run(posted.run, ways + self.extension.begin_run())
+            local.closed_group.begin_run(posted.job.study)
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]

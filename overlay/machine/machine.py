@@ -263,6 +263,11 @@ class OverlayMachine:
         self.graph.set_job(job, choice, members)
         return self.handle(Wake(), now)
 
+    def limit_job(self, job: str, members: frozenset[str] | None, now: float) -> list[Effect]:
+        """Let only these members take part in a job (`Neighbourhood.limit_job`)."""
+        has_changed = self.graph.limit_job(job, members)
+        return self.handle(Wake(), now) if has_changed else []
+
     def average_exactly(
         self, but: frozenset[str] | None, now: float, job: str = ""
     ) -> list[Effect]:

@@ -6,6 +6,7 @@ Rules kept here:
   connected, even if a star loses its hub or a static graph is not connected;
 - each job's mixing graph contains only the members that take part in it, not trackers; its edges
   are links too. Jobs share their links;
+- a job can be limited to some members. These are linked among themselves, whatever its topology;
 - a member that cannot be dialled has links to its relays, the members through which it is reached;
 - links and observers are symmetric, and equal tables give equal neighbours.
 """
@@ -36,6 +37,7 @@ class Neighbourhood:
         self._choice = Choice()
         # The topology and the learners of each added job.
         self._added: dict[str, tuple[Choice, frozenset[str]]] = {}
+        self._limits: dict[str, frozenset[str]] = {}  # by job: the only members that may take part
         self._rings = rings or self._order(network_id)
         self.clients = table.clients()
         self._graphs: dict[str, JobGraph] = {}
@@ -63,6 +65,19 @@ class Neighbourhood:
             self._rings = self._order(self._network_id)
         self._make_graphs()
         self._wanted = None
+
+    def limit_job(self, job: str, members: frozenset[str] | None) -> bool:
+        """Let only these members take part in a job; None lifts the limit. Returns whether that is
+        a change."""
+        if self._limits.get(job) == members:
+            return False
+        if members is None:
+            del self._limits[job]
+        else:
+            self._limits[job] = members
+        self._make_graphs()
+        self._wanted = None
+        return True
 
     @property
     def main(self) -> JobGraph:
@@ -179,10 +194,18 @@ class Neighbourhood:
         def trains(members: frozenset[str]) -> IsMember:
             return lambda peer: peer in members and self._table.is_live(peer)
 
+        def limited(job: str, takes_part: IsMember) -> IsMember:
+            allowed = self._limits.get(job)
+            if allowed is None:
+                return takes_part
+            return lambda peer: peer in allowed and takes_part(peer)
+
         before = self._graphs
-        self._graphs = {MAIN: self._made(self._choice, self._trains)}
+        self._graphs = {MAIN: self._made(self._choice, limited(MAIN, self._trains))}
         for job, (choice, members) in self._added.items():
-            self._graphs[job] = self._made(choice, trains(members))
+            self._graphs[job] = self._made(choice, limited(job, trains(members)))
+        for job, members in self._limits.items():  # for their links alone; no job mixes by them
+            self._graphs[f"members of {job}"] = self._made(Choice(), trains(members))
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)
 

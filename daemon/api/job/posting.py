@@ -64,6 +64,8 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     that it `reads` besides installed software, and what this machine cannot keep it from
     (`not_prevented`).
 
+    `outside`: the job is a closed study, and this peer is not one of its sites.
+
     `changed_keys`: the setting that each of the `changes` is about.
 
     `budget`: of a private job, what earlier runs and the owner's limit mean for it, or ''.
@@ -90,6 +92,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
+        "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],
         "author_name": author and job.local.name_of(author),
@@ -120,6 +123,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "refused": "",
         "author": None,
         "unapproved": "",
+        "outside": False,
         "private_data": "",
         "unmeasured": [],
         "author_name": None,

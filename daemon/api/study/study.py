@@ -98,7 +98,8 @@ async def repeat(
     is_fresh = settings.training.start == "fresh" or posted.version == 1
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
-    learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
+    live = local.closed_group.whole.members.live()
+    learners = [record.peer_id for record in live if record.learner]
     new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
     dropped = {site.name for site in roster if site.state is Standing.WITHDRAWN}
     dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new))))

@@ -71,7 +71,9 @@ class JobBase:
     @property
     def _is_accepted(self) -> bool:
         posted = self._board.posted
-        return posted is not None and not posted.refused and not self._board.unapproved
+        if posted is None or self._local.is_outside:
+            return False
+        return not posted.refused and not self._board.unapproved
 
     # Getting it.
 

@@ -34,16 +34,18 @@ Rules kept here:
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection
 
 from daemon.job.posting.board import JobBoard, JobRejected, PostedJob, smallest_group
-from daemon.job.state.approved_members import APPROVED, group_of, record_of
+from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.secure_sums import LEAST_MEMBERS, check_members, for_members
 from learner.job.settings import Job
 
 LAST_APPROVAL = "approved last"  # a copy of the newest approval is stored under this run name
 SMALLEST_GROUP_KEY = "smallest_group"  # where the store has `JobBoard.smallest_before`
+RECIPIENTS_KEY = "recipients"  # and `JobBoard.recipients_before`
 HOW_TO_APPROVE = "look at them and approve them with: gossipctl job approve"
 
 
@@ -62,13 +64,14 @@ class ApprovalKeeper:
 
     def possible(self) -> frozenset[str]:
         """Return the live members that could take part, even if they have not joined this job."""
-        return self._local.able_to_sum() | self._first_job.able_to_sum()
+        in_network = able_to_sum(self._first_job.closed_group.whole)
+        return in_network | able_to_sum(self._local.closed_group.whole)
 
     def older(self) -> frozenset[str]:
         """Return the live members that train, but whose release has no secure aggregation."""
-        live = self._first_job.overlay.members.live()
+        live = self._first_job.closed_group.whole.members.live()
         learners = {record.peer_id for record in live if record.learner}
-        return frozenset(learners - self._first_job.able_to_sum())
+        return frozenset(learners - self.possible())
 
     def shown(self) -> frozenset[str]:
         """Return the members that are shown to the owner, and that an approval would name now."""
@@ -112,7 +115,7 @@ class ApprovalKeeper:
         Raises JobRejected if the job's settings do not suit that number."""
         if not job.privacy.secure_aggregation:
             return job
-        joined_count = len(self._local.able_to_sum())
+        joined_count = len(able_to_sum(self._local.closed_group.whole))
         if job.study.expected:
             member_count = len(job.study.expected)
         elif joined_count >= LEAST_MEMBERS or job.training.min_peers > 1:
@@ -173,6 +176,7 @@ class ApprovalKeeper:
             return
         board.smallest_before = int(self._local.store.get(SMALLEST_GROUP_KEY, "0"))
 
+        board.recipients_before = tuple(json.loads(self._local.store.get(RECIPIENTS_KEY, "[]")))
         inherited = None
         is_later_version = posted.run != board.approval.run
         if posted.job.privacy.secure_aggregation and is_later_version and board.is_approved(posted):
@@ -209,9 +213,14 @@ class ApprovalKeeper:
 
         # The board compares the next job with this one, to ask the owner if it protects less.
         smallest = smallest_group(posted.job)
-        if smallest != board.smallest_before and not (posted.refused or board.unapproved):
+        recipients = posted.job.study.recipients
+        has_changed = (smallest, recipients) != (board.smallest_before, board.recipients_before)
+        if has_changed and not (posted.refused or board.unapproved or local.is_outside):
             board.smallest_before = smallest
-            local.remember({SMALLEST_GROUP_KEY: str(smallest)})
+            board.recipients_before = recipients
+            local.remember(
+                {SMALLEST_GROUP_KEY: str(smallest), RECIPIENTS_KEY: json.dumps(recipients)}
+            )
         if not smallest:  # no secure aggregation
             return
 
@@ -292,6 +301,6 @@ class ApprovalKeeper:
     def _secure_job(self) -> PostedJob | None:
         """Return the current job if it has secure aggregation and this peer trains it."""
         posted = self._board.posted
-        if posted is None or not smallest_group(posted.job):
+        if posted is None or not smallest_group(posted.job) or self._local.is_outside:
             return None
         return posted if self._local.overlay.members.me.learner else None

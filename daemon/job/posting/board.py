@@ -24,8 +24,9 @@ Rules kept here:
 - another member's job that would train on this owner's private data waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a pretrained model;
 - the same job again needs no second approval, unless it is private and has spent some of its ε;
-- a job also waits if its secure sums need fewer members than those of the previous job. This holds
-  even if the owner runs a training script, or has approved later versions in advance.
+- a job also waits if its secure sums need fewer members than those of the previous job, or if that
+  was a closed study and this one has further recipients. This holds even if the owner runs a
+  training script, or has approved later versions in advance.
 """
 
 from __future__ import annotations
@@ -173,6 +174,7 @@ class JobBoard:
         code: str = "ask",
         file: str = "gossipd.toml",
         max_base_gb: float = math.inf,
+        is_outside: Callable[[], bool] = bool,
         last_group: Callable[[], str] = str,
     ) -> None:
         """Take the settings of this peer's owner, which are in the `file`.
@@ -185,7 +187,9 @@ class JobBoard:
         - `only_masked`: refuse jobs without secure aggregation (privacy.secure_aggregation);
         - `code`: whether to ask about a job that brings code, or refuse it (learner.code);
         - `max_base_gb`: the size of the largest allowed base (bases.max_gb);
+        - `is_outside`: returns whether the job is a closed study of other sites;
         - `last_group`: returns the sites of this peer's last totals, with commas; by default ''."""
+        self._is_outside = is_outside
         self._last_group = last_group
         self._allowed = frozenset(allowed)
         self._source = source
@@ -196,6 +200,7 @@ class JobBoard:
         self.max_base_gb = max_base_gb
         self.only_masked = only_masked
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
+        self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
         self.approval = Approval()
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
         self.posted: PostedJob | None = None
@@ -335,9 +340,9 @@ class JobBoard:
     def unapproved(self) -> str:
         """Why the current job waits for this peer's owner, or ''."""
         posted = self.posted
-        if posted is None or posted.run == self.approval.run:
+        if posted is None or self._is_outside() or posted.run == self.approval.run:
             return ""
-        weakening = self._weakened_aggregation(posted.job)
+        weakening = self._weakened_protection(posted.job)
         if weakening:
             return weakening
         if self.is_approved(posted):
@@ -365,20 +370,22 @@ class JobBoard:
             return f"the job {job.name} is new"
         return ""
 
-    def _weakened_aggregation(self, job: Job) -> str:
-        """Say how a job weakens secure aggregation; '' if it does not, or the owner is not
+    def _weakened_protection(self, job: Job) -> str:
+        """Say how a job protects less than the last one; '' if it does not, or the owner is not
         asked."""
-        before = self.smallest_before
-        now = smallest_group(job)
-        if now >= before:
-            return ""
         # `asks` does not count the data of an owner's own training script as private.
         asks_about_script = job.trains_script and self.approve != "never"
         if not (self.asks(job) or asks_about_script):
             return ""
-        if not now:
+        before = self.smallest_before
+        now = smallest_group(job)
+        if before and not now:
             return f"the job {job.name} drops secure aggregation: others would see your model"
-        return f"the job {job.name} lowers the smallest group from {before} to {now} members"
+        if now < before:
+            return f"the job {job.name} lowers the smallest group from {before} to {now} members"
+        if further := job.study.recipients_beyond(self.recipients_before):
+            return f"the job {job.name} would give what you send to {further} too"
+        return ""
 
     def private_data(self, job: Job) -> str:
         """Return the source of the private data on which a job trains here, or ''."""

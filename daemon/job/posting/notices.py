@@ -33,6 +33,7 @@ from collections.abc import Iterator
 import trio
 
 from daemon.job.record.statements import NOTICE
+from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import NOTES, Notice, Proof
 from daemon.job.state.topics import FINAL, PACE, PROGRAM, RESULTS, topic_named
@@ -66,10 +67,13 @@ class Notices:
         self.version = 0  # counts changes, so that callers can tell when to read the notices again
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
-        """Return the notices on a topic for one run, without those of blocked or revoked
-        members."""
+        """Return the notices on a topic for one run, without those of blocked or revoked members.
+        In a closed study, only its sites speak about the run."""
+        local = self._local
         for notice in self.newest(topic):
-            if notice.run == run and not self._local.trust.blocks(notice.peer):
+            if notice.run != run or local.trust.blocks(notice.peer):
+                continue
+            if local.closed_group.admits(notice.peer) or is_for_all_members(notice):
                 yield notice
 
     def newest(self, topic: str) -> Iterator[Notice]:
@@ -149,13 +153,17 @@ class Notices:
             self._send(peer, notice)
 
     def begin_run(self, run: str) -> None:
-        """Forget the notices about earlier runs."""
+        """Forget the notices about earlier runs, and pass on those that came before this one."""
         self.version += 1
         self._known = {
             key: notice
             for key, notice in self._known.items()
             if not _is_superseded(notice.run, run)
         }
+        for key, notice in self._known.items():
+            if notice.run == run:
+                self._to_forward.setdefault(key, "")
+        self._has_new_notice.set()
 
     async def run(self) -> None:
         """Forward new notices, until cancelled.

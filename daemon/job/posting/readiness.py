@@ -238,6 +238,10 @@ class Readiness:
             return Standing.AWAY, ""
         if peer in self._first_job.older and peer not in flags and not reason:
             return Standing.TOO_OLD, "its gossipd cannot read a job with a roster"
+        if local.closed_group.is_too_old(peer):
+            return Standing.TOO_OLD, "a closed study needs gossipd 0.4.0"
+        if local.is_outside:
+            return Standing.NOT_SHOWN, "only the sites of a closed study see each other's states"
         # In a job that was added later, a member is a learner only once its owner has joined it.
         if not record.learner and local is not self._first_job:
             return Standing.NOT_APPROVED, Message(

@@ -21,6 +21,7 @@ import json
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
+from daemon.job.state.group import Group
 from daemon.storage.job_store import JobStore
 
 SUMS_SINCE = 18  # the protocol version that added secure aggregation
@@ -106,6 +107,14 @@ class MemberApprovals:
         if (members := frozenset(group)) != self.summed:
             self._store.put(group_of(members))
             self.summed = members
+
+
+def able_to_sum(group: Group) -> frozenset[str]:
+    """Return a group's live members with a learner, including this peer, except those whose release
+    is known to have no secure aggregation."""
+    older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
+    older |= {conflict.peer for conflict in group.version_conflicts()}
+    return frozenset({record.peer_id for record in group.members.live() if record.learner} - older)
 
 
 def group_of(members: Iterable[str]) -> dict[str, str]:

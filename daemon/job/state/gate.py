@@ -6,11 +6,14 @@ Rules kept here:
 - a way is closed unless it is in ANY_JOB, or the exchange of the current run declares it. So a new
   stream, note or topic reaches no peer until somebody has decided what it reveals;
 - what an exchange declares is open for its own run only, not for an earlier one that is ending;
-- other members' notices are passed on whatever their topic: they have left their authors already.
+- other members' notices are passed on whatever their topic: they have left their authors already;
+- in a closed study, all that is about a run goes only from site to site. Other members get the job
+  itself, and its author's orders.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from daemon.job.state.messages import (
@@ -22,7 +25,7 @@ from daemon.job.state.messages import (
     Shared,
     TrainState,
 )
-from daemon.job.state.topics import TOPICS
+from daemon.job.state.topics import MERGE, ORDER, TOPICS
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +52,20 @@ ANY_JOB = AllowedMessages(
 )
 
 
+def is_for_all_members(note: Note) -> bool:
+    """Whether members outside a closed study may send and get a message."""
+    if isinstance(note, Notice):
+        return not note.run or note.topic in (ORDER, MERGE)
+    return isinstance(note, (JobState, JobRequest, JobOffer))
+
+
 class Gate:
     """The open ways of one job at this peer."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_recipient: Callable[[str], bool] = lambda peer: True) -> None:
+        """`is_recipient` says whether a member may get what is about the current run."""
+        self._is_recipient = is_recipient
+        self._kept_out: set[str] = set()
         self._run, self._ways = "", ANY_JOB
 
     def begin_run(self, run: str, ways: AllowedMessages) -> None:
@@ -69,6 +82,27 @@ class Gate:
         if isinstance(note, Notice):
             return note.peer != me or note.topic in ways.topics
         return type(note) in ways.notes
+
+    def may_fetch(self, peer: str, stream: str) -> bool:
+        """Whether this member is a recipient of a stream. The columns are a part of the job."""
+        return stream == "columns" or self._is_recipient(peer)
+
+    def may_receive(self, peer: str, note: Note) -> bool:
+        """Whether this member is a recipient of a message."""
+        if is_for_all_members(note):
+            return True
+        if isinstance(note, Notice) and note.run != self._run:
+            return False  # it has overtaken its job, which may be a closed study
+        if self._is_recipient(peer):
+            return True
+        self._kept_out.add(peer)
+        return False
+
+    def newly_admitted(self) -> set[str]:
+        """Return, once, the recipients from which messages were kept while they were none."""
+        admitted = set(filter(self._is_recipient, self._kept_out))
+        self._kept_out -= admitted
+        return admitted
 
     def is_outdated(self, note: Note) -> bool:
         """Whether a message belongs to an earlier run. One that is ending still has a few."""

@@ -11,7 +11,8 @@ from typing import Any
 import trio
 
 from daemon.events import EventLog
-from daemon.job.state.approved_members import SUMS_SINCE, MemberApprovals
+from daemon.job.state.approved_members import MemberApprovals, able_to_sum
+from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.contribution import Contribution
 from daemon.job.state.gate import Gate
 from daemon.job.state.group import Group
@@ -73,13 +74,14 @@ class LocalPeer:
         planned_steps: PlannedSteps,
     ) -> None:
         """`sent` and `planned_steps` are the owner's, and the same in all jobs of a peer."""
-        self.overlay = overlay
+        self.closed_group = ClosedGroup(overlay, lambda names: self.sites.members_of_all(names))
+        self.overlay: Group = self.closed_group
         self.store = store
         self.events = events
         self.trust = Trust(store, self.report)
-        self.view = View(self.trust.blocks, trio.current_time)
+        self.view = View(self.ignores, trio.current_time)
         self.progress = Progress()
-        self.gate = Gate()
+        self.gate = Gate(self.is_recipient)
         self.contribution = Contribution(store, self._sees_older_trainer)
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
@@ -117,6 +119,22 @@ class LocalPeer:
     def pause(self) -> str:
         """Who has paused training here ("by …"), '' if it is not paused."""
         return "by this peer's owner" if self.paused else self.paused_for_all
+
+    @property
+    def is_outside(self) -> bool:
+        """Whether the job is a closed study, and this peer is none of its sites."""
+        return self.closed_group.is_closed and not self.closed_group.admits(self.overlay.my_id)
+
+    def is_recipient(self, peer: str) -> bool:
+        """Whether a neighbour may get what is about the current run."""
+        group = self.closed_group
+        if not group.is_closed:
+            return True
+        return group.admits(peer) and not group.is_too_old(peer) and not self.is_outside
+
+    def ignores(self, peer: str) -> bool:
+        """Whether a member's part in training is not used: it is blocked, or outside the study."""
+        return self.trust.blocks(peer) or not self.closed_group.admits(peer)
 
     # Waiting for changes.
 
@@ -201,12 +219,8 @@ class LocalPeer:
         )
 
     def able_to_sum(self) -> frozenset[str]:
-        """The live members with a learner for this job, including this peer, except those whose
-        release is known to have no secure aggregation."""
-        overlay = self.overlay
-        older = {peer for peer in overlay.links if overlay.version_of(peer) < SUMS_SINCE}
-        older |= {conflict.peer for conflict in overlay.version_conflicts()}
-        return frozenset({r.peer_id for r in overlay.members.live() if r.learner} - older)
+        """Return the members that could be in a secure sum of this job now."""
+        return able_to_sum(self.overlay)
 
     def version_conflict(self) -> str:
         """Which training member cannot link because of its protocol version, and which peer to
@@ -246,6 +260,8 @@ class LocalPeer:
     def send(self, peer: str, note: Note) -> None:
         """Send a message to a neighbour. Blocked neighbours get no messages about jobs."""
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
+            return
+        if not self.gate.may_receive(peer, note):
             return
         if not self.gate.passes_note(note, me=self.overlay.my_id):
             if not self.gate.is_outdated(note):

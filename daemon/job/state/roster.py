@@ -28,6 +28,7 @@ class Standing(enum.StrEnum):
     MISFIT = "data do not fit"
     NOT_LINKED = "not linked"
     NOT_READY = "not ready"
+    NOT_SHOWN = "not shown"  # to a member outside a closed study
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +48,9 @@ class Site:
 
 
 def missing(roster: Iterable[Site]) -> list[Site]:
-    """The sites that keep a study from beginning."""
-    return [site for site in roster if site.expected and site.state is not Standing.READY]
+    """The sites that are known to keep a study from beginning."""
+    not_missing = (Standing.READY, Standing.NOT_SHOWN)
+    return [site for site in roster if site.expected and site.state not in not_missing]
 
 
 def fewest_sites(job: Job) -> int:

@@ -28,6 +28,11 @@ OWN_MODEL = (
     " aggregation no member's own model may be the start, because all others would get it. Start"
     " anew: gossipctl job submit FILE --fresh"
 )
+CLOSED = (
+    "this job would continue run {run} of a closed study, whose sites have not approved that"
+    " {further} gets its model. Start anew: gossipctl job repeat, or gossipctl job submit FILE"
+    " --fresh"
+)
 PERSONAL = (
     "this job would continue run {run}, and send layers that were personal there and hidden by"
     " secure aggregation. Keep them in model.personal, or start anew: gossipctl job submit FILE"
@@ -143,18 +148,22 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str) -> int:
     return next(iter(trained.values()), 0)
 
 
-def would_expose(job: Job, earlier: Job | None) -> bool:
-    """Whether `job` would give out a model that secure aggregation has to keep at its peer, if it
-    continued a run of `earlier`: one that is not joint, or the personal layers beside a joint one.
-    """
+def why_exposed(job: Job, saved: SavedRun) -> str:
+    """Say why `job` must not continue a run: it would give out what a closed study or secure
+    aggregation has to keep. '' if there is no objection."""
+    earlier = saved.job
+    if earlier is not None and (further := job.study.recipients_beyond(earlier.study.recipients)):
+        return CLOSED.format(run=saved.run, further=further)
     if earlier is None or not exchange_of(earlier).is_joint:
-        return exchange_of(job).is_joint
-    return not set(earlier.model.personal) <= set(job.model.personal)
+        return OWN_MODEL.format(run=saved.run) if exchange_of(job).is_joint else ""
+    if not set(earlier.model.personal) <= set(job.model.personal):
+        return PERSONAL.format(run=saved.run)
+    return ""
 
 
 def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
     """Why a job must not be submitted: its author expects it to continue the last of the `runs` of
-    its model, and it `would_expose` that one. '' if there is no objection."""
+    its model, and must not (`why_exposed`). '' if there is no objection."""
     if job.training.start == "fresh":
         return ""
     for saved in runs:
@@ -162,10 +171,7 @@ def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
         if before is None or saved.facts is None or not saved.facts.trained:
             continue
         if _model_of(before) == _model_of(job) and _has_same_columns(job, before):
-            if not would_expose(job, before):
-                return ""
-            reason = PERSONAL if exchange_of(before).is_joint else OWN_MODEL
-            return reason.format(run=saved.run)
+            return why_exposed(job, saved)
     return ""
 
 

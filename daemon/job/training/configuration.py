@@ -26,7 +26,7 @@ from daemon.job.training.checkpoint_folders import (
     SavedRun,
     checkpoint_dir,
     earlier_runs,
-    would_expose,
+    why_exposed,
 )
 from daemon.job.training.data_part import claim_part, configured_part
 from daemon.job.training.loop import Start
@@ -140,9 +140,9 @@ class Configuration:
     def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
         """Whether a job may start from the model of a saved run, and so send it to other peers. A
         differentially private job continues only such jobs. A job that the owner did not approve
-        continues no run that was trained on private data. Secure aggregation has its own rule."""
+        continues no run that was trained on private data. `why_exposed` has further rules."""
         board = self._board
-        if saved.run != posted.run and would_expose(posted.job, saved.job):
+        if saved.run != posted.run and why_exposed(posted.job, saved):
             return False
         is_trusted = board.approve == "never" or board.is_approved(posted)
         if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):

@@ -23,6 +23,7 @@ from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.script_process import SAVE_S, ScriptProcess
+from daemon.job.state.closed_group import OUTSIDE
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.training.configuration import Configuration
 from daemon.job.training.data_part import PartImpossible
@@ -263,6 +264,8 @@ class Supervisor:
             return "stopped", "by this peer's owner", reasons.STOPPED
         if posted is None:
             return "idle", "there is no job yet", ""
+        if self._local.is_outside:
+            return "idle", OUTSIDE, ""
         if self._local.stopped_for_all:
             return "stopped", self._local.stopped_for_all, ""
         if posted.refused:

@@ -58,6 +58,19 @@ class Study:
         """The sites for which the first round waits."""
         return tuple(site for site in self.sites if site not in self.without)
 
+    @property
+    def recipients(self) -> tuple[str, ...]:
+        """The only sites that get anything; empty if any member can get the weights."""
+        return self.sites if self.closed else ()
+
+    def recipients_beyond(self, before: Sequence[str]) -> str:
+        """Name the recipients that an earlier job's `recipients` lack; '' if there are none."""
+        if not before:
+            return ""
+        if not self.closed:
+            return "any member of the network"
+        return ", ".join(site for site in self.sites if site not in before)
+
 
 def site_name(text: str) -> str:
     """A site's name as somebody typed it, in the form in which names are compared."""
