@@ -33,6 +33,7 @@ TROUBLE = (
     "dial.failed", "peer.misbehaved", "learner.died", "train.failed", "checkpoint.failed",
     "checkpoint.skipped", "disk.full", "store.failed", "job.unreadable", "job.unauthorised",
     "config.rejected", "peer.refused", "peer.suspicious", "robust.too_small", "train.warning",
+    "totals.data_changed",
     "train.finished_alone", "train.retry", "clock.wrong", "identity.duplicated",
     "certificate.not_renewed", "peer.incompatible", "store.damaged", "metrics.lost",
     "share.withheld", "circle.lacks", "job.ignored",

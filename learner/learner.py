@@ -14,6 +14,7 @@ from typing import Any, get_args
 from learner.errors import LearnerError
 from learner.protocol import messages
 from learner.protocol.channel import Received
+from learner.protocol.records import CompareRecords
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
 from learner.replies import reply_to
@@ -79,9 +80,11 @@ class Learner:
         if isinstance(command, messages.Configure):
             self._session = Session(command, self._pause, self.pool)
             rows = messages.ReadRows(command.job, command.source, command.own)
-            self._study = StudyCommands(rows, self._session.evaluate_with)
+            self._study = StudyCommands(rows, self._session.evaluate_with, self._session.records)
             return self._session.configured()
-        if isinstance(command, (messages.ReadRows, messages.Compute, messages.TakeTotal)):
+        if isinstance(
+            command, (messages.ReadRows, CompareRecords, messages.Compute, messages.TakeTotal)
+        ):
             return self._study.answer(command, payload)
         if type(command) not in COMMANDS:
             raise LearnerError("job", f"{name} is not a command")

@@ -24,6 +24,7 @@ from daemon.advice.roster import awaited_sites
 from daemon.job.local_job import LocalJob
 from daemon.job.state.closed_group import OUTSIDE
 from daemon.node import Node
+from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.reasons import NO_BASE
 
@@ -91,6 +92,8 @@ def _apart_from_collapse(node: Node, job: LocalJob) -> Headline:
     if problem := _problem(node, job):
         return Headline("attention", as_sentences(problem))
     usual = _of_job(job)
+    if (study := study_run(job)) is not None and study.records.warning:
+        usual = Headline(usual.tone, usual.message.with_remedies(study.records.warning))
     # A site that is not in a finished model comes first. What else needs attention follows.
     message = left_out_of_model(job)
     if message is None:

@@ -18,6 +18,7 @@ from daemon.job.state.falls import FALLS, decode_falls, described, figures_of
 from daemon.job.state.progress import Progress
 from daemon.job.training.preparation import difference
 from daemon.node import Node
+from daemon.study.extension import study_run
 from gossipd.messages import Message, Remedy
 from learner.job.reasons import NO_BASE, UNMASKED
 
@@ -36,6 +37,8 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     yield from _sums(job)
     if (budget := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget)
+    if (study := study_run(job)) is not None and study.records.warning:
+        yield Finding("privacy", "note", Message(study.records.warning))
     yield from _base(job)
     yield from collapsed(job)
     if outlier := job.local.progress.health.outlier:

@@ -94,7 +94,7 @@ class LocalJob:
         )
         self.board = self.spreader.board
         self.approval_keeper = self.spreader.approval_keeper
-        self.extension: Extension = make_extension(local, self.notices, self.board, config.data_dir)
+        self.extension: Extension = make_extension(local, self.notices, self.board, config)
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
@@ -180,7 +180,7 @@ class LocalJob:
                 nursery.start_soon(self.record.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
-                nursery.start_soon(self.extension.run)
+                nursery.start_soon(self.extension.run, self._supervisor.open_table)
                 nursery.start_soon(self._supervisor.supervise)
                 nursery.start_soon(self._supervisor.script.run)
 
@@ -225,6 +225,7 @@ class LocalJob:
         """Save a checkpoint and start a new learner, which reads the data again."""
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             await self._supervisor.save()
+            self.extension.try_again()
             self._supervisor.restart()
 
     async def block(self, peer: str, blocked: bool) -> None:
@@ -312,9 +313,9 @@ class LocalJob:
         self.base.on_posted()
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
+            local.closed_group.begin_run(posted.job.study)
             ways = exchange_of(posted.job).ways if posted.job.trains else AllowedMessages()
             local.gate.begin_run(posted.run, ways + self.extension.begin_run())
-            local.closed_group.begin_run(posted.job.study)
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
             author = posted.brief()["author"]

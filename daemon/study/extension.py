@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
+from daemon.config.settings import Config
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.extension import OpenTable
+from daemon.study.totals.approved_records import ApprovedRecords
 from daemon.study.totals.exchange import WAYS
 from daemon.study.totals.group import LAST_GROUP
+from daemon.study.totals.record_states import RecordStates
 from daemon.study.totals.study_run import StudyRun
 from learner.metadata.answer import has_totals
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -24,11 +27,12 @@ class StudyExtension:
 
     streams = WAYS.streams
 
-    def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard, folder: Path) -> None:
+    def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard, config: Config) -> None:
         self._local = local
         self._notices = notices
         self._board = board
-        self._folder = folder
+        self._folder = config.data_dir
+        self._record_states = RecordStates(config.peer_dir, config.job)
         self._study: StudyRun | None = None
 
     def current(self) -> StudyRun | None:
@@ -39,7 +43,8 @@ class StudyExtension:
         if self._study is None or self._study.run != posted.run:
             if self._study is not None:
                 self._study.close()
-            self._study = StudyRun(self._local, self._notices, posted, self._folder)
+            records = ApprovedRecords(self._local, self._board, posted, self._record_states)
+            self._study = StudyRun(self._local, self._notices, posted, self._folder, records)
         return self._study
 
     @property
@@ -55,6 +60,8 @@ class StudyExtension:
     def begin_run(self) -> AllowedMessages:
         study = self.current()
         if study is not None and has_totals(study.job):
+            if study.follows_earlier_totals:
+                study.records.after_earlier_totals()
             return WAYS
         return AllowedMessages()
 
@@ -73,13 +80,18 @@ class StudyExtension:
         self._local.record_blob(peer, study.run, want.stream, replace(blob, version=0))
         return blob
 
-    async def run(self) -> None:
+    async def run(self, open_table: OpenTable) -> None:
         while True:
             study = self.current()
             if study is None:
                 await self._local.news()
             else:
-                await study.keep()
+                await study.keep(open_table)
+
+    async def check_records(self, learner: Learner) -> None:
+        study = self.current()
+        if study is not None and study.will_compute:
+            await study.records.check(learner)
 
     async def compute(self, learner: Learner) -> None:
         study = self.current()

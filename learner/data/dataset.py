@@ -91,6 +91,8 @@ class Dataset:
     "source", which has test samples."""
     fingerprint: str = ""
     """A digest of the records and their sides, whatever their order. It stays on this machine."""
+    records: Records | None = field(default=None, compare=False, repr=False)
+    """The digests of all records. They stay on this machine too."""
     changed: str = ""
     """How the data differ from those that the run has read last, for the owner; '' if they do
     not."""
@@ -259,6 +261,7 @@ def load_for_run(
     made = replace(
         _with_split(made, found, raw, data.task),
         grouped_by=records.grouped_by if keeps_groups else "",
+        records=records,
         inputs=raw.inputs,
         messages=tuple(map(Message.of, (*raw.notes, *notes, *found.notes))),
         look=raw.look,

@@ -19,6 +19,7 @@ import msgspec
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
+from learner.protocol.records import CompareRecords, RecordsCompared
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply
 
 
@@ -632,12 +633,13 @@ Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
     | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
+    | CompareRecords
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
-    | PrivacyCounted | SumReply | RowsRead | Computed
+    | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared
 )  # fmt: skip
 Message = Command | Reply
 

@@ -23,6 +23,7 @@ from learner.algorithms.base import is_built_in
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish
 from learner.attacks.live_attacker import Attacker, training_data
+from learner.data.held_out.records import Records
 from learner.errors import LearnerError, on_error
 from learner.exchange.influence import Influence
 from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
@@ -319,6 +320,10 @@ class Session:
             counted=seen.counted,
         )
         return reply, NO_PAYLOAD
+
+    def records(self) -> Records | None:
+        """Return the digests of the records that `evaluate_with` uses."""
+        return self._data.records
 
     def evaluate_with(self, group: Group) -> Computation[StudyEvaluation]:
         """Evaluate the current model together with a study's other sites."""

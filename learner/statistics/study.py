@@ -5,6 +5,7 @@ this site's terms, and need their total over all sites to go on (see `computatio
 the data and the daemon has the network, so they take turns:
 
 - `ReadRows` loads the site's table;
+- `CompareRecords` counts how the site's records differ from those that its owner has approved;
 - `Compute` starts the generator. The reply's payload is its first terms, as little-endian int64;
 - each further command brings the total of the last terms, and is answered with the next terms;
 - when the generator ends, the reply has the answer as JSON.
@@ -12,6 +13,7 @@ the data and the daemon has the network, so they take turns:
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Callable
 from dataclasses import asdict
@@ -20,6 +22,8 @@ from typing import Any
 import numpy as np
 
 from gossipd import messages
+from learner.data.held_out import digests
+from learner.data.held_out.records import Records
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.columns import OwnTable
@@ -30,7 +34,9 @@ from learner.metadata.in_short import standing
 from learner.metadata.study_evaluation import StudyEvaluation
 from learner.protocol.channel import Received
 from learner.protocol.messages import Compute, Computed, Message, ReadRows, RowsRead
+from learner.protocol.records import CompareRecords, RecordsCompared
 from learner.statistics.computation import Computation, Group
+from learner.statistics.record_hashes import RecordHashes, SiteRecords
 from learner.statistics.rows import Rows, read_rows
 
 Evaluate = Callable[[Group], Computation[StudyEvaluation]]
@@ -39,20 +45,31 @@ Evaluate = Callable[[Group], Computation[StudyEvaluation]]
 class StudyCommands:
     """Handles the daemon's commands for one site's part in a study."""
 
-    def __init__(self, table: ReadRows | None = None, evaluate: Evaluate | None = None) -> None:
-        """For a job with a model, `table` says what to read after training, and `evaluate` judges
-        the model. A job without a model gives neither, and sends `ReadRows` instead."""
+    def __init__(
+        self,
+        table: ReadRows | None = None,
+        evaluate: Evaluate | None = None,
+        records: Callable[[], Records | None] = lambda: None,
+    ) -> None:
+        """For a job with a model, `table` says what to read, `evaluate` judges the model, and
+        `records` returns those of its data set. A job without a model sends `ReadRows` instead."""
         self._table = table
         self._evaluate = evaluate
+        self._records = records
         self._computation: Computation[dict[str, Any]] | None = None
         self._rows: Rows | None = None
 
-    def answer(self, command: Message, payload: Received) -> tuple[RowsRead | Computed, memoryview]:
+    def answer(
+        self, command: Message, payload: Received
+    ) -> tuple[RowsRead | RecordsCompared | Computed, memoryview]:
         """Carry out one command, and return the reply with its payload. Raises LearnerError."""
         if isinstance(command, ReadRows):
             self._table = command
-            self._rows = _rows_of(command)
+            self._read_rows()
             return RowsRead(), memoryview(b"")
+        if isinstance(command, CompareRecords):
+            assert not isinstance(payload, tuple)
+            return self._compare(command, io.BytesIO(payload))
         try:
             if isinstance(command, Compute):
                 group = Group(command.sites, command.own, command.least_records)
@@ -66,6 +83,30 @@ class StudyCommands:
             self._rows = None
             return Computed(json.dumps(end.value, allow_nan=False)), memoryview(b"")
         return Computed(), memoryview(terms.astype("<i8", casting="safe").tobytes())
+
+    def _read_rows(self) -> None:
+        """Read the rows for the job's statistics, once."""
+        assert self._table is not None
+        if self._rows is None and _job_of(self._table).has_statistics:
+            self._rows = _rows_of(self._table)
+
+    def _compare(
+        self, command: CompareRecords, payload: io.BytesIO
+    ) -> tuple[RecordsCompared, memoryview]:
+        """Compare the records with earlier ones. Later changes of the file reach no total."""
+        assert self._table is not None
+        self._read_rows()
+        job = _job_of(self._table)
+        kind, _, path = (self._table.source or job.data.source).partition(":")
+        if kind == "csv" and job.data.columns:
+            site = SiteRecords.of_table(job, path, OwnTable(**self._table.own))
+        elif (records := self._records()) is not None:
+            site = SiteRecords.of_dataset(records)
+        else:
+            raise LearnerError("data", "there are no records to compare", reasons.NO_DATA)
+        earlier = [RecordHashes.from_bytes(payload.read(size)) for size in command.sizes_bytes]
+        reply = RecordsCompared(digests.total(site.hashes.rows), tuple(site.differences(earlier)))
+        return reply, memoryview(site.hashes.to_bytes())
 
     def _answer(self, group: Group) -> Computation[dict[str, Any]]:
         """Compute the statistics and then the evaluation, as one JSON object."""

@@ -26,6 +26,7 @@ from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
 from daemon.node import Node
 from daemon.results.stored_runs import StoredRuns
+from daemon.study.extension import study_run
 from gossipd.messages import Message, Remedy
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
@@ -64,6 +65,10 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     that it `reads` besides installed software, and what this machine cannot keep it from
     (`not_prevented`).
 
+    `data_change`: null unless the job's totals wait because this site's data have changed: by how
+    many `records` (null if unknown), the `text` for the owner, a `digest` for job.approve, and
+    whether it `needs_owner`, so that no standing approval would cover it.
+
     `outside`: the job is a closed study, and this peer is not one of its sites.
 
     `changed_keys`: the setting that each of the `changes` is about.
@@ -87,11 +92,14 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         return await _earlier(job, run)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
+    study = study_run(job)
+    data_change = await study.records.question() if study is not None else None
     author = posted.brief()["author"]
     changes = board.changes
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
+        "data_change": data_change,
         "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],
@@ -123,6 +131,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "refused": "",
         "author": None,
         "unapproved": "",
+        "data_change": None,
         "outside": False,
         "private_data": "",
         "unmeasured": [],
@@ -165,11 +174,15 @@ async def approve(
     code: str = "",
     members: list[str] | None = None,
     unseen: bool = False,
+    data_digest: str | None = None,
 ) -> dict[str, Any]:
     """Let another member's job train on this peer's data. `run` is its name in job.show.
 
     With `later`, also later jobs with the same model, data and privacy. A job that brings code
     needs the `hash` of the code that its owner has read, or its first 16 digits.
+
+    `data_digest` is that of the `data_change` that the owner has read, '' if there was none.
+    Another change then goes on waiting. Without it, any change that waits now is approved.
 
     With secure aggregation, only `members` count for the smallest group: ids from `sums` of
     job.show, by default all that it would show now. Approve again to change them. With `unseen`,
@@ -190,7 +203,15 @@ async def approve(
             raise refused("no neighbour has given the job's code yet; try again in a minute")
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
+    if run in job.board.changed_records and job.board.is_standing(posted):
+        later = later or bool(job.board.approval.kind)  # only the data were in question
+    study = study_run(job)
     await job.spreader.approve(posted, later=later, members=named)
+    if study is not None and study.run == run:
+        try:
+            await study.records.approve(data_digest)
+        except OSError as error:
+            raise refused(f"the hashes of your records cannot be stored: {error}") from None
     answer = {"run": run, "approved": True}
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}

@@ -202,6 +202,8 @@ class JobBoard:
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
         self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
         self.approval = Approval()
+        # By run: why its data need an approval (`daemon.study.totals.approved_records`).
+        self.changed_records: dict[str, str] = {}
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
         self.posted: PostedJob | None = None
         self.is_void = False  # the author of `posted` was revoked, so any other job replaces it
@@ -340,7 +342,17 @@ class JobBoard:
     def unapproved(self) -> str:
         """Why the current job waits for this peer's owner, or ''."""
         posted = self.posted
-        if posted is None or self._is_outside() or posted.run == self.approval.run:
+        if posted is None or self._is_outside():
+            return ""
+        return self._why_job_waits(posted) or self.changed_records.get(posted.run, "")
+
+    def is_standing(self, posted: PostedJob) -> bool:
+        """Whether a job may run because later versions are approved, or the owner is not asked."""
+        is_open_ended = bool(self.approval.kind) or not self.asks(posted.job)
+        return is_open_ended and not self._why_job_waits(posted)
+
+    def _why_job_waits(self, posted: PostedJob) -> str:
+        if posted.run == self.approval.run:
             return ""
         weakening = self._weakened_protection(posted.job)
         if weakening:

@@ -148,16 +148,15 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str) -> int:
     return next(iter(trained.values()), 0)
 
 
-def why_exposed(job: Job, saved: SavedRun) -> str:
-    """Say why `job` must not continue a run: it would give out what a closed study or secure
-    aggregation has to keep. '' if there is no objection."""
-    earlier = saved.job
+def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
+    """Say why `job` must not continue a `run` of `earlier`: it would give out what a closed study
+    or secure aggregation has to keep. '' if there is no objection."""
     if earlier is not None and (further := job.study.recipients_beyond(earlier.study.recipients)):
-        return CLOSED.format(run=saved.run, further=further)
+        return CLOSED.format(run=run, further=further)
     if earlier is None or not exchange_of(earlier).is_joint:
-        return OWN_MODEL.format(run=saved.run) if exchange_of(job).is_joint else ""
+        return OWN_MODEL.format(run=run) if exchange_of(job).is_joint else ""
     if not set(earlier.model.personal) <= set(job.model.personal):
-        return PERSONAL.format(run=saved.run)
+        return PERSONAL.format(run=run)
     return ""
 
 
@@ -171,7 +170,7 @@ def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
         if before is None or saved.facts is None or not saved.facts.trained:
             continue
         if _model_of(before) == _model_of(job) and _has_same_columns(job, before):
-            return why_exposed(job, saved)
+            return why_exposed(job, before, saved.run)
     return ""
 
 

@@ -34,7 +34,7 @@ from daemon.job.training.preparation import Choice
 from daemon.storage.store import StoreFailed
 from gossipd.messages import NO_MESSAGE
 from learner.job.settings import Job
-from learner.protocol.messages import Configure, Configured
+from learner.protocol.messages import Configure, Configured, ReadRows
 from learner.protocol.shared_memory import Payload
 from learner.schema import SchemaError
 
@@ -127,6 +127,16 @@ class Configuration:
             site=self._site,
         )
 
+    async def table_command(self, posted: PostedJob) -> ReadRows:
+        """Return the command that reads a job's table. It changes no state of the run. Raises
+        LearnerFailed."""
+        try:
+            job = await self._attachments.whole(posted.job, lambda reason: None)
+        except SchemaError as error:
+            raise LearnerFailed("job", str(error)) from None
+        text = await trio.to_thread.run_sync(job.to_json)
+        return ReadRows(text, self._config.data.source, self._config.own_table(job.name))
+
     async def _remember_private_data(self, posted: PostedJob) -> list[str]:
         """The runs that trained on private data, this one included: later, this peer's data source
         may be another one."""
@@ -142,7 +152,7 @@ class Configuration:
         differentially private job continues only such jobs. A job that the owner did not approve
         continues no run that was trained on private data. `why_exposed` has further rules."""
         board = self._board
-        if saved.run != posted.run and why_exposed(posted.job, saved):
+        if saved.run != posted.run and why_exposed(posted.job, saved.job, saved.run):
             return False
         is_trusted = board.approve == "never" or board.is_approved(posted)
         if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):

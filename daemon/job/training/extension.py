@@ -7,16 +7,20 @@ with the job's learner, over the job's links. The catalogue gives each job such 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from pathlib import Path
+from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from daemon.job.posting.board import JobBoard
+from daemon.config.settings import Config
+from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from overlay.transfer.data_link import Blob
 from overlay.wire.messages import Want
+
+# Opens a learner that has read a job's table, and has no model.
+OpenTable = Callable[[PostedJob], AbstractAsyncContextManager[Learner]]
 
 
 class Extension(Protocol):
@@ -46,12 +50,16 @@ class Extension(Protocol):
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests, and record it. Raises FetchFailed."""
 
-    async def run(self) -> None:
+    async def run(self, open_table: OpenTable) -> None:
         """Do the background work of one run after the other, until cancelled."""
+
+    async def check_records(self, learner: Learner) -> None:
+        """Check that the owner's approval covers the records that a new learner has read.
+
+        Raises LearnerDied, or LearnerFailed: of the kind anew if the owner has to be asked."""
 
     async def compute(self, learner: Learner) -> None:
         """Wait until the work is due, and do it with this learner. Raises LearnerDied."""
 
 
-# The path is the job's data directory.
-MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Path], Extension]
+MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]

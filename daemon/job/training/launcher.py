@@ -6,7 +6,7 @@ The supervisor decides when a learner may run, and what follows its failure.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
 
 import trio
@@ -105,6 +105,7 @@ class Launcher:
                     ready, tensors = await learner.call(
                         command, Configured, between=self._while_loading
                     )
+                    await self._extension.check_records(learner)
                     self.is_configured = True
                     start = await configuration.start(
                         posted, ready, tensors, choice=choice, await_script=self._await_script
@@ -139,6 +140,7 @@ class Launcher:
                     progress.learner_pid = learner.pid
                     self.is_configured = False
                     await learner.call(ReadRows(told.job, told.source, told.own), RowsRead)
+                    await self._extension.check_records(learner)
                     progress.is_ready = self.is_configured = True
                     local.enter("waiting", FOR_TOTALS)
                     await self._extension.compute(learner)
@@ -155,6 +157,14 @@ class Launcher:
         finally:
             progress.learner_pid = None
             progress.is_ready = False
+
+    @contextlib.asynccontextmanager
+    async def open_table(self, posted: PostedJob) -> AsyncIterator[Learner]:
+        """Open a learner that has read the job's table, and runs none of the job's code."""
+        command = await self._configuration.table_command(posted)
+        async with self._start_learner(posted.run, None) as learner:
+            await learner.call(command, RowsRead)
+            yield learner
 
     async def _while_loading(self, working: Working) -> None:
         """The learner pauses before it is ready."""

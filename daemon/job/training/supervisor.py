@@ -94,6 +94,7 @@ class Supervisor:
             notices=notices,
             extension=extension,
         )
+        self.open_table = self._launcher.open_table
         self._job_scope: trio.CancelScope | None = None
         self._learner_ended: trio.Event | None = None  # of the last learner that was started
 

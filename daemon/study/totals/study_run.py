@@ -24,10 +24,12 @@ from daemon.job.posting.notices import Notices
 from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.roster import Standing
+from daemon.job.training.extension import OpenTable
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
+from daemon.study.totals.approved_records import ApprovedRecords
 from daemon.study.totals.exchange import Totals
-from daemon.study.totals.group import FixedGroup
+from daemon.study.totals.group import LAST_GROUP, FixedGroup
 from daemon.study.totals.integers import TotalFailed
 from daemon.study.totals.journal import Journal
 from gossipd.messages import NO_MESSAGE, Message, Remedy
@@ -86,10 +88,18 @@ def _key(run: str) -> str:
 class StudyRun:
     """The totals and the answer of one posted job, across the restarts of its learner."""
 
-    def __init__(self, local: LocalPeer, notices: Notices, posted: PostedJob, folder: Path) -> None:
+    def __init__(
+        self,
+        local: LocalPeer,
+        notices: Notices,
+        posted: PostedJob,
+        folder: Path,
+        records: ApprovedRecords,
+    ) -> None:
         self._local = local
         self.job = posted.job
         self.run = posted.run
+        self.records = records
         self._journal = Journal(folder, posted.run)
         self.group = FixedGroup(local, notices, posted, self._journal)
         self.totals = Totals(local, self.group, self._journal)
@@ -107,11 +117,13 @@ class StudyRun:
 
     # In the background.
 
-    async def keep(self) -> None:
+    async def keep(self, open_table: OpenTable) -> None:
         """Keep the links and the journal as long as they are needed. Returns after `close`."""
         with self._scope:
-            await self._tidy(is_needed=True)
             async with trio.open_nursery() as nursery:
+                if self.will_compute:
+                    nursery.start_soon(self.records.preview, open_table)
+                await self._tidy(is_needed=True)
                 if self.job.statistics.script:
                     nursery.start_soon(self._serve_script)
                 if has_totals(self.job):
@@ -155,15 +167,27 @@ class StudyRun:
         """Whether this site has yet to compute the job's evaluation or statistics."""
         return has_answer(self.job) and not (self.answer or self._failure or self._is_outside)
 
+    @property
+    def will_compute(self) -> bool:
+        """Whether the run's learners may still add terms."""
+        return has_answer(self.job) and not self.answer
+
+    @property
+    def follows_earlier_totals(self) -> bool:
+        """Whether this site has sent totals in an earlier run, and none yet in this one."""
+        has_begun = self.answer or self._journal.has("keys")
+        return bool(self._local.store.get(LAST_GROUP)) and not has_begun
+
     def try_again(self) -> bool:
         """Forget a failure. Returns whether there was one."""
+        self.records.forget_question()
         if has_failed := bool(self._failure):
             self._fail(NO_MESSAGE)
         return has_failed
 
     async def compute(self, learner: Learner) -> None:
         """Wait for the end of training, and compute the answer. Raises LearnerDied."""
-        if self.answer or not has_answer(self.job):
+        if not self.will_compute:
             return
         local = self._local
         group = self.group

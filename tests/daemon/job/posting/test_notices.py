@@ -8,6 +8,7 @@ import trio
 from daemon.job.posting.left_out import LeftOut
 from daemon.job.posting.notices import MAX_TOPICS, PASS_S, Notices
 from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.messages import NOTES, Notice, Proof
 from daemon.job.state.topics import FIGURES, REASON
 from overlay.identity.certificates import certify, found_authority
@@ -151,6 +152,7 @@ def members():
 def board(signer, me):
     local = type("Local", (), {})()
     local.overlay, local.touch = Overlay(signer), lambda: None
+    local.closed_group = ClosedGroup(local.overlay, frozenset)
     local.overlay.my_id = me
     local.progress = type("Progress", (), {"run": "3-b"})()
     local.trust = type("Trust", (), {"blocks": staticmethod(lambda peer: False)})()

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from daemon.job.posting.board import JobRejected
-from daemon.job.training.checkpoint_folders import would_expose
+from daemon.job.training.checkpoint_folders import why_exposed
 from learner.job.settings import Model
 from learner.protocol.messages import RunLocal
 from overlay.transfer.data_link import FetchFailed
@@ -43,15 +43,15 @@ async def first_models(running, job):
 
 def test_only_a_joint_model_is_continued_and_personal_layers_stay_at_home(small_job):
     summed, gossip = secure(small_job), plain(small_job)
-    assert would_expose(summed, gossip)
-    assert would_expose(summed, None)
-    assert not would_expose(summed, summed)
-    assert not would_expose(gossip, summed)
-    assert not would_expose(gossip, None)
-    assert not would_expose(gossip, personal(gossip, "head"))
+    assert why_exposed(summed, gossip, "1-a")
+    assert why_exposed(summed, None, "1-a")
+    assert not why_exposed(summed, summed, "1-a")
+    assert not why_exposed(gossip, summed, "1-a")
+    assert not why_exposed(gossip, None, "1-a")
+    assert not why_exposed(gossip, personal(gossip, "head"), "1-a")
     for later in (summed, gossip):
-        assert would_expose(personal(later), personal(summed, "head"))
-        assert not would_expose(personal(later, "head"), personal(summed, "head"))
+        assert why_exposed(personal(later), personal(summed, "head"), "1-a")
+        assert not why_exposed(personal(later, "head"), personal(summed, "head"), "1-a")
 
 
 @pytest.mark.long

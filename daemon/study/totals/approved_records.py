@@ -1,0 +1,220 @@
+"""Ask the owner again if the records behind a site's totals have changed.
+
+Totals are exact, so two of them differ by exactly the records that differ, also if they are masked.
+An approval of totals is therefore for the records of its day. The hashes of those are stored
+(`record_states`), and each learner compares its records with them before it trains or adds a term.
+
+An approval is *standing* if it covers later versions of the job, or if this owner is not asked.
+
+Rules kept here:
+- the records are compared with all their approved states, whichever job has used them. The
+  smallest difference decides, because it reveals the most;
+- a standing approval covers a change, with a warning. In a closed study it covers no small one;
+- gossipd cannot count the changes in a script's records, or since totals of release 0.3.0. Such a
+  change counts as small.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from daemon.job.posting.board import JobBoard, PostedJob
+from daemon.job.processes.learner_process import Learner, LearnerDied, LearnerFailed
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.training.extension import OpenTable
+from daemon.study.totals.record_states import RecordStates, State
+from gossipd.quantities import counted
+from learner.protocol.records import CompareRecords, Difference, RecordsCompared
+
+# Table 1 has sums and sums of squares by outcome, from which the values of two records follow.
+MIN_WITH_OUTCOME = 3
+PREVIEW_S = 10.0  # how long an approval waits for the comparison; less than a client's timeout
+WARNING_KEY = "records_changed"  # in the store: a run, and the warning of its standing approval
+UNKNOWN = (
+    "You have sent totals before, and gossipd cannot tell whether your records have changed since."
+    " If only a few have, the other sites can read those from the difference of the totals."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A change of the records. `records` is None if they cannot be counted. An approval names the
+    `digest` of the new `hashes`."""
+
+    text: str = UNKNOWN
+    records: int | None = None
+    is_small: bool = True
+    digest: str = "unknown"
+    hashes: bytes = b""
+
+
+class ApprovedRecords:
+    """Decides whether one run may compute totals of the records that the site has now."""
+
+    def __init__(
+        self, local: LocalPeer, board: JobBoard, posted: PostedJob, states: RecordStates
+    ) -> None:
+        self._local = local
+        self._board = board
+        self._posted = posted
+        self._states = states
+        self._question: Change | None = None
+        self._previewing = trio.Lock()
+
+    # Finding a change.
+
+    def after_earlier_totals(self) -> None:
+        """An earlier run has sent totals. Ask or warn if their records are not known."""
+        is_known = not self._posted.job.statistics.script and self._states.has_own()
+        if not is_known and self._board.approval.run != self._posted.run:
+            self._decide(Change())
+
+    async def check(self, learner: Learner) -> None:
+        """Compare the records that a learner has read, and store them as approved.
+
+        Raises LearnerDied, or LearnerFailed: of the kind anew if the owner has to be asked."""
+        try:
+            change, digest, hashes = await self._compare(learner)
+            if change is not None:
+                self._decide(change)
+            if self._question is not None:
+                raise LearnerFailed("anew", "the records have changed")
+            await trio.to_thread.run_sync(self._states.add, digest, hashes)
+        except OSError as error:
+            reason = f"the hashes of your records cannot be kept: {error}"
+            raise LearnerFailed("disk", reason) from None
+
+    async def preview(self, open_table: OpenTable) -> None:
+        """Compare a table while its job waits for approval, so that the owner is asked only once.
+
+        A failure needs no report: after the approval, the learner meets it again."""
+        job = self._posted.job
+        has_columns = job.data.columns or job.data.attached
+        if not (has_columns and self._board.unapproved) or self._posted.refused:
+            return
+        with contextlib.suppress(LearnerDied, LearnerFailed, OSError):
+            if self._question is not None or not self._states.newest_first():
+                return
+            async with self._previewing, open_table(self._posted) as learner:
+                change, _, _ = await self._compare(learner)
+                if change is not None and self._board.unapproved:
+                    self._ask(change)
+
+    async def _compare(self, learner: Learner) -> tuple[Change | None, str, bytes]:
+        """Return the change that reveals the most, and the records' digest and hashes."""
+        states = self._states.newest_first()
+        if self._posted.job.brings_code:  # it must not see the hashes of other jobs' records
+            states = [state for state in states if state.is_own]
+        earlier = [await trio.Path(state.path).read_bytes() for state in states]
+        command = CompareRecords(tuple(map(len, earlier)))
+        reply, payload = await learner.call(command, RecordsCompared, earlier)
+        hashes = bytes(payload)
+        changes = []
+        for state, difference in zip(states, reply.differences, strict=True):
+            if state.digest == reply.digest:
+                return None, reply.digest, hashes
+            if difference is None:
+                changes.append(Change(digest=reply.digest, hashes=hashes))
+            elif difference.records and (state.is_own or _overlaps(difference)):
+                text, is_small = _describe(difference, state, self._local.least_records)
+                changes.append(Change(text, difference.records, is_small, reply.digest, hashes))
+        changes.sort(key=lambda change: (not change.is_small, change.records or 0))
+        return (changes[0] if changes else None), reply.digest, hashes
+
+    # Asking or warning.
+
+    def _decide(self, change: Change) -> None:
+        is_standing = self._board.is_standing(self._posted)
+        if not is_standing or self._needs_owner(change):
+            self._ask(change)
+            return
+        warning = f"{change.text} Your standing approval has covered this."
+        if warning != self.warning:
+            run = self._posted.run
+            self._local.remember({WARNING_KEY: f"{run} {warning}"})
+            details = {"run": run, "records": change.records, "reason": warning}
+            self._local.report("totals.data_changed", details)
+
+    def _needs_owner(self, change: Change) -> bool:
+        return self._posted.job.study.closed and change.is_small
+
+    def _ask(self, change: Change) -> None:
+        self._question = change
+        reason = "your records may have changed since your last totals"
+        if change.records is not None:
+            reason = f"your data differ by {counted(change.records, 'record')} from those approved"
+        self._board.changed_records = {self._posted.run: reason}
+        self._local.touch()
+
+    def forget_question(self) -> None:
+        """Let the next learner compare the records again: the owner may have restored them."""
+        if self._question is not None and self._question.hashes:
+            self._end_question()
+
+    def _end_question(self) -> None:
+        self._question = None
+        self._board.changed_records.pop(self._posted.run, None)
+        self._local.touch()
+
+    # For the owner.
+
+    @property
+    def warning(self) -> str:
+        """What a standing approval has covered in this run, or ''."""
+        run, _, warning = self._local.store.get(WARNING_KEY).partition(" ")
+        return warning if run == self._posted.run else ""
+
+    async def question(self) -> dict[str, Any] | None:
+        """Return the `data_change` of job.show."""
+        with trio.move_on_after(PREVIEW_S):
+            async with self._previewing:
+                pass
+        change = self._question
+        if change is None:
+            return None
+        return {
+            "records": change.records,
+            "text": change.text,
+            "digest": change.digest,
+            "needs_owner": self._needs_owner(change),
+        }
+
+    async def approve(self, digest: str | None) -> None:
+        """Approve the change with this digest, or with None any that waits. Raises OSError."""
+        change = self._question
+        if change is None or digest not in (None, change.digest):
+            return
+        if change.hashes:
+            await trio.to_thread.run_sync(self._states.add, change.digest, change.hashes)
+        self._end_question()
+
+
+def _overlaps(difference: Difference) -> bool:
+    """Whether most records of the smaller state are in both, so that they are of one source."""
+    return difference.same > min(difference.new, difference.gone)
+
+
+def _describe(difference: Difference, state: State, least_records: int) -> tuple[str, bool]:
+    """Say what has changed and what that reveals. Also returns whether the change is small."""
+    day = time.strftime("%Y-%m-%d", time.localtime(state.approved_at))
+    text = (
+        f"Your data differ by {counted(difference.records, 'record')} from those that you approved"
+        f" on {day}. The other sites can subtract totals of the two, also masked ones,"
+    )
+    # If a column was rewritten in many rows, the other columns still differ only by the added rows.
+    growth = abs(difference.new - difference.gone)
+    if difference.records < least_records:
+        detail = "and so read single patients' values."
+    elif 0 < growth < least_records:
+        detail = f"and may read single patients' values: their number has changed by only {growth}."
+    elif difference.fewest_with_outcome < min(MIN_WITH_OUTCOME, least_records):
+        few = counted(difference.fewest_with_outcome, "record")
+        detail = f"and so read single patients' values: one outcome differs by only {few}."
+    else:
+        return f"{text} and so get the counts and sums of just these records.", False
+    return f"{text} {detail}", True

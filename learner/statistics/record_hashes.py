@@ -1,0 +1,206 @@
+"""Hash the records behind a site's totals, and count how they differ from earlier ones.
+
+The daemon stores the hashes of each approval (`daemon.study.totals.approved_records`).
+
+Rules kept here:
+- a row's hash covers the cells that the job uses, as the owner's table has them. So the order of
+  rows, other columns, and a job's names and scales do not change it;
+- earlier hashes are compared over the columns that their own job has used;
+- rows without an outcome are in no total, and have no hash;
+- the rows of one patient count as one record;
+- there is no hash of a single cell, because that would be a copy of the table.
+"""
+
+from __future__ import annotations
+
+import io
+import zipfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from gossipd.inputs.columns import UNSEEN, matched
+from learner.data.held_out import digests
+from learner.data.held_out.digests import Digests, Mask, Numbers
+from learner.data.held_out.records import Records
+from learner.data.tables import events
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.matching import Fit, fit
+from learner.data.tables.source import does_not_fit, opened
+from learner.job.analysis import Analysis
+from learner.job.columns import Column, OwnTable
+from learner.job.settings import Job
+from learner.protocol.records import Difference
+
+FORMAT = 1
+
+
+@dataclass(frozen=True, slots=True)
+class RecordHashes:
+    """For each row its hash, its patient's number, and its class of the outcome (0 if statistics
+    are not divided by it). `headings` are the hashed columns of a table, in lower case."""
+
+    rows: Digests
+    patients: Numbers
+    outcomes: Numbers
+    headings: tuple[str, ...] = ()
+
+    def to_bytes(self) -> bytes:
+        """Encode the hashes as an .npz file."""
+        file = io.BytesIO()
+        np.savez(
+            file,
+            format=FORMAT,
+            rows=self.rows,
+            patients=self.patients.astype(np.int32),
+            outcomes=self.outcomes.astype(np.int16),
+            headings=np.array(self.headings, str),
+        )
+        return file.getvalue()
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> RecordHashes | None:
+        """Decode `to_bytes`; None if the data are damaged, or of a later format."""
+        try:
+            with np.load(io.BytesIO(data), allow_pickle=False) as file:
+                if file["format"] != FORMAT:
+                    return None
+                headings = tuple(file["headings"].tolist())
+                return cls(file["rows"], file["patients"], file["outcomes"], headings)
+        except (OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile):
+            return None
+
+    def patients_in(self, chosen: Mask) -> int:
+        """Count the patients of the chosen rows."""
+        return len(digests.different(self.patients[chosen]))
+
+
+class SiteRecords:
+    """This site's records now. `hashes` are those for the current job."""
+
+    def __init__(self, hashes: RecordHashes, cells: Mapping[str, Cells], used_rows: Mask) -> None:
+        self.hashes = hashes
+        self._cells = cells
+        self._used_rows = used_rows
+
+    @classmethod
+    def of_table(cls, job: Job, path: str, own: OwnTable) -> SiteRecords:
+        """Read the table of a job with columns. Raises LearnerError (data)."""
+        analysis = Analysis.of(job)
+        table = opened(path, own, preparation=job.data.preparation)
+        headings = _used_headings(analysis.columns, list(table.columns), own)
+        cells = {heading.casefold(): column for heading, column in table.columns.items()}
+        fitted = fit(table, analysis.columns, own)
+        if fitted.problems:
+            raise does_not_fit(path, fitted.problems, own)
+        predicted = [analysis.outcome, analysis.time] if job.has_statistics else analysis.predicted
+        used_rows = np.ones(len(fitted.values[predicted[0]]), np.bool_)
+        for name in filter(None, predicted):
+            used_rows &= ~np.isnan(fitted.values[name])
+        outcomes = np.zeros(len(used_rows))
+        if job.has_statistics:
+            outcomes = _outcome_classes(fitted, analysis.outcome)
+        hashes = RecordHashes(
+            _hash_rows(cells, headings)[used_rows],
+            _patient_numbers(fitted, len(used_rows))[used_rows],
+            outcomes[used_rows].astype(np.int64),
+            headings,
+        )
+        return cls(hashes, cells, used_rows)
+
+    @classmethod
+    def of_dataset(cls, records: Records) -> SiteRecords:
+        """Take the records of a source without columns, such as pictures."""
+        patients = np.arange(len(records))
+        if records.groups is not None:
+            patients = np.unique(records.groups, return_inverse=True)[1]
+        hashes = RecordHashes(records.contents, patients, np.zeros(len(records), np.int64))
+        return cls(hashes, {}, np.ones(len(records), np.bool_))
+
+    def differences(self, earlier: Sequence[RecordHashes | None]) -> list[Difference | None]:
+        """Compare these records with each earlier state of them; None for a damaged one.
+
+        If they equal one state, then their differences to the other states in its columns have
+        been approved already, and count as none."""
+        differences = [self._difference_to(before) if before else None for before in earlier]
+        unchanged_columns = [
+            set(before.headings)
+            for before, difference in zip(earlier, differences, strict=True)
+            if before and difference and not difference.records
+        ]
+        for index, before in enumerate(earlier):
+            if before and any(columns >= set(before.headings) for columns in unchanged_columns):
+                differences[index] = Difference()
+        return differences
+
+    def _difference_to(self, before: RecordHashes) -> Difference:
+        now = self.hashes
+        rows = now.rows
+        if before.headings not in ((), now.headings) and self._cells.keys() >= set(before.headings):
+            rows = _hash_rows(self._cells, before.headings)[self._used_rows]
+        # Numbered, because a new row may equal one that was there before.
+        rows_now = digests.numbered(rows)
+        rows_before = digests.numbered(before.rows)
+        is_new = ~digests.among(rows_now, rows_before)
+        is_gone = ~digests.among(rows_before, rows_now)
+        by_outcome = [
+            max(
+                now.patients_in(is_new & (now.outcomes == outcome)),
+                before.patients_in(is_gone & (before.outcomes == outcome)),
+            )
+            for outcome in np.union1d(now.outcomes[is_new], before.outcomes[is_gone])
+        ]
+        return Difference(
+            new=now.patients_in(is_new),
+            gone=before.patients_in(is_gone),
+            same=now.patients_in(~is_new),
+            fewest_with_outcome=min(by_outcome, default=0),
+        )
+
+
+def _used_headings(
+    columns: Mapping[str, Column], headings: list[str], own: OwnTable
+) -> tuple[str, ...]:
+    """Return the table's headings of the columns from which the job takes any value."""
+    used = set()
+    for name, column in columns.items():
+        if column.kind not in UNSEEN:
+            used |= {name, column.since, column.censored_at, column.listed_in} - {""}
+    own_headings = matched(sorted(used), headings) | dict(own.for_table(headings).names)
+    present = {own_headings[name] for name in used if own_headings.get(name) in headings}
+    return tuple(sorted(heading.casefold() for heading in present))
+
+
+def _hash_rows(cells: Mapping[str, Cells], headings: Sequence[str]) -> Digests:
+    """Hash each row over these columns. A number has one hash, however it is written."""
+    rows = np.zeros(len(cells[headings[0]]), np.uint64)
+    for heading in headings:
+        column = cells[heading]
+        if column.numbers is not None:
+            hashes = digests.of_numbers(column.numbers)
+            hashes[np.isnan(column.numbers)] = 0
+        else:
+            hashes, has_value = digests.of_ids(column.texts)
+            hashes[~has_value] = 0
+            hashes = hashes[column.places]
+        rows = digests.mixed(rows + hashes)
+    return rows
+
+
+def _outcome_classes(fitted: Fit, name: str) -> np.ndarray:
+    """Return the group of Table 1 that each row is in; 0 if the outcome is a number."""
+    column = fitted.columns[name]
+    values = fitted.values[name]
+    if column.events:
+        return events.happened(column, values)
+    return values if column.classes else np.zeros(len(values))
+
+
+def _patient_numbers(fitted: Fit, row_count: int) -> Numbers:
+    """Number the patients by the table's ids. A row without an id is a patient of its own."""
+    numbers = np.arange(row_count)
+    if fitted.group is not None:
+        _, ids, has_id = fitted.group
+        numbers[has_id] = row_count + np.unique(ids[has_id], return_inverse=True)[1]
+    return numbers

@@ -1,0 +1,224 @@
+"""An approval of totals is for the records of its day; peers in memory."""
+
+import random
+import shutil
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import trio
+
+from daemon.catalogue import Terms
+from daemon.study.extension import study_run
+from daemon.study.totals import record_states
+from daemon.study.totals.record_states import FOLDER, RecordStates
+from learner.job.reading import job_from_table
+
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+
+COLUMNS = {
+    "age": {"kind": "number", "typical": 60, "spread": 10},
+    "weight": {"kind": "number", "typical": 80, "spread": 10},
+    "died": {"kind": "category", "values": ["no", "yes"], "predict": True},
+}
+
+
+def study_job(*, closed=True, **sections):
+    table = {
+        "model": {"name": "table"},
+        "data": {"source": "own", "columns": COLUMNS},
+        "partition": {"kind": "none"},
+        "training": {"rounds": 1},
+        "study": {"sites": ["North", "South"], "closed": closed},
+        "statistics": {"only": True, "regression": "logistic"},
+    }
+    return job_from_table(table | sections, source="the test")
+
+
+def write_ward(path, count):
+    draw = random.Random(path.stem)
+    rows = [
+        f"{draw.gauss(60, 10):.0f},{draw.gauss(80, 10):.1f},{('no', 'yes')[number % 2]}"
+        for number in range(count)
+    ]
+    path.write_text("\n".join(["age,weight,died", *rows]))
+    return {"source": f"csv:{path}"}
+
+
+async def answered(*peers):
+    run = peers[0].job.run
+    for peer in peers:
+        await peer.until(lambda peer=peer: peer.job.run == run and study_run(peer.job).answer)
+    return study_run(peers[0].job).answer
+
+
+async def first_run(start, folder, job, *, later=False):
+    north = await start("North", job=job, data=write_ward(folder / "north.csv", 60))
+    south = await start("South", data=write_ward(folder / "south.csv", 60))
+    await south.until(lambda: south.job.run)
+    assert (await south.call("job.show"))["data_change"] is None
+    await south.call("job.approve", run=south.job.run, later=later)
+    await answered(north, south)
+    return north, south
+
+
+async def question(peer):
+    """What the owner is asked, once nothing happens any more."""
+    await trio.sleep(20)
+    shown = await peer.call("job.show")
+    assert shown["unapproved"]
+    assert not study_run(peer.job).group.keys
+    return shown["data_change"]
+
+
+async def test_one_new_record_waits_for_its_owner_also_after_a_restart(peers, tmp_path):
+    job = study_job(closed=False)
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, job)
+        await north.job.submit(job)
+        assert (await answered(north, south))["records"] == 120, "equal data need no approval"
+        data = write_ward(tmp_path / "south.csv", 61)
+        await north.job.submit(job)
+        assert "read single patients' values" in (await question(south))["text"]
+        assert north.progress.start.roster[1].state == "has not approved"
+        south.vanish()
+        await trio.sleep(1)
+        south = await start("South", data=data)
+        change = await question(south)
+        assert change["records"] == 1
+        await south.call("job.approve", run=south.job.run, data_digest="")
+        assert await question(south) == change, "this approval was given without reading it"
+        await south.call("job.approve", run=south.job.run, data_digest=change["digest"])
+        assert (await answered(north, south))["records"] == 121
+
+
+async def test_a_repeat_asks_once_for_the_job_and_the_data(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job())
+        write_ward(tmp_path / "south.csv", 90)
+        await north.call("job.repeat")
+        change = await question(south)
+        assert (change["records"], change["needs_owner"]) == (30, False)
+        await south.call("job.approve", run=south.job.run, data_digest=change["digest"])
+        assert (await answered(north, south))["records"] == 150
+
+
+async def test_the_founder_is_asked_too_and_may_restore_its_data(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(), later=True)
+        write_ward(tmp_path / "north.csv", 58)
+        await north.call("job.repeat")
+        assert (await question(north))["records"] == 2
+        write_ward(tmp_path / "north.csv", 60)
+        await north.call("train.start")
+        assert (await answered(north, south))["records"] == 120
+
+
+@pytest.mark.parametrize(("closed", "added"), [(False, 1), (True, 10)])
+async def test_a_standing_approval_warns(peers, tmp_path, closed, added):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(closed=closed), later=True)
+        write_ward(tmp_path / "south.csv", 60 + added)
+        await north.call("job.repeat")
+        assert (await answered(north, south))["records"] == 120 + added
+        assert [event["records"] for event in south.saw("totals.data_changed")] == [added]
+        assert "standing approval" in (await south.call("node.status"))["headline"]["advice"]
+
+
+async def test_a_closed_study_asks_about_a_small_difference_to_any_earlier_run(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(), later=True)
+        for count, difference in [(100, None), (69, 9), (130, None)]:
+            write_ward(tmp_path / "south.csv", count)
+            await north.call("job.repeat")
+            if difference:
+                assert (await question(south))["records"] == difference
+                await south.call("job.approve", run=south.job.run)
+            assert (await answered(north, south))["records"] == 60 + count
+
+
+async def test_many_new_records_do_not_hide_the_only_new_death(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job(), later=True)
+        with (tmp_path / "south.csv").open("a") as table:
+            table.write("\n47,103.6,yes" + "\n61,79.5,no" * 20)
+        await north.call("job.repeat")
+        assert "one outcome differs by only 1 record" in (await question(south))["text"]
+
+
+async def test_another_job_with_other_columns_shows_the_change(peers, tmp_path):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job())
+        write_ward(tmp_path / "south.csv", 61)
+        columns = {name: COLUMNS[name] for name in ("age", "died")}
+        other = study_job(name="other", data={"source": "own", "columns": columns})
+        await north.catalogue.add(other, Terms())
+        await south.until(lambda: len(south.catalogue.shown()) == 2)
+        joined = await south.catalogue.join(south.catalogue.shown()[1], Terms(joined=True))
+        await trio.sleep(1)
+        assert (await south.call("job.show", about=joined))["data_change"]["records"] == 1
+
+
+@pytest.mark.parametrize("loss", ["written by an earlier release", "damaged"])
+async def test_the_owner_is_asked_if_the_earlier_records_are_not_known(peers, tmp_path, loss):
+    async with peers() as start:
+        north, south = await first_run(start, tmp_path, study_job())
+        folder = south.config.data_dir / FOLDER
+        if loss == "damaged":
+            next(folder.iterdir()).write_bytes(b"PK")
+        else:
+            shutil.rmtree(folder)
+        write_ward(tmp_path / "south.csv", 61)
+        await north.job.submit(study_job())
+        assert "cannot tell" in (await question(south))["text"]
+        await south.call("job.approve", run=south.job.run)
+        assert (await answered(north, south))["records"] == 121
+
+
+@pytest.mark.parametrize("closed", [False, True])
+async def test_a_scripts_second_totals_warn_or_wait(peers, closed):
+    statistics = {"only": True, "script": True}
+    job = study_job(
+        closed=closed, model={"name": "script"}, data={"source": "none"}, statistics=statistics
+    )
+    async with peers() as start:
+        north = await start("North", job=job)
+        south = await start("South")
+        await south.until(lambda: south.job.run)
+        async with trio.open_nursery() as nursery:
+            for peer in (north, south):
+                nursery.start_soon(study_run(peer.job).total_for_script, 0, bytes(8), "")
+        await north.job.submit(job)
+        await trio.sleep(5)
+        assert bool(south.job.obstacle) == closed
+        assert bool(south.saw("totals.data_changed")) != closed
+        await south.call("job.approve", run=south.job.run)
+        assert not south.job.obstacle
+
+
+@pytest.mark.long
+async def test_an_evaluation_of_arrays_asks_before_it_trains(peers, tmp_path):
+    def write(name, count):
+        x = np.random.default_rng(ord(name[0])).normal(size=(count, 4))
+        np.savez(tmp_path / name, x=x, y=np.arange(count) % 2)
+        return {"source": f"npz:{tmp_path / name}.npz"}
+
+    job = study_job(model={"name": "linear"}, data={"source": "own"}, statistics={})
+    job = replace(job, study=replace(job.study, evaluation="held-out"))
+    async with peers() as start:
+        north = await start("North", job=job, data=write("north", 200))
+        south = await start("South", data=write("south", 200), learner={"approve": "never"})
+        await answered(north, south)
+        write("south", 203)
+        await north.call("job.repeat")
+        assert (await question(south))["records"] == 3
+        assert south.progress.position.round == 0
+
+
+def test_old_states_go_but_each_job_keeps_its_newest(tmp_path, monkeypatch):
+    monkeypatch.setattr(record_states, "MAX_STATES", 2)
+    RecordStates(tmp_path, "ab").add("0", b"")
+    states = RecordStates(tmp_path, "")
+    for digest in "1233":
+        states.add(digest, b"")
+    assert [state.digest for state in states.newest_first()] == ["3", "2", "0"]
