@@ -98,6 +98,7 @@ class DraftJob(Question[Drafted]):
     choices: Table = field(default_factory=dict)
     statistics: bool = False
     trains: bool = True
+    closed: bool = False
 
 
 @dataclass(frozen=True)

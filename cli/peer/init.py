@@ -24,8 +24,8 @@ def add_command(commands: Any) -> None:
         "write gossipd.toml and job.toml: for your data, or with all settings explained",
         "gossipd init --data ward.csv --predict outcome", "gossipd init --data /data/scans",
         "gossipd init --data cohort.csv --predict died --time days",
-        "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich",
-        "gossipd init --data ward.csv --predict outcome --sites Cleveland,Zurich --statistics",
+        "gossipd init --data ward.csv --predict outcome --sites Cleveland,Budapest,Zurich --closed",
+        "gossipd init --data ward.csv --predict died --sites Cleveland,Zurich --closed --statistics",
         "gossipd init --data ward.csv --predict outcome --epsilon 3 --owners 4 --rows 5000",
         "gossipd init", "gossipd init /etc/gossipd",
     ))  # fmt: skip
@@ -42,6 +42,7 @@ def _init(arguments: argparse.Namespace) -> int:
     settle(arguments)
     if arguments.data is None:
         if not (status := _write(arguments.directory, _explained(arguments))):
+            _print_who_gets_weights(arguments)
             print(start)
         return status
     # Before a download, which can take minutes.
@@ -55,6 +56,7 @@ def _init(arguments: argparse.Namespace) -> int:
     if status := _write(arguments.directory, texts):
         return status
     _print_warnings(drafted)
+    _print_who_gets_weights(arguments)
     print(
         f"read and correct {job}, then compare: gossipd data check {arguments.data} --job {job}\n"
         f"{start}"
@@ -87,6 +89,7 @@ def _question(arguments: argparse.Namespace) -> DraftJob:
         sites=arguments.sites,
         epsilon=arguments.epsilon,
         statistics=arguments.statistics,
+        closed=arguments.closed,
     )
 
 
@@ -96,6 +99,18 @@ def _print_warnings(drafted: Drafted) -> None:
     for name, warning in drafted.warnings.items():
         text = " ".join(str(warning).split())
         print(printable(f"gossipd: warning: {toml_value(name)}: {text}"), file=sys.stderr)
+
+
+def _print_who_gets_weights(arguments: argparse.Namespace) -> None:
+    """Tell the founder of an open job for several owners that it is open."""
+    if arguments.closed or arguments.owners < 2:
+        return
+    shared = "what the sites announce about it" if arguments.no_model else "the weights"
+    if arguments.sites:
+        remedy = "To keep it to its sites, give --closed, or set study.closed in job.toml"
+    else:
+        remedy = "To keep it to named sites, give --sites and --closed"
+    print(f"this job is open: any member of the network can get {shared}. {remedy}")
 
 
 def _own_settings(question: DraftJob) -> str:
@@ -143,6 +158,8 @@ def _explained(arguments: argparse.Namespace) -> dict[str, str]:
     if arguments.sites:
         roster = f"sites = {toml_value(arguments.sites)}"
         texts["job.toml"] = texts["job.toml"].replace("# sites = []", roster)
+    if arguments.closed:
+        texts["job.toml"] = texts["job.toml"].replace("# closed = false", "closed = true")
     if arguments.has_owners:
         least = f"min_peers = {arguments.owners}"
         texts["job.toml"] = texts["job.toml"].replace("# min_peers = 1", least)

@@ -126,6 +126,12 @@ def _add_study(init: argparse.ArgumentParser) -> None:
         " waits for all of them (gossipd manual studies)",
     )
     init.add_argument(
+        "--closed",
+        action="store_true",
+        help="with --sites: only these sites train, and get models and totals; each needs gossipd"
+        " 0.4.0. Without it, any member of the network can get the weights",
+    )
+    init.add_argument(
         "--statistics",
         action="store_true",
         help="with --sites: also draft Table 1, a regression and, with --time, survival curves over"
@@ -234,6 +240,8 @@ def _check_flags(arguments: argparse.Namespace) -> None:
         sys.exit("gossipd: --time needs --data and --predict, and no --kind")
     if arguments.statistics and (arguments.data is None or not arguments.sites):
         sys.exit("gossipd: --statistics needs --data, and --sites as in --sites Cleveland,Zurich")
+    if arguments.closed and not arguments.sites:
+        sys.exit("gossipd: --closed needs --sites, as in --sites Cleveland,Zurich")
     if arguments.no_model and (not arguments.statistics or arguments.epsilon or arguments.base):
         sys.exit("gossipd: --no-model needs --statistics, and neither --epsilon nor --base")
     if arguments.data is None:

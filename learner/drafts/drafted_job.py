@@ -149,7 +149,10 @@ def _job_text(model: ModelDraft, private: PrivateDraft | None, options: DraftOpt
     name = re.sub(r"[^\w -]", " ", Path(options.path).stem).strip() or "job"
     text = f"{START_COMMENT}name = {toml_value(name)}\n\n"
     text += study.study_section(
-        options.sites, _evaluation(model, options), is_private=private is not None
+        options.sites,
+        _evaluation(model, options),
+        is_private=private is not None,
+        is_closed=options.closed,
     )
     text += model.statistics_section
     text += _privacy_section(private, options)

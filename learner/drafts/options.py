@@ -59,6 +59,8 @@ class DraftOptions:
     """Whether the study computes Table 1 (the cohort), a regression and survival curves."""
     trains: bool = True
     """False for a study with statistics and no model."""
+    closed: bool = False
+    """Whether only the `sites` train and get models and totals (`study.closed`)."""
 
     @property
     def path(self) -> str:

@@ -29,6 +29,7 @@ purpose = ""
 contact = ""
 sites = {sites}  # the first round waits for all; the first is yours
 """
+CLOSED_LINE = "closed = true  # only these sites get models and totals; each needs gossipd 0.4.0\n"
 NOT_FOR_PRIVATE_JOBS = Message(
     "a private job has no joint evaluation and no statistics: ε would not cover them",
     page="a private study has no joint evaluation and no statistics: ε would not cover them",
@@ -47,11 +48,15 @@ MAX_CURVES = 6  # that one figure can show
 MAX_TERMS_LENGTH = 4000  # characters; the job must fit into one message
 
 
-def study_section(sites: Sequence[str], evaluation: str, *, is_private: bool) -> str:
+def study_section(
+    sites: Sequence[str], evaluation: str, *, is_private: bool, is_closed: bool
+) -> str:
     """Write the section [study], if there are `sites`. `evaluation` is '' without a model."""
     if not sites:
         return ""
     text = STUDY_SECTION.format(sites=toml_value(list(sites)))
+    if is_closed:
+        text += CLOSED_LINE
     if is_private:
         text += f"# {NOT_FOR_PRIVATE_JOBS}\n"
     elif evaluation and len(sites) > 1:

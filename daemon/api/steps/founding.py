@@ -1,6 +1,6 @@
 """The control API's methods with which a founder drafts a study and submits it.
 
-The job is the one that `gossipd init` drafts, with the texts that a founder would write into it.
+The job is the one that `gossipd init --closed` drafts, with the texts that a founder would add.
 """
 
 from __future__ import annotations
@@ -140,6 +140,7 @@ async def _planned(node: Node) -> tuple[Job, View]:
     question = replace(
         question,
         sites=[*study.sites],
+        closed=True,
         owners=sites_needed(len(study.sites), is_secure=form.secure_aggregation),
         secure_aggregation=form.secure_aggregation,
         epsilon=form.epsilon,
