@@ -599,6 +599,7 @@ class Compute:
     sites: tuple[str, ...]
     own: int
     least_records: int
+    checks_parts: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,7 @@ class SiteState(msgspec.Struct, frozen=True):
     group: str = ""
     ended_after: int | None = None
     has_failed: bool = False
+    checks_parts: bool = False  # see `computation.Group`; false if 0.3.0 has made the key
 
 
 class FixedGroup:
@@ -51,6 +52,7 @@ class FixedGroup:
         self._needs_approval = posted.job.privacy.secure_aggregation
         self.run, self.sites = posted.run, posted.job.study.expected
         self.keys: list[bytes] = []
+        self.checks_parts = False  # whether all sites do; fixed together with the keys
 
     def member(self, site: str) -> str:
         """The id of a site's member; '' unless it has exactly one."""
@@ -99,15 +101,22 @@ class FixedGroup:
                     Remedy("add some to study.sites", page="invite more, and repeat the study"),
                 )
             )
+        # A run that 0.3.0 has begun must go on with that release's order of totals.
+        if not await in_thread(journal.has, "secret"):
+            await in_thread(journal.keep_first, "checks", b"yes")
+        checks_parts = await in_thread(journal.has, "checks")
         stored = await in_thread(journal.keep_first, "secret", os.urandom(KEY_BYTES))
         secret = X25519PrivateKey.from_private_bytes(stored)
-        self.tell(key=secret.public_key().public_bytes_raw())
+        self.tell(key=secret.public_key().public_bytes_raw(), checks_parts=checks_parts)
         if not (keys := await in_thread(journal.read, "keys")):
             while self.without_key() or self.lacks_approval:
                 await self._local.news()
             keys = b"".join(state.key for state in self.states().values())
+            if all(state.checks_parts for state in self.states().values()):
+                await in_thread(journal.keep_first, "all-check", b"yes")
             self._local.remember({LAST_GROUP: ",".join(self.sites)})
             await in_thread(journal.keep_first, "keys", keys)
+        self.checks_parts = await in_thread(journal.has, "all-check")
         self.keys = cut(keys, len(self.sites))
         self.tell(group=self.digest)
         return secret

@@ -172,7 +172,8 @@ class StudyRun:
             await local.news()
         try:
             await self.totals.join()
-            first = Compute(group.sites, group.sites.index(group.own), local.least_records)
+            own = group.sites.index(group.own)
+            first = Compute(group.sites, own, local.least_records, group.checks_parts)
             (reply, terms), number = await learner.call(first, Computed), 0
             while not reply.answer:
                 total = await self.totals.add(number, bytes(terms))
