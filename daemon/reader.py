@@ -12,7 +12,8 @@ Rules kept here:
   whether its certificate is valid;
 - it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
   are read where they are;
-- it offers only the methods that read, and the exports. It writes only the audit log.
+- it offers only the methods that read, the exports, and WITHDRAWALS: starting a daemon for those
+  would train first. Apart from their effects, it writes only the audit log.
 """
 
 from __future__ import annotations
@@ -71,6 +72,7 @@ from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.records import Record
 
 EXPORTS = ("model.export", "model.export_folder")
+WITHDRAWALS = ("job.decline", "job.withdraw")
 NO_DAEMON = "no daemon runs"
 NO_ADDRESS = "ws://127.0.0.1:0"  # for the status, which needs one
 # A report has this as the reason why it lacks intervals and plots.
@@ -104,8 +106,11 @@ class Reader:
         table = methods.table(self.node, meant, Dashboard(Sessions(), _needs_daemon), self._auditor)
         for name in ("model.evaluate", *EXPORTS):
             table[name] = _without_download(table[name], meant)
+        # The oldest directories are read through a temporary one, where a withdrawal would be lost.
+        is_in_place = self.node.config.data_dir == self._auditor.data_dir
+        offered = (*EXPORTS, *WITHDRAWALS) if is_in_place else EXPORTS
         return {
-            name: one if one.read_only or name in EXPORTS else _refusing(one)
+            name: one if one.read_only or name in offered else _refusing(one)
             for name, one in table.items()
         }
 

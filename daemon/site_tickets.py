@@ -15,6 +15,7 @@ from __future__ import annotations
 import difflib
 import json
 import logging
+import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -100,8 +101,9 @@ class SiteTickets:
             return Message(
                 f"{site} is not on the roster ({', '.join(listed)}), so no job waits for it.",
                 Remedy(
-                    "Once it has joined, gossipctl job repeat adds it",
-                    page="Once it has joined, repeat the study to add it",
+                    "Add it in a new version, which the others approve: gossipctl job repeat"
+                    f" --with {shlex.quote(site)}",
+                    page="Repeat the study to add it; the other sites then approve again",
                 ),
             )
         return NO_MESSAGE

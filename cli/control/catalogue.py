@@ -7,6 +7,7 @@ from typing import Any
 
 from cli.control.approval import approve
 from cli.control.command import Arguments, Commands, present, shows
+from cli.control.withdrawal import LEAVING_KEEPS_APPROVAL
 from cli.job_files import job_in
 from cli.tables import table
 from gossipd.client import Target, call
@@ -36,7 +37,7 @@ def add_actions(group: Commands) -> None:
         command.add_argument("--priority", type=int, default=0, help="of jobs that take turns"
             " (learner.jobs_at_once), those with a higher one go first")  # fmt: skip
     leave = group.add(
-        "leave", "train a job no longer; its model stays, and the others go on",
+        "leave", "train a job no longer; its model stays, and it withdraws nothing",
         shows("job.leave", left, "name"), "gossipctl job leave language",
     )  # fmt: skip
     remove = group.add(
@@ -81,7 +82,8 @@ def joined(answer: dict[str, Any]) -> str:
 def left(answer: dict[str, Any]) -> str:
     """`gossipctl job leave`."""
     warning = f"\nATTENTION: {answer['warning']}" if "warning" in answer else ""
-    return f"this peer does not train {answer['name']} any more{warning}"
+    kept = LEAVING_KEEPS_APPROVAL.format(program=f"gossipctl --job {answer['name']!r}")
+    return f"this peer does not train {answer['name']} any more\n{kept}{warning}"
 
 
 def removed(answer: dict[str, Any]) -> str:
@@ -107,6 +109,8 @@ def jobs(answer: dict[str, Any]) -> str:
 
 
 def _state(job: dict[str, Any]) -> str:
+    if job.get("withdrawal"):
+        return str(job["withdrawal"])
     if job["unapproved"]:
         return "waits for you"
     if not job["joined"]:

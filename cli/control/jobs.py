@@ -19,6 +19,7 @@ from cli.control.command import (
     takes_run,
 )
 from cli.control.study import add_study_actions
+from cli.control.withdrawal import add_withdrawal_actions
 from cli.job_files import job_in
 from cli.printable import printable_answer
 from cli.tables import number, table
@@ -53,6 +54,8 @@ def add_commands(commands: Commands) -> None:
         help="with secure aggregation: only these members count, by name or id, with commas;"
         " default: all that are shown",
     )
+    approval.add_argument("--full", action="store_true", help="show all details before asking")
+    add_withdrawal_actions(group)
     code = group.add(
         "code", "show the code that a job brings along", show_code,
         "gossipctl job code", "gossipctl job code > net.py",
@@ -110,7 +113,9 @@ def job(answer: dict[str, Any]) -> str:
         return "there is no job yet; submit one with: gossipctl job submit job.toml"
     author = f", submitted by {answer['author'][:SHORT]}" if answer["author"] else ""
     lines = [f"# version {answer['version']}, digest {answer['digest']}{author}"]
-    if answer.get("unapproved"):
+    if answer.get("withdrawal"):
+        lines.append(f"# NOT TRAINED HERE: {answer['unapproved']}")
+    elif answer.get("unapproved"):
         lines.append(f"# WAITS FOR YOU: {answer['unapproved']}; gossipctl job approve")
     if answer["refused"]:
         lines.append(f"# NOT TRAINED HERE: {answer['refused']}")

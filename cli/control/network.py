@@ -9,6 +9,7 @@ from typing import Any
 
 from cli.arguments import standard_input
 from cli.control.command import SHORT, Arguments, Commands, plain, present, shows
+from cli.control.withdrawal import LEAVING_KEEPS_APPROVAL
 from cli.printable import printable_answer, printable_lines
 from cli.tables import moment, table
 from gossipd.client import Target, call
@@ -47,7 +48,7 @@ def add_commands(commands: Commands) -> None:
     )  # fmt: skip
     for name, help, method, view in (
         ("rotate", "replace this peer's key; it gets a new id", "network.rotate", rotated),
-        ("leave", "leave the network and stop the daemon", "overlay.leave", plain),
+        ("leave", "leave the network and stop the daemon; approvals stay", "overlay.leave", left),
         ("stop", "the same as leave", "node.stop", plain),
     ):
         commands.add(name, help, shows(method, view), f"gossipctl {name}")
@@ -205,6 +206,11 @@ def taken_over(answer: dict[str, Any]) -> str:
         f"this peer is a {answer['role']} now, and can invite and revoke members; if the old"
         " founder's machine was lost: gossipctl revoke PEER"
     )
+
+
+def left(answer: dict[str, Any]) -> str:
+    """`gossipctl leave`."""
+    return f"{plain(answer)}\n{LEAVING_KEEPS_APPROVAL.format(program='gossipctl')}"
 
 
 def rotated(answer: dict[str, Any]) -> str:

@@ -9,8 +9,7 @@ from cli.control.command import Arguments, Commands, present
 from gossipd.client import Target, call
 
 STILL_MEMBER = (
-    "{} is still a member, so it trains if its owner approves, and the next repeat adds it again;"
-    " to exclude it: gossipctl revoke {}"
+    "{} is still a member, so {}the next repeat adds it again; to exclude it: gossipctl revoke {}"
 )
 
 
@@ -30,6 +29,14 @@ def add_study_actions(group: Commands) -> None:
         action="store_true",
         help="start from the last model, which contains what its sites have contributed",
     )
+    repeat.add_argument(
+        "--with",
+        dest="add",
+        action="extend",
+        type=lambda text: text.split(","),
+        metavar="NAMES",
+        help="add these sites to the roster, with commas, even if they have not joined yet",
+    )
     for command, help in (
         (begin, "these sites, with commas; default: all that are missing now"),
         (repeat, "take these sites off the roster, with commas"),
@@ -46,6 +53,8 @@ def _begin(target: Target, arguments: Arguments) -> None:
 
 def _repeat(target: Target, arguments: Arguments) -> None:
     params = {"continues": arguments.continues, "without": arguments.without}
+    if arguments.add:
+        params["add"] = arguments.add
     present(lambda: call(target, "job.repeat", params), repeated, arguments)
 
 
@@ -62,7 +71,9 @@ def repeated(answer: dict[str, Any]) -> str:
     start = "again, from the last model" if answer["continues"] else "anew, from fresh weights"
     lines = [f"version {answer['version']} trains {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
-    lines += [STILL_MEMBER.format(site, shlex.quote(site)) for site in answer["still_members"]]
+    trains = "" if answer.get("closed") else "it trains if its owner approves, and "
+    for site in answer["still_members"]:
+        lines.append(STILL_MEMBER.format(site, trains, shlex.quote(site)))
     is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
     if is_enough and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
@@ -75,7 +86,9 @@ def _next(answer: dict[str, Any]) -> list[str]:
     waits = answer["sites"] or answer["min_peers"] > 1
     lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
     return lines + [
-        answer[key] for key in ("secure_aggregation", "budget", "warning") if answer.get(key)
+        answer[key]
+        for key in ("secure_aggregation", "budget", "withdrawal", "warning")
+        if answer.get(key)
     ]
 
 
@@ -91,4 +104,7 @@ def roster(found: dict[str, Any] | None) -> list[tuple[str, str]]:
         if site["detail"]:
             text += f" ({site['detail']})"
         rows.append(("missing" if site["expected"] else "begins without", text))
+    for other in (found or {}).get("others", ()):
+        state = "trains too" if other["state"] == "ready" else other["state"]
+        rows.append(("not on the roster", f"{other['name']}: {state}"))
     return rows

@@ -21,6 +21,7 @@ from daemon.advice.consent import waits_for_owner, what_was_read
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target, call
 from gossipd.events import follow
 
+TO_RETURN = "to take part after all: gossipctl job approve"
 TERMINAL = threading.Lock()  # one question at a time
 
 
@@ -48,6 +49,10 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
             continue
         with TERMINAL:
             answer = call(target, "job.show")
+            if answer.get("withdrawal"):  # only `gossipctl job approve` or the page ends it
+                print(f"{printable_lines(answer['unapproved'])}; {TO_RETURN}", flush=True)
+                approves = False
+                continue
             if not answer.get("unapproved"):
                 continue
             if approves and answer.get("code"):

@@ -21,8 +21,10 @@ from daemon.advice.network_checks import (
 from daemon.advice.partner_headlines import concern, waiting
 from daemon.advice.result_headlines import after_collapse, finished, other_models, study_headline
 from daemon.advice.roster import awaited_sites
+from daemon.advice.withdrawals import own_withdrawal, withdrawn_sites
 from daemon.job.local_job import LocalJob
 from daemon.node import Node
+from daemon.study.extension import study_run
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.reasons import NO_BASE
 
@@ -70,6 +72,8 @@ FAILED = Message(
 
 def headline(node: Node, job: LocalJob) -> Headline:
     """Return the most important thing to know now."""
+    if withdrawal := own_withdrawal(job):
+        return Headline("quiet", withdrawal)
     usual = _apart_from_collapse(node, job)
     collapse = next(collapsed(job), None)
     if collapse is None:
@@ -126,7 +130,9 @@ def _of_job(job: LocalJob) -> Headline:
     progress = job.local.progress
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shlex.quote(job.name)}.", page="")
-        return Headline("quiet", Message("This site has withdrawn from the job.", join))
+        return Headline("quiet", Message("This site has left the job.", join))
+    if withdrawn := _held_up_by_withdrawal(job):
+        return Headline("attention", withdrawn)
     if lack := unapproved_members(job):
         return Headline("attention", as_sentences(lack.message))
     if progress.state in ("waiting", "off") and (awaited := awaited_sites(job)):
@@ -160,6 +166,28 @@ def _of_job(job: LocalJob) -> Headline:
             return Headline("attention", Message("The training script does not run.", reason))
         case _:
             return Headline("attention", FAILED.with_remedies(reason))
+
+
+def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
+    """Name the sites that have declined or withdrawn, while the run or its totals lack them."""
+    progress = job.local.progress
+    withdrawn = withdrawn_sites(job)
+    study = study_run(job)
+    if withdrawn is None or study is None:
+        return None
+    if not progress.start.has_begun:
+        return withdrawn if progress.state in ("waiting", "off") else None
+    if progress.state not in ("waiting", "training", "finished", "finished alone"):
+        return None
+    if study.stage().state not in ("none", "done"):
+        effect = "The study's totals wait, because they need every site."
+    elif progress.state == "waiting":
+        effect = "Training waits."
+    elif progress.state == "training" and not progress.health.warnings:
+        effect = "Training goes on, and the model keeps what it has learnt so far."
+    else:
+        return None
+    return Message(withdrawn.text, effect, *withdrawn.remedies)
 
 
 def _before_training(job: LocalJob) -> Headline:

@@ -11,6 +11,8 @@ from daemon.advice.budgets import unlimited
 from daemon.advice.delays import hold_up, slower_peers
 from daemon.advice.finding import Finding, State
 from daemon.advice.older_members import perhaps_too_old, too_old
+from daemon.advice.roster import not_awaited
+from daemon.advice.withdrawals import own_withdrawal
 from daemon.job.bases.job_base import progress_of
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.member_versions import EARLIER_RELEASES
@@ -94,6 +96,8 @@ def in_job(finding: Finding, job: LocalJob) -> Finding:
 def training(job: LocalJob) -> Finding:
     """Whether this peer takes part in the job."""
     progress = job.local.progress
+    if withdrawal := own_withdrawal(job):
+        return Finding("training", "note", withdrawal)
     if job.board.unapproved and job.board.refusal_code != UNMASKED:
         remedy = Remedy("look at it: gossipctl job approve", page="review it under Operations")
         return Finding("training", "problem", Message("the job waits for your approval", remedy))
@@ -180,8 +184,9 @@ def left_out(job: LocalJob) -> list[Finding]:
     """The others that do not train the job, and those for whom its author can do something."""
     local = job.local
     messages = []
+    excused = not_awaited(job)
     for peer, why in sorted(job.left_out.members().items()):
-        if peer != local.overlay.my_id:
+        if peer != local.overlay.my_id and peer not in excused:
             messages.append(Message(f"{local.name_of(peer)} does not train: {why}"))
     for peer, why in sorted(job.left_out.slow().items()):
         if peer != local.overlay.my_id:

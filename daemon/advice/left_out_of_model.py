@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.advice.roster import not_awaited
 from daemon.job.local_job import LocalJob
 from daemon.job.record.statements import Record, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
@@ -30,7 +31,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
                 page=f"{who} can repeat the study with all sites that are ready.",
             ),
         )
-    elif not progress.author and (names := not_in_model(job, record)):
+    elif not progress.author and (names := _missed(job, record)):
         whose = ", ".join(names[:NAMED])
         if len(names) > NAMED:
             whose += f" and {len(names) - NAMED} more"
@@ -49,6 +50,13 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     else:
         return None
     return message.with_remedies(SAVE) if has_model else message
+
+
+def _missed(job: LocalJob, record: Record) -> list[str]:
+    """Name the sites that are not in the model, and that a repeat could bring in."""
+    excused = not_awaited(job) | job.local.progress.withdrawals.keys()
+    names = {job.local.name_of(peer) for peer in excused}
+    return [name for name in not_in_model(job, record) if name not in names]
 
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:

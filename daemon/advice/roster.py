@@ -39,9 +39,23 @@ def awaited_sites(job: LocalJob) -> Message | None:
     return Message(sentence, *remedies)
 
 
+def not_awaited(job: LocalJob) -> set[str]:
+    """Return the members whose absence from a study is intended, and so needs no warning."""
+    progress = job.local.progress
+    study = job.posted.job.study if job.posted else None
+    if study is None or not study.sites:
+        return set()
+    sites = job.local.sites
+    peers = progress.withdrawals.keys() - sites.members_of_all(study.expected)
+    if study.closed:
+        members = {member.record.peer_id for member in job.local.overlay.members.members()}
+        peers |= members - sites.members_of_all(study.sites)
+    return peers
+
+
 def could_begin(job: LocalJob, without: list[Site]) -> bool:
     """Whether enough sites would be left, and none of these is this one or only needs a moment."""
-    me = job.local.overlay.my_id
+    me = "" if job.board.withdrawal else job.local.overlay.my_id  # then it may be left out
     posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
         return False

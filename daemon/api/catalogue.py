@@ -68,7 +68,7 @@ async def join(
 
 @method("job.leave", on_page=True)
 async def leave(node: Node, /, name: str) -> dict[str, Any]:
-    """Train a job of job.list no longer. Its model stays, and the others go on.
+    """Train a job of job.list no longer. Its model and its approval stay, and the others go on.
 
     A `warning` says if their sums could reveal this peer's update."""
     is_exposed = named(node, name).approval_keeper.summed()
@@ -123,13 +123,22 @@ def _brief(job: LocalJob) -> dict[str, Any]:
     assert posted is not None
     brief = posted.brief()
     author = brief["author"]
+    trainers = [
+        record.peer_id
+        for record in local.overlay.members.live()
+        if record.learner and record.peer_id not in local.progress.withdrawals
+    ]
+    if posted.job.study.closed:
+        of_sites = local.sites.members_of_all(posted.job.study.sites)
+        trainers = [peer for peer in trainers if peer in of_sites]
     return {
         **brief,
         **_answer(job),
-        "trainers": [local.name_of(r.peer_id) for r in local.overlay.members.live() if r.learner],
+        "trainers": [local.name_of(peer) for peer in trainers],
         "author_name": author and local.name_of(author),
         "author_revoked": has_revoked_author(job),
         "unapproved": job.board.unapproved,
+        "withdrawal": job.board.withdrawal,
         "state": local.progress.state,
         "round": local.progress.position.round,
         "rounds": posted.job.training.rounds,

@@ -62,7 +62,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
       `unapproved`: why it waits for this peer's owner; `other_jobs`: the names of further ones
     - `base`: the job's pretrained model, if it has one: whether it `is_here`, `received_bytes` of
       `size_bytes`, their `source`, `left_s`, a `problem`, and the neighbours that were `refused`
-    - `sums`: what secure aggregation hides, as in job.show
+    - `sums`: what secure aggregation hides, and `withdrawal`, as in job.show
     - `members`, `neighbours` (connected) and `wanted` (required by the graph)
     - `reach`: how other members reach this peer; `passed_on`: connections and bytes between
       other members that lead through this peer
@@ -95,6 +95,7 @@ async def status(node: Node, job: LocalJob, /) -> dict[str, Any]:
         "base": job.base.to_json(),
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
+        "withdrawal": job.board.withdrawal,
         "other_jobs": [one.name for one in node.catalogue.shown() if one.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": asdict(node.overlay.traffic()),

@@ -27,6 +27,7 @@ from daemon.job.posting.readiness import Readiness
 from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
+from daemon.job.posting.withdrawals import Withdrawals
 from daemon.job.round.modes import exchange_of
 from daemon.job.state.gate import ANY_JOB, AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
@@ -94,6 +95,9 @@ class LocalJob:
         self.board = self.spreader.board
         self.approval_keeper = self.spreader.approval_keeper
         self.extension: Extension = make_extension(local, self.notices, self.board, config.data_dir)
+        self.withdrawals = Withdrawals(
+            local, self.notices, self.board, config.data_dir, first or local
+        )
         self.left_out = LeftOut(local, self.notices, self.board)
         self.record = RecordKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
@@ -165,6 +169,7 @@ class LocalJob:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
+            nursery.start_soon(self.withdrawals.keep)
             nursery.start_soon(self._readiness.keep)
             nursery.start_soon(watch_absences, self.local)
             nursery.start_soon(share_sizes, self.local, self.notices, self.board)
@@ -218,6 +223,18 @@ class LocalJob:
         next start of the daemon. Raises StoreFailed."""
         await self._supervisor.stop(stopped)
         self.local.paused = False
+
+    async def withdraw(self, kind: str) -> None:
+        """Decline the job or withdraw from it, and wait for the learner's end.
+
+        Raises OSError if that cannot be stored; it then holds until the daemon stops."""
+        self.record.update(at_once=True)  # the others' records need the rounds so far
+        try:
+            self.withdrawals.begin(kind)
+        finally:
+            self.spreader.end_approval()
+            self.local.report(f"job.{kind}", {"run": self.run})
+            await self._supervisor.end_learner(f"this peer's owner has {kind}")
 
     async def load_again(self) -> None:
         """Save a checkpoint and start a new learner, which reads the data again."""
@@ -279,6 +296,12 @@ class LocalJob:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
+        if want.stream == COLUMNS:  # part of the job, which every member passes on
+            return await self._provide(peer, want)
+        with self.withdrawals.serving():
+            return await self._provide(peer, want)
+
+    async def _provide(self, peer: str, want: Want) -> Blob:
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.passes_blob(want.scope, want.stream):

@@ -55,6 +55,12 @@ STALLED = "stalled"
 SKIPPED = "skipped"
 TEXTS[STALLED] = "it makes no progress"
 TEXTS[SKIPPED] = "it makes no progress, and rejoins when it does"
+# The kinds of `daemon.job.posting.withdrawals`. They have a topic of their own; as a reason, such a
+# peer sends STOPPED, which earlier releases can read.
+DECLINED = "declined"
+WITHDRAWN = "withdrawn"
+TEXTS[DECLINED] = "its owner has declined"
+TEXTS[WITHDRAWN] = "its owner has withdrawn"
 UNKNOWN = "for a reason that this version does not know"
 ANOTHER = "(one of the job's)"
 MOST_SHOWN = 3

@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from daemon.advice.withdrawals import STILL_OUT
 from daemon.api.job.posting import post
 from daemon.control.declaring import method
 from daemon.control.errors import RpcError, job_invalid
@@ -63,6 +64,8 @@ async def share(job: LocalJob, /, run: str, figures: dict[str, Any]) -> dict[str
     """Send figures that this owner has seen (`data.figures`) to the other members."""
     if _agreeing(job).run != run:
         raise job_invalid("the network has another job now; look at the figures again")
+    if job.board.withdrawal:
+        raise job_invalid(STILL_OUT)
     try:
         read(text := json.dumps(figures))
         if len(text) > MAX_NOTICE:

@@ -12,6 +12,7 @@ import trio
 
 from daemon.advice import secure_sums
 from daemon.advice.budgets import of_new_run, unlimited
+from daemon.advice.withdrawals import STILL_OUT
 from daemon.config.settings import Config
 from daemon.control.auditing import note_run
 from daemon.control.declaring import method
@@ -64,6 +65,9 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     that it `reads` besides installed software, and what this machine cannot keep it from
     (`not_prevented`).
 
+    `withdrawal`: declined or withdrawn after job.decline or job.withdraw, else ''. `unapproved` is
+    then set too, so a client that approves by itself must check this first.
+
     `changed_keys`: the setting that each of the `changes` is about.
 
     `budget`: of a private job, what earlier runs and the owner's limit mean for it, or ''.
@@ -94,6 +98,7 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
         "unmeasured": [*job.config.data.unmeasured],
         "author_name": author and job.local.name_of(author),
         "changes": None if changes is None else list(changes.values()),
+        "withdrawal": board.withdrawal,
         "changed_keys": list(changes or ()),
         "code": await _code(job, posted.job, board.approved_job),
         "base": described(posted.job.base, job.config),
@@ -124,6 +129,7 @@ async def _earlier(job: LocalJob, run: str) -> dict[str, Any]:
         "unmeasured": [],
         "author_name": None,
         "changes": None,
+        "withdrawal": "",
         "changed_keys": [],
         "budget": "",
         "totals": revealed(stored),
@@ -187,6 +193,10 @@ async def approve(
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
     await job.spreader.approve(posted, later=later, members=named)
+    try:
+        job.withdrawals.end()
+    except OSError as error:
+        raise refused(f"the withdrawal cannot be ended: {error}; check the disk") from None
     answer = {"run": run, "approved": True}
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
@@ -240,6 +250,8 @@ async def post(job: LocalJob, settings: Job) -> dict[str, Any]:
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
     answer = {"version": posted.version, "digest": posted.digest, "run": posted.run}
+    if job.board.withdrawal:
+        answer["withdrawal"] = STILL_OUT
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"
     if sums := secure_sums.described(job):

@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
+from daemon.advice.withdrawals import STILL_OUT
 from daemon.control.declaring import method
 from daemon.control.errors import job_invalid
 from daemon.job.local_job import LocalJob
@@ -36,6 +37,8 @@ async def show(job: LocalJob, /, shown: bool = True) -> dict[str, Any]:
     """Show this site's figures to all members, or (`shown` false) take them back.
 
     Refused in private jobs, and for figures that rest on fewer than `share.least_records`."""
+    if shown and job.board.withdrawal:
+        raise job_invalid(STILL_OUT)
     if shown and (reason := comparisons.why_not_shown(job)):
         raise job_invalid(reason)
     comparisons.post(job, shown=shown)

@@ -7,7 +7,8 @@ Rules kept here:
   weights and nearly the same updates, which each learner refuses (`learner.sums.repeats`);
 - `training.min_peers` is lowered to the sites that are left, but a job for several sites is never
   left to one;
-- an author's own job needs no approval, so only a job that may run here can be posted again.
+- an author's own job needs no approval, so only a job that may run here can be posted again. An
+  author who has withdrawn can still do so for the others, and stays withdrawn.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
     " continue: leave --continue out"
 )
+GONE = (Standing.WITHDRAWN, Standing.DECLINED)
 HAS_BEGUN = Message(
     "the study has begun",
     Remedy(
@@ -80,27 +82,35 @@ async def begin(job: LocalJob, /, without: list[str] | None = None) -> dict[str,
 
 @method("job.repeat")
 async def repeat(
-    job: LocalJob, /, continues: bool = False, without: list[str] | None = None
+    job: LocalJob,
+    /,
+    continues: bool = False,
+    without: list[str] | None = None,
+    add: list[str] | None = None,
 ) -> dict[str, Any]:
     """Train the job anew with today's sites and data. Earlier runs keep their models.
 
     It begins with fresh weights, or with the last model if it `continues`. Sites that have joined
-    since are `added` to a roster. Those that have withdrawn, and those in `without`, are `dropped`.
+    since, and those in `add`, are `added` to a roster. Those that have declined or withdrawn, and
+    those in `without`, are `dropped`.
     The result is that of job.submit, with these two, `min_peers`, all `sites`, those of them that
-    are `away`, and the dropped ones that are `still_members`."""
+    are `away`, and the dropped ones that are `still_members`. `closed` is study.closed."""
     posted = _posted(job)
     local = job.local
     settings = posted.job
     study = posted.job.study
     roster = local.progress.start.roster
-    if without and not study.sites:
+    if (without or add) and not study.sites:
         raise job_invalid(NO_ROSTER)
     is_fresh = settings.training.start == "fresh" or posted.version == 1
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
     learners = [record.peer_id for record in local.overlay.members.live() if record.learner]
-    new = sorted({*map(local.sites.of, learners)} - {"", *study.sites}) if study.sites else []
-    dropped = {site.name for site in roster if site.state is Standing.WITHDRAWN}
+    learners = [peer for peer in learners if peer not in local.progress.withdrawals]
+    named = {*map(site_name, add or ())}
+    joined = {*map(local.sites.of, learners)} - {""}
+    new = sorted((joined | named) - {*study.sites}) if study.sites else []
+    dropped = {site.name for site in roster if site.state in GONE} - named
     dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new))))
     sites = tuple(site for site in (*study.sites, *new) if site not in dropped)
     if study.sites:
@@ -113,11 +123,18 @@ async def repeat(
     training = replace(settings.training, start="continue" if continues else "fresh")
     return await _post(job, replace(settings, seed=seed, training=training)) | {
         "continues": continues,
+        "closed": study.closed,
         "added": [site for site in new if site in sites],
         "dropped": [site for site in study.sites if site in dropped],
         "still_members": sorted(dropped & {*map(local.sites.of, learners)}),
         "away": [one.name for one in roster if one.name in sites and one.state is Standing.AWAY],
     }
+
+
+def may_post_again(job: LocalJob) -> bool:
+    """Whether the owner has approved the current job, or is its author and has withdrawn."""
+    board = job.board
+    return not board.unapproved or (bool(board.withdrawal) and board.own_run == job.run)
 
 
 def _posted(job: LocalJob) -> PostedJob:
@@ -127,12 +144,12 @@ def _posted(job: LocalJob) -> PostedJob:
         raise job_invalid(Message("there is no job yet", submit))
     if posted.refused:
         raise refused(posted.refused)
-    if reason := job.board.unapproved:
+    if not may_post_again(job):
         approve = Remedy(
             "first look at it and approve it: gossipctl job approve",
             page="first look at it and approve it",
         )
-        raise refused(Message(reason, approve))
+        raise refused(Message(job.board.unapproved, approve))
     return posted
 
 

@@ -36,7 +36,7 @@ def absences(local: LocalPeer) -> list[Absence]:
     found = [
         Absence(name, since)
         for peer, (name, since) in _read(local).items()
-        if not live(peer) and now - since < FORGET_S
+        if not live(peer) and now - since < FORGET_S and peer not in local.progress.withdrawals
     ]
     return sorted(found, key=lambda absence: -absence.since)
 

@@ -197,6 +197,7 @@ class JobBoard:
         self.only_masked = only_masked
         self.smallest_before = 0  # `smallest_group` of the last job that could run here
         self.approval = Approval()
+        self.withdrawal = ""  # its kind, if the owner has declined or withdrawn (`withdrawals`)
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
         self.posted: PostedJob | None = None
         self.is_void = False  # the author of `posted` was revoked, so any other job replaces it
@@ -335,6 +336,8 @@ class JobBoard:
     def unapproved(self) -> str:
         """Why the current job waits for this peer's owner, or ''."""
         posted = self.posted
+        if posted is not None and self.withdrawal:
+            return f"this site has {self.withdrawal}, and takes no part in {posted.job.name}"
         if posted is None or posted.run == self.approval.run:
             return ""
         weakening = self._weakened_aggregation(posted.job)

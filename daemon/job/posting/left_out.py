@@ -38,8 +38,13 @@ class LeftOut:
         self._last_inputs: object = None  # of `_update_local_state`
 
     def members(self) -> dict[str, str]:
-        """Return the live members that do not train, with the reason, by id."""
-        return self._reasons_by_member(REASON)
+        """Return the live members that do not train, with the reason, by id.
+
+        Members that have declined or withdrawn are included also while they are offline."""
+        sentences = self._reasons_by_member(REASON)
+        for peer, kind in self._local.progress.withdrawals.items():
+            sentences[peer] = reasons.TEXTS[kind]
+        return sentences
 
     def slow(self) -> dict[str, str]:
         """Return the live members that slow down the others, with the reason, by id. Empty unless
@@ -89,6 +94,7 @@ class LeftOut:
         others = local.other_learners()
         notices = self._notices.about(REASON, local.progress.run)
         codes = {notice.peer: notice.text for notice in notices}
+        codes |= local.progress.withdrawals
 
         def members_with(*wanted: str) -> frozenset[str]:
             return frozenset(peer for peer, code in codes.items() if code in wanted)
@@ -101,6 +107,7 @@ class LeftOut:
         local.stalled = members_with(reasons.STALLED, reasons.SKIPPED) & others
         trained = {notice.peer for notice in self._notices.about(STATEMENT, local.progress.run)}
         away = {peer for peer in trained - local.ended if not local.overlay.members.is_live(peer)}
+        away -= local.progress.withdrawals.keys()
         local.interrupted = {
             peer: local.interrupted.get(peer, trio.current_time())
             for peer in away | (members_with(*INTERRUPTIONS) & others)

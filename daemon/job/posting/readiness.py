@@ -29,10 +29,11 @@ import trio
 
 from daemon.job.posting.board import JobBoard, PostedJob
 from daemon.job.posting.notices import MAX_PROGRAMS, Notices
+from daemon.job.record.statements import MOST_SITES
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.neighbours import READY_STATES
 from daemon.job.state.roster import Site, Standing, missing
-from daemon.job.state.topics import READY, REASON
+from daemon.job.state.topics import READY, REASON, STATEMENT
 from gossipd.messages import Message
 from learner.job import reasons
 from learner.job.settings import Job
@@ -102,6 +103,8 @@ class Readiness:
         roster = tuple(
             self._roster_entry(name, posted, flags, reason_codes) for name in job.study.sites
         )
+        if roster:
+            progress.start.others = self._outside_roster(posted, flags, reason_codes)
 
         if roster and self._begun_run != posted.run and self._may_begin(job, roster, flags):
             self._begun_run = posted.run
@@ -211,6 +214,33 @@ class Readiness:
         is_expected = name not in posted.job.study.without
         return Site(name, standing, Message.of(detail), peer, is_expected)
 
+    def _outside_roster(
+        self, posted: PostedJob, flags: FlagsByPeer, reason_codes: dict[str, str]
+    ) -> tuple[Site, ...]:
+        """Describe the members outside the roster that may train, have trained or have said no.
+
+        A closed study lets none of them train, and lists only those that were invited as sites."""
+        local = self._local
+        study = posted.job.study
+        trained = {notice.peer for notice in self._notices.of_all(STATEMENT, posted.run)}
+        peers = {record.peer_id for record in local.overlay.members.live() if record.learner}
+        peers |= trained | local.progress.withdrawals.keys()
+        peers -= local.sites.members_of_all(study.sites)
+        others = []
+        # The list is as long as a run's record at most, and those in the model come first.
+        for peer in [*sorted(peers & trained), *sorted(peers - trained)][:MOST_SITES]:
+            site = local.sites.ever_of(peer)
+            if site in study.sites or (study.closed and not site):
+                continue
+            reason = reason_codes.get(peer, "")
+            standing, detail = self._standing_of_member(peer, posted, flags, reason)
+            if study.closed and peer not in local.progress.withdrawals:
+                standing = Standing.OUTSIDE
+                detail = ""
+            name = site or local.name_of(peer)
+            others.append(Site(name, standing, Message.of(detail), peer, expected=False))
+        return tuple(sorted(others, key=lambda other: other.name))
+
     def _standing_without_member(self, name: str) -> tuple[Standing, str]:
         """Return the standing of a site that has no member, and an explanation or ''."""
         sites = self._local.sites
@@ -234,6 +264,8 @@ class Readiness:
         overlay = self._local.overlay
         member_flags = flags.get(peer, [])
         record = overlay.members.get(peer)
+        if kind := local.progress.withdrawals.get(peer):
+            return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if record is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
         if peer in self._first_job.older and peer not in flags and not reason:

@@ -173,6 +173,11 @@ class JobSpreader:
         self.approval_keeper.load()
         self._local.report("job.approved", {"run": posted.run, "later": later})
 
+    def end_approval(self) -> None:
+        """Forget the owner's approval, also a standing one."""
+        self.board.approval = Approval()
+        self._local.remember(_approval_entries(self.board.approval))
+
     async def approve_members(self, posted: PostedJob, members: Collection[str] | None) -> None:
         """Store the approved partners in secure sums, and leave the job's own approval as it is."""
         await self._store.in_thread(
@@ -230,6 +235,8 @@ class JobSpreader:
         )
         permitted = await self._store.in_thread(self._store.get, PERMITTED, "[]")
         self.board.approval = Approval(*approval_fields)
+        if self.board.withdrawal:  # it may have been made while no daemon ran
+            self.end_approval()
         self._allowed_by_command = {*json.loads(permitted)}
         self.board.allow((*self._allowed_by_settings, *self._allowed_by_command))
         if not offer:

@@ -63,6 +63,7 @@ class Start:
     features: Features | None = None  # while the learner computes them
     awaited: tuple[str, ...] = ()  # the names of members that still compute theirs
     roster: tuple[Site, ...] = ()  # the sites of a study
+    others: tuple[Site, ...] = ()  # its members outside that roster
     has_begun: bool = False  # whether the study waits for them no more
     first_weights: str = ""  # whose weights a training script has started from
 
@@ -183,6 +184,8 @@ class Progress:
     told: str = ""  # the reason as other peers get it (`learner.job.reasons`)
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
+    # The members that have declined or withdrawn, this peer included, with the kind of each.
+    withdrawals: dict[str, str] = field(default_factory=dict)
 
     # Each new learner sets these.
     learner_pid: int | None = None
@@ -286,6 +289,7 @@ class Progress:
             "roster": {
                 "begun": self.start.has_begun,
                 "sites": [site.to_json() for site in self.start.roster],
+                "others": [site.to_json() for site in self.start.others],
             }
             if self.start.roster
             else None,

@@ -22,6 +22,8 @@ class Standing(enum.StrEnum):
     NOT_JOINED = "not joined"
     AWAY = "away"
     WITHDRAWN = "has withdrawn"
+    DECLINED = "has declined"
+    OUTSIDE = "not in the study"
     TWICE = "has two members"
     TOO_OLD = "needs an upgrade"
     NOT_APPROVED = "has not approved"

@@ -55,6 +55,8 @@ DEPUTIES = _declare("deputies", Topic(is_stored=True))
 DEPUTY = _declare("deputy", Topic())
 # Which added jobs a member trains.
 JOBS = _declare("jobs", Topic(is_stored=True))
+# That a member's owner has declined the job, or withdrawn from it.
+WITHDRAWAL = _declare("withdrawal", Topic(is_stored=True))
 # Whether a member is ready for a run, and whether its study has begun.
 READY = _declare("ready", Topic())
 # A site's public key for a study's totals, and whether it has ended them or failed.

@@ -120,6 +120,16 @@ class Supervisor:
         if stopped and self._learner_ended is not None:
             await self._learner_ended.wait()
 
+    async def end_learner(self, reason: str) -> None:
+        """Save a checkpoint, and wait for the end of a learner whose job may no longer run."""
+        ended = self._learner_ended
+        with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
+            await self.save()
+            await self.finish_script(reason)
+            self.restart()
+        if ended is not None:
+            await ended.wait()
+
     async def obey(self) -> None:
         """End the learner when the job is stopped at all peers or another job has its turn, and
         start it again when the job continues. Runs until cancelled."""
@@ -259,6 +269,8 @@ class Supervisor:
 
     def _obstacle(self, posted: PostedJob | None) -> tuple[str, Message | str, str] | None:
         """The state, the reason and the reason for others if the job may not run here."""
+        if posted is not None and self._board.withdrawal:
+            return "stopped", self._board.unapproved, reasons.STOPPED
         if self._stopped:
             return "stopped", "by this peer's owner", reasons.STOPPED
         if posted is None:

@@ -1,0 +1,79 @@
+"""Saying no to a job: job decline and job withdraw."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from typing import Any
+
+from cli.control.approval import YES
+from cli.control.command import Arguments, Commands, present
+from cli.printable import printable
+from cli.without_daemon import also_without_daemon
+from gossipd.client import Target, call
+
+NOT_SENT = (
+    "the others do not know it yet: they learn it when this daemon runs (gossipd start) and reaches"
+    " one of them"
+)
+LEAVING_KEEPS_APPROVAL = (
+    "this withdraws nothing: a job that you have approved goes on when you return; to end your"
+    " approval: {program} job withdraw"
+)
+
+
+def add_withdrawal_actions(group: Commands) -> None:
+    """Declare the commands of this module in the group `job`."""
+    for name, help in (
+        ("decline", "say no to the job, and tell the others"),
+        ("withdraw", "end your approval of the job, and tell the others"),
+    ):
+        command = group.add(
+            name,
+            help,
+            also_without_daemon(partial(_withdraw, name)),
+            f"gossipctl job {name}",
+            f"gossipctl job {name} --delete",
+        )
+        command.add_argument(
+            "--delete",
+            action="store_true",
+            help="also delete gossipd's copies of your data; default: ask in a terminal",
+        )
+
+
+def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
+    """Withdraw first and ask about the copies afterwards, so that nothing leaves meanwhile."""
+    answer = call(target, f"job.{action}", {"delete": arguments.delete})
+    present(lambda: answer, withdrawn, arguments)
+    if arguments.json or not answer["copies"]:
+        return
+    if sys.stdin.isatty() and _wants_deletion():
+        for description in call(target, f"job.{action}", {"delete": True})["deleted"]:
+            print(f"deleted: {printable(description)}")
+    else:
+        print("to delete these copies, give this command again with --delete")
+
+
+def _wants_deletion() -> bool:
+    try:
+        return input("Delete these copies of your data? [y/N] ").strip().lower() in YES
+    except EOFError:
+        return False
+
+
+def withdrawn(answer: dict[str, Any]) -> str:
+    """Format the answer of `gossipctl job decline` and `job withdraw`."""
+    verb = "declined" if answer["withdrawal"] == "declined" else "withdrawn from"
+    lines = [
+        f"this site has {verb} {answer['name']}; that holds until: gossipctl job approve",
+        "the others are told" if answer["is_sent"] else NOT_SENT,
+    ]
+    if "warning" in answer:
+        lines.append(f"ATTENTION: {answer['warning']}")
+    lines += ["what stays:", *(f"  {sentence}" for sentence in answer["stays"])]
+    lines += [f"deleted: {description}" for description in answer["deleted"]]
+    lines += [f"gossipd still has {description}" for description in answer["copies"]]
+    if not answer["deleted"] and not answer["copies"]:
+        lines.append("gossipd has no copy of your data to delete")
+    return "\n".join(lines)

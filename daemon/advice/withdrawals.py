@@ -1,0 +1,62 @@
+"""What owners read when their own site, or another one, has declined a job or withdrawn."""
+
+from __future__ import annotations
+
+import shlex
+
+from daemon.job.local_job import LocalJob
+from daemon.job.state.roster import fewest_sites
+from gossipd.messages import Message, Remedy
+from learner.job.reasons import DECLINED, WITHDRAWN
+
+TO_RETURN = Remedy("To take part after all: gossipctl job approve.", page="")
+STILL_OUT = "this site still takes no part in the job; to change that: gossipctl job approve"
+TOO_FEW = Remedy(
+    "Too few sites are left. The founder can invite another (gossipctl invite --site NAME), and"
+    " then: gossipctl job repeat --with NAME.",
+    page="Too few sites are left. The founder can invite another.",
+)
+
+
+def own_withdrawal(job: LocalJob) -> Message | None:
+    """Tell an owner who has declined or withdrawn what that means."""
+    kind = job.board.withdrawal
+    if not kind:
+        return None
+    verb = "declined" if kind == DECLINED else "withdrawn from"
+    return Message(
+        f"This site has {verb} the job.",
+        "Your data are not used for it, also after a restart.",
+        TO_RETURN,
+        page=f"Your site has {verb} the study.",
+    )
+
+
+def withdrawn_sites(job: LocalJob) -> Message | None:
+    """Name the expected sites that have declined or withdrawn, with the founder's next step."""
+    progress = job.local.progress
+    kinds = {
+        site.name: progress.withdrawals[site.peer]
+        for site in progress.start.roster
+        if site.expected and site.peer in progress.withdrawals
+    }
+    if job.posted is None or not kinds:
+        return None
+    sentences = []
+    for kind in (DECLINED, WITHDRAWN):
+        if names := [name for name in kinds if kinds[name] == kind]:
+            sentences.append(f"{', '.join(names)} {'have' if len(names) > 1 else 'has'} {kind}.")
+
+    settings = job.posted.job
+    who = "The founder" if progress.author else "You"
+    without = f"without {', '.join(kinds)}"
+    if len(settings.study.expected) - len(kinds) < fewest_sites(settings):
+        remedy = TOO_FEW
+    elif progress.start.has_begun:
+        step = f"{who} can repeat the study {without}"
+        remedy = Remedy(f"{step}: gossipctl job repeat.", page=f"{step}.")
+    else:
+        step = f"The study waits. {who} can begin {without}"
+        command = f"gossipctl job begin --without {shlex.quote(','.join(kinds))}"
+        remedy = Remedy(f"{step}: {command}.", page=f"{step}.")
+    return Message(" ".join(sentences), remedy)

@@ -1,0 +1,103 @@
+"""Finds and deletes gossipd's copies of an owner's data, for an owner who withdraws from a job.
+
+Rules kept here:
+- only folders in `uploads/` and `features/` of the data directory are deleted, so never a file of
+  the owner;
+- a copy stays while another job in which this peer takes part uses it.
+"""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.control.auditing import note
+from daemon.control.errors import Code, RpcError
+from daemon.job.local_job import LocalJob
+from daemon.job.processes.reach import features_folder
+from daemon.node import Node
+from daemon.page.steps.uploads import ID
+from gossipd.messages import Message
+from learner.job.bases.feature_folders import FEATURES
+from learner.job.data_sources import path_of
+
+ALWAYS_STAYS = (
+    "At the other sites: all that they have received, and what their models learnt from it.",
+    "Here: your own files; models, totals and results, with a hash of each record; the audit log;"
+    " and logs, whose errors may quote a cell.",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """A folder with records, or with what is as sensitive. `action` is for the audit log."""
+
+    folder: Path
+    description: str
+    action: str
+
+
+def find_copies(node: Node, job: LocalJob) -> tuple[list[Copy], list[str]]:
+    """Return the copies that no other job uses, and sentences on what stays."""
+    others = [
+        other
+        for other in node.catalogue.trained()
+        if other is not job and not other.board.withdrawal
+    ]
+    deletable = []
+    stays = list(ALWAYS_STAYS)
+    for copy in _all_copies(node):
+        users = [other.name for other in others if _uses(node, other, copy.folder)]
+        if not users:
+            deletable.append(copy)
+        elif _uses(node, job, copy.folder):
+            stays.append(f"For {', '.join(users)}: {copy.description}.")
+    return deletable, stays
+
+
+async def delete_copies(node: Node, job: LocalJob) -> list[str]:
+    """Delete the copies that no other job uses, and return their descriptions. Raises RpcError."""
+    async with node.steps.lock:
+        deletable, _ = find_copies(node, job)
+        try:
+            for copy in deletable:
+                await note(node.config.data_dir, copy.action, folder=copy.folder.name)
+                await trio.to_thread.run_sync(shutil.rmtree, copy.folder)
+            if not job.id and (node.steps.state.chosen or node.steps.state.draft):
+                node.steps.drafted = None
+                node.steps.change(chosen=None, draft=None)  # they have rows and values
+        except OSError as error:
+            message = Message(
+                f"your site takes no part any more, but not all copies are deleted: {error}",
+                "check the disk, and try again",
+            )
+            raise RpcError(Code.STORE_FAILED, message) from None
+    return [copy.description for copy in deletable]
+
+
+def _all_copies(node: Node) -> list[Copy]:
+    """List all uploads and features, also those of a job's earlier versions."""
+    copies = []
+    for folder in sorted(node.steps.uploads.folder.glob("*/")):
+        if ID.fullmatch(folder.name):
+            names = ", ".join(sorted(path.name for path in folder.glob("*"))) or "a file"
+            copies.append(Copy(folder, f"the copy of {names}", "upload.delete"))
+    for folder in sorted((node.config.data_dir / FEATURES).glob("*/")):
+        description = "your pictures or texts as a pretrained model has encoded them"
+        copies.append(Copy(folder, description, "features.delete"))
+    return copies
+
+
+def _uses(node: Node, job: LocalJob, folder: Path) -> bool:
+    """Whether a job reads this folder, or the owner is choosing it for that job on the page."""
+    chosen = node.steps.state.chosen
+    if not job.id and chosen is not None and chosen.upload == folder.name:
+        return True
+    if job.posted is None:
+        return False
+    data = path_of(job.config.data.source or job.posted.job.data.source)
+    paths = [data, features_folder(job.config, job.posted.job)]
+    return any(Path(path).resolve().is_relative_to(folder.resolve()) for path in paths if path)
