@@ -71,7 +71,8 @@ class ApprovedRecords:
     def after_earlier_totals(self) -> None:
         """An earlier run has sent totals. Ask or warn if their records are not known."""
         is_known = not self._posted.job.statistics.script and self._states.has_own()
-        if not is_known and self._board.approval.run != self._posted.run:
+        is_approved = self._board.approval.run == self._posted.run
+        if not (is_known or is_approved):
             self._decide(Change())
 
     async def check(self, learner: Learner) -> None:
@@ -95,7 +96,8 @@ class ApprovedRecords:
         A failure needs no report: after the approval, the learner meets it again."""
         job = self._posted.job
         has_columns = job.data.columns or job.data.attached
-        if not (has_columns and self._board.unapproved) or self._posted.refused:
+        is_unwanted = self._posted.refused or self._board.withdrawal
+        if is_unwanted or not (has_columns and self._board.unapproved):
             return
         with contextlib.suppress(LearnerDied, LearnerFailed, OSError):
             if self._question is not None or not self._states.newest_first():
