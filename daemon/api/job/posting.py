@@ -92,18 +92,19 @@ async def show(node: Node, job: LocalJob, /, run: str = "") -> dict[str, Any]:
     `last_failure`."""
     job = _with_run(node, run) or job
     board = job.board
+    if (study := study_run(job)) is not None:
+        await study.records.wait_for_preview()
     if run and (board.posted is None or run != board.posted.run):
         return await _earlier(job, run)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
     study = study_run(job)
-    data_change = await study.records.question() if study is not None else None
     author = posted.brief()["author"]
     changes = board.changes
     return {
         **posted.brief(),
         "unapproved": board.unapproved,
-        "data_change": data_change,
+        "data_change": study and study.records.question(),
         "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],

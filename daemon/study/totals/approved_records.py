@@ -171,11 +171,15 @@ class ApprovedRecords:
         run, _, warning = self._local.store.get(WARNING_KEY).partition(" ")
         return warning if run == self._posted.run else ""
 
-    async def question(self) -> dict[str, Any] | None:
+    async def wait_for_preview(self) -> None:
+        """Wait a limited time if the records are being compared for an approval."""
+        if self._previewing.locked():
+            with trio.move_on_after(PREVIEW_S):
+                async with self._previewing:
+                    pass
+
+    def question(self) -> dict[str, Any] | None:
         """Return the `data_change` of job.show."""
-        with trio.move_on_after(PREVIEW_S):
-            async with self._previewing:
-                pass
         change = self._question
         if change is None:
             return None
